@@ -35,7 +35,8 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         Value::Integer(digits) => digits.parse::<i64>().unwrap(),
         other => panic!("{sql}: {other:?}"),
     };
-    let made = |duckdb: &mut Session| {
+    // A reload replaces a table, which gives it another object id.
+    let text_table_oids = |duckdb: &mut Session| {
         ["short", "long"].map(|t| {
             number(
                 duckdb,
@@ -43,17 +44,18 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
             )
         })
     };
-    let texts = |round| {
+    let update_texts = |round| {
         format!("UPDATE short SET v = 'round {round}'; UPDATE long SET v = 'this is round {round}'")
     };
     duckdb.run("CALL maniac_wait('shop')").unwrap();
-    let mut places = Vec::new();
-    let first = made(&mut duckdb);
+    let mut row_id_ends = Vec::new();
+    let first_oids = text_table_oids(&mut duckdb);
+
     for round in 1..=TOLERATED / ROWS + 1 {
         writer
             .run(&format!(
                 "UPDATE keyed SET n = n + 1; UPDATE own SET n = n + 1; {}",
-                texts(round)
+                update_texts(round)
             ))
             .unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();
@@ -61,15 +63,17 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
             number(&mut duckdb, "SELECT sum(n::INT)::BIGINT FROM shop.keyed"),
             round * ROWS
         );
-        places.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
+        row_id_ends.push(number(&mut duckdb, "SELECT max(rowid) + 1 FROM shop.keyed"));
     }
+
     // A row is written after the deleted ones, until a reload starts again from the beginning.
     let rounds_per_reload = TOLERATED_DELETED / ROWS + 1;
     let first_run = (2..=rounds_per_reload).map(|times| times * ROWS);
     let expected: Vec<i64> = first_run.chain([ROWS]).collect();
-    assert_eq!(places[..expected.len()], expected);
-    let reloads = places.iter().filter(|place| **place == ROWS).count();
-    assert_eq!(reloads, 2, "{places:?}");
+    assert_eq!(row_id_ends[..expected.len()], expected);
+    let reloads = row_id_ends.iter().filter(|place| **place == ROWS).count();
+    assert_eq!(reloads, 2, "{row_id_ends:?}");
+
     let groups = "SELECT count(DISTINCT row_group_id) FROM pragma_storage_info('shop.own')";
     duckdb.run("CHECKPOINT").unwrap();
     // This table hides DuckDB's row ids. Without reloads, it would have five row groups.
@@ -81,25 +85,25 @@ fn a_table_whose_rows_change_again_and_again_is_reloaded() {
         ),
         0
     );
-    assert_eq!(made(&mut duckdb), first);
+    assert_eq!(text_table_oids(&mut duckdb), first_oids);
 
+    // One more round exceeds the limit of overwritten rows.
     writer
         .run(&format!(
             "UPDATE keyed SET n = 7 WHERE id = 9; DELETE FROM own WHERE id > 5000; {}",
-            texts(0)
+            update_texts(0)
         ))
         .unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
-    let [short, long] = made(&mut duckdb);
-    assert!(
-        short == first[0] && long != first[1],
-        "only long texts keep their space"
-    );
+    let [short, long] = text_table_oids(&mut duckdb);
+    assert_eq!(short, first_oids[0], "short texts keep no space");
+    assert_ne!(long, first_oids[1], "only long texts keep their space");
     assert_eq!(
         number(&mut duckdb, "SELECT n::INT FROM shop.keyed WHERE id = 9"),
         7
     );
     assert_eq!(number(&mut duckdb, "SELECT count(*) FROM shop.own"), 5);
+
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }
@@ -140,11 +144,13 @@ fn the_mirror_of_a_queue_of_large_jobs_stays_small() {
     duckdb
         .run("CALL maniac_detach('queue'); CHECKPOINT")
         .unwrap();
+
     let bytes = file_bytes();
     assert!(
         bytes < 4 * fresh_bytes + (8 << 20),
         "the file has grown from {fresh_bytes} to {bytes} bytes"
     );
+
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }

@@ -21,6 +21,7 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Branches and the schemas of their mirrors.
 const BRANCHES: [(&str, &str); 2] = [("main", "shop"), ("side", "shop__side")];
 
+/// One random history. Its arrays have an element for each of `BRANCHES`.
 struct Case {
     dice: Dice,
     historian: Historian,
@@ -30,17 +31,19 @@ struct Case {
     duckdb: Session,
     attached: [bool; 2],
     paused: [bool; 2],
-    /// The mirrors that have been made.
+    /// Whether a mirror has ever been attached.
     made: [bool; 2],
-    /// What attaches the lake, and makes it the default database.
+    /// The statements that attach the lake and make it the default database.
     lake: Option<String>,
     terms: Terms,
+    /// How many values were compared.
     compared: usize,
     /// Tables that were found to stand on others.
     standing: usize,
 }
 
 impl Case {
+    /// Creates a store with a few tables, and the branch `side`.
     fn new(seed: u64, directory: &std::path::Path) -> Case {
         let tools = Tools::find();
         let mut dice = Dice::seeded(seed);
@@ -76,6 +79,7 @@ impl Case {
             standing: 0,
             dice,
         };
+
         case.writers[0].open(STORE).unwrap();
         case.writers[0].run("PRAGMA synchronous = OFF").unwrap();
         for _ in 0..3 {
@@ -85,6 +89,8 @@ impl Case {
         for _ in 0..8 {
             case.write(0);
         }
+
+        // Main's mirror may already run when the branch is created.
         case.duckdb.open("olap.db").unwrap();
         case.open_lake();
         if case.dice.chance(50) {
@@ -100,6 +106,7 @@ impl Case {
         case
     }
 
+    /// Takes `steps` random steps, and then checks both mirrors at their heads and in the past.
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
             let index = self.dice.below(2) as usize;
@@ -117,7 +124,7 @@ impl Case {
                         "pause"
                     };
                     self.duck(&format!("CALL maniac_{verb}('{}')", BRANCHES[index].1));
-                    self.paused[index] ^= true;
+                    self.paused[index] = !self.paused[index];
                 }
                 6 => self.kill(),
                 7..=12 => {
@@ -130,15 +137,19 @@ impl Case {
                 _ => {}
             }
         }
+
+        // Let both mirrors catch up.
         while let Some(index) = self.attached.iter().position(|attached| !attached) {
             self.attach(index);
         }
         for (index, (_, schema)) in BRANCHES.into_iter().enumerate() {
-            if std::mem::take(&mut self.paused[index]) {
+            if self.paused[index] {
+                self.paused[index] = false;
                 self.duck(&format!("CALL maniac_resume('{schema}')"));
             }
             self.duck(&format!("CALL maniac_wait('{schema}')"));
         }
+
         for index in 0..BRANCHES.len() {
             self.check(index, false);
             self.check_the_past(index);
@@ -146,6 +157,7 @@ impl Case {
         self.check_the_difference();
         let states = self.duck("SELECT DISTINCT state FROM maniac_status()");
         assert_eq!(states, [[Value::Text("Streaming".into())]]);
+
         self.duckdb.exit().unwrap();
         self.reader.exit().unwrap();
         for writer in self.writers.iter_mut() {
@@ -153,6 +165,7 @@ impl Case {
         }
     }
 
+    /// Runs a few random transactions in a branch.
     fn write(&mut self, index: usize) {
         self.log.add(format!("-- on {}:", BRANCHES[index].0));
         let ddl = *self.dice.pick(&[0, 0, 0, 5, 30]);
@@ -162,6 +175,7 @@ impl Case {
         }
     }
 
+    /// Attaches a branch's mirror unless it is attached. The first attempt is sometimes killed.
     fn attach(&mut self, index: usize) {
         // The branch's mirror begins over main's, if that is there.
         if index == 1 && !self.attached[0] && !self.made[1] {
@@ -170,6 +184,7 @@ impl Case {
         if self.attached[index] {
             return;
         }
+
         let (branch, schema) = BRANCHES[index];
         let over = if index == 1 && self.attached[0] {
             ", base_mirror := 'shop'"
@@ -189,6 +204,7 @@ impl Case {
         let sql = format!(
             "CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode}{lake})"
         );
+
         if self.dice.chance(10) {
             self.log.add(format!("{sql} -- killed"));
             self.duckdb.send(&sql).unwrap();
@@ -202,6 +218,7 @@ impl Case {
         self.made[index] = true;
     }
 
+    /// Kills DuckDB, which leaves both mirrors detached.
     fn kill(&mut self) {
         if self.duckdb.process_id().is_some() {
             self.log.add("-- duckdb is killed");
@@ -218,6 +235,7 @@ impl Case {
         }
     }
 
+    /// Runs a statement in DuckDB that must succeed.
     fn duck(&mut self, sql: &str) -> Vec<Vec<Value>> {
         self.log.add(format!("-- duckdb: {sql}"));
         self.duckdb
@@ -225,6 +243,7 @@ impl Case {
             .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
+    /// Returns what SQLite has in a branch at a version.
     fn source(&mut self, index: usize, version: i64) -> SourceContent {
         self.reader
             .open(&format!(
@@ -235,18 +254,19 @@ impl Case {
         content::source(&mut self.reader).unwrap()
     }
 
-    /// What a mirror shows, in one transaction, with the version that it says it is.
+    /// Compares what a mirror shows in one transaction with SQLite at the version that it reports.
+    /// With `meanwhile`, both branches commit during that transaction.
     fn check(&mut self, index: usize, meanwhile: bool) {
         if !self.made[index] {
             return;
         }
         let schema = BRANCHES[index].1;
         self.duckdb.run("BEGIN").unwrap();
-        let version = match self.lake {
+        let version_query = match self.lake {
             None => format!("SELECT version FROM {schema}._maniac_state"),
             Some(_) => content::version_in_lake(schema),
         };
-        let version = integer(&self.duckdb.run(&version).unwrap()[0][0]);
+        let version = integer(&self.duckdb.run(&version_query).unwrap()[0][0]);
         if meanwhile {
             for index in 0..2 {
                 self.write(index);
@@ -257,8 +277,11 @@ impl Case {
         let overlays = self
             .duckdb
             .run(&format!("SELECT count(*) FROM {schema}._maniac_overlays"));
-        self.standing += overlays.map_or(0, |rows| integer(&rows[0][0]) as usize);
+        if let Ok(rows) = overlays {
+            self.standing += integer(&rows[0][0]) as usize;
+        }
         self.duckdb.run("COMMIT").unwrap();
+
         self.log.add(format!("-- {schema} shows version {version}"));
         let source = self.source(index, version);
         match content::differences(&source, &shown, self.terms) {
@@ -267,7 +290,8 @@ impl Case {
         }
     }
 
-    /// Of the tables that have the same columns in both branches.
+    /// Compares `maniac_branch_diff` with a comparison of all rows, for the tables that have the
+    /// same columns in both branches.
     fn check_the_difference(&mut self) {
         let [from, to] = BRANCHES.map(|(_, schema)| schema);
         let tables = |schema: &str| {
@@ -288,26 +312,26 @@ impl Case {
             let reported = |kinds: &str| {
                 format!("(SELECT * EXCLUDE (change_type) FROM d WHERE change_type IN ({kinds}))")
             };
-            let gone = reported("'delete', 'update_preimage'");
-            let come = reported("'insert', 'update_postimage'");
-            let a = format!("(FROM {from}.{})", quote(old));
-            let b = format!("(FROM {to}.{})", quote(new));
-            let unlike = |a: &str, b: &str| format!("({a} EXCEPT ALL {b})");
-            let found = unlike(&a, &b);
-            let known = unlike(&gone, &come);
-            let back = unlike(&b, &a);
-            let known_back = unlike(&come, &gone);
+            let removed = reported("'delete', 'update_preimage'");
+            let added = reported("'insert', 'update_postimage'");
+            let old_rows = format!("(FROM {from}.{})", quote(old));
+            let new_rows = format!("(FROM {to}.{})", quote(new));
+            let except = |left: &str, right: &str| format!("({left} EXCEPT ALL {right})");
+            let only_old = except(&old_rows, &new_rows);
+            let reported_old = except(&removed, &added);
+            let only_new = except(&new_rows, &old_rows);
+            let reported_new = except(&added, &removed);
             let sql = format!(
                 "WITH d AS MATERIALIZED (FROM maniac_branch_diff('{from}', '{to}', {})) SELECT \
                  (SELECT count(*) FROM {}) + (SELECT count(*) FROM {}) + (SELECT count(*) FROM {})",
                 literal(old),
-                unlike(&found, &known),
-                unlike(&known, &found),
-                unlike(&back, &known_back),
+                except(&only_old, &reported_old),
+                except(&reported_old, &only_old),
+                except(&only_new, &reported_new),
             );
             match self.duckdb.run(&sql) {
                 Ok(count) => assert_eq!(integer(&count[0][0]), 0, "{sql}"),
-                // Keys hold NULL.
+                // The function refuses a table whose keys hold NULL.
                 Err(error) => assert!(
                     error.to_string().contains("cannot be determined"),
                     "{sql}: {error}"
@@ -316,6 +340,7 @@ impl Case {
         }
     }
 
+    /// Compares `maniac_query_at` with SQLite at three random versions of a branch.
     fn check_the_past(&mut self, index: usize) {
         let (branch, schema) = BRANCHES[index];
         let head = integer(&self.writers[index].run("SELECT maniac_head()").unwrap()[0][0]) as u64;
@@ -347,6 +372,7 @@ fn a_branch_over_another_is_sqlites_at_every_version() {
     let cases = number("MANIAC_CASES", 1);
     let steps = number("MANIAC_STEPS", 25);
     println!("branches_over: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
+
     let mut statements = 0;
     let mut compared = 0;
     let mut standing = 0;
@@ -372,8 +398,10 @@ fn a_branch_over_another_is_sqlites_at_every_version() {
         compared += case.compared;
         standing += case.standing;
     }
+
     println!(
         "{statements} statements, {compared} values compared, {standing} tables that stood on others"
     );
-    assert!(compared > 0 && (standing > 0 || cases == 1));
+    assert!(compared > 0);
+    assert!(standing > 0 || cases == 1);
 }

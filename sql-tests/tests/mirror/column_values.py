@@ -26,22 +26,23 @@ HAS_CAUGHT_UP = (
 
 
 def geometry(flags=1, envelope=0):
+    """Returns a GeoPackage blob of the point WKB, with an envelope of this many bytes."""
     return struct.pack("<2sBBi", b"GP", 0, flags, 4326) + bytes(envelope) + WKB
 
 
 def store(script, name="app"):
+    """Opens a store, runs `script` in it, and returns the connection."""
     db = sqlite_maniac.connect(f"{name}.maniac", isolation_level=None)
     db.executescript(script)
     return db
 
 
 def numbers():
-    db, run = (
-        store(
-            "CREATE TABLE t(k PRIMARY KEY, v, m MONEY); CREATE TABLE b(k INTEGER PRIMARY KEY, v BLOB)"
-        ),
-        duckdb(LAKE),
+    """A column without a numeric type gets the narrowest type that holds its current values."""
+    db = store(
+        "CREATE TABLE t(k PRIMARY KEY, v, m MONEY); CREATE TABLE b(k INTEGER PRIMARY KEY, v BLOB)"
     )
+    run = duckdb(LAKE)
     strict = {
         "rejecting": "on_mismatch := 'null', tables := ['t']",
         "stopping": "on_mismatch := 'error', tables := ['t']",
@@ -53,14 +54,12 @@ def numbers():
 
     def check(table, change, expected, values="max(v), typeof(max(v))"):
         db.executescript(change.format(table))
-        for schema in (schema for schema in mirrors if table == "t" or schema not in strict):
+        for schema in mirrors:
+            if table != "t" and schema in strict:
+                continue
             run(f"CALL maniac_wait('{schema.split('.')[-1]}')")
-            assert (found := run(f"SELECT {values} FROM {schema}.{table}")) == [expected], (
-                change,
-                schema,
-                table,
-                found,
-            )
+            rows = run(f"SELECT {values} FROM {schema}.{table}")
+            assert rows == [expected], (change, schema, table, rows)
         if table == "t":
             assert run(f"SELECT {values} FROM maniac_scan('app.maniac', 't')") == [expected], change
             assert run("SELECT max(v) FROM native.largest") == run("SELECT max(v) FROM native.t"), (
@@ -79,6 +78,7 @@ def numbers():
         )
         check(table, "UPDATE {} SET v = x'00' WHERE k = 12", "3", "count(v)")
         check(table, "UPDATE {} SET v = 9007199254740993 WHERE k = 12", "9007199254740993,BIGINT")
+
     check("b", "UPDATE b SET v = x'41'", "A,BLOB")
     check("t", "UPDATE t SET m = k; ALTER TABLE t ADD n DEFAULT 5", "12,20", "max(m), sum(n)")
     check("t", "UPDATE t SET v = 'a'", "a,VARCHAR")
@@ -94,10 +94,12 @@ def mapped_numbers():
     run(
         "CALL maniac_map('app', 't', computed := {pin: 'md5(pin)'}, filter := 'kind <> ''x''', history_table := 'past')"
     )
+
     db.executescript(
         "INSERT INTO t VALUES (1, 12, 1, 9), (2, 12, 1, 10); UPDATE t SET v = 'a' WHERE id = 1; UPDATE t SET v = 8 WHERE id = 1"
     )
     run("CALL maniac_wait('app')")
+
     assert run("SELECT max(v), sum(v) FROM app.t WHERE pin = md5('12')") == ["10,18"]
     assert run("SELECT v FROM app.past ORDER BY id, from_version") == ["9", "a", "8", "10"]
 
@@ -107,6 +109,7 @@ def tenants():
     store("CREATE TABLE t(v); INSERT INTO t VALUES (999), (1500)", "tenant_a")
     new = store("CREATE TABLE t(v)", "tenant_b")
     run = duckdb("CALL maniac_attach_all('tenant_*.maniac', schema := 'shops', combine := true)")
+
     for change, expected in [
         ("INSERT INTO t VALUES (NULL)", "999"),
         ("UPDATE t SET v = 2.5", "2.5"),
@@ -114,12 +117,14 @@ def tenants():
         new.execute(change)
         run("CALL maniac_wait('shops')")
         assert run("SELECT min(v) FROM shops.t") == [expected], change
+
     new.execute("UPDATE t SET v = '007'")
     run("CALL maniac_wait('shops')")
     assert run("SELECT min(v) FROM shops.t WHERE tenant = 'a'") == ["999"]
 
 
 def routing_and_events():
+    """A mirror has a standard geometry as WKB. Routed queries and events keep the stored values."""
     standard = [
         geometry(kind << 1 | order, size)
         for kind, size in enumerate([0, 32, 48, 48, 64])
@@ -132,11 +137,15 @@ def routing_and_events():
     db.executemany(
         "INSERT INTO t VALUES (?1, ?2, ?1, ?1, iif(?1, 1, 1.0))", enumerate(standard + others)
     )
+
+    # The mirror strips the header of standard geometries only.
     run = duckdb("CALL maniac_attach('app.maniac', routing := true)")
     assert run("SELECT lower(hex(geom)) FROM app.t ORDER BY id") == [
         blob.hex() for blob in [WKB] * len(standard) + others
     ]
     assert run("SELECT available FROM maniac_views() WHERE view = 'sizes'") == ["false"]
+
+    # A query stays in SQLite if the mirror's values would change its answer.
     db = sqlite_maniac.connect("app.maniac", analytics="external")
     plain = sqlite3.Cursor(db).execute
     for route, values in [
@@ -148,16 +157,19 @@ def routing_and_events():
         query = f"/*+ mirror */ SELECT {values} FROM t"
         assert repr(db.execute(query).fetchall()) == repr(plain(query).fetchall()), query
         assert plain("SELECT route FROM maniac_route_log LIMIT 1").fetchall() == [(route,)], query
+
+    # An event has the geometry with its header.
     db.executescript(f"INSERT INTO t(geom, v) VALUES (x'{geometry().hex()}', 7)")
     maniac("publish", "app.maniac", "events.jsonl", "--once", "--on-mismatch", "text")
     events = map(json.loads, pathlib.Path("events.jsonl").read_text().splitlines())
-    row = [event["value"]["payload"]["after"] for event in events if event["topic"].endswith(".t")][
-        -1
-    ]
-    assert (base64.b64decode(row["geom"]), row["v"]) == (geometry(), "7"), row
+    rows = [event["value"]["payload"]["after"] for event in events if event["topic"].endswith(".t")]
+    row = rows[-1]
+    assert base64.b64decode(row["geom"]) == geometry(), row
+    assert row["v"] == "7", row
 
 
 def older_mirror():
+    """A mirror from an earlier release keeps its column types until a resync."""
     db = store(
         "CREATE TABLE a(v PRIMARY KEY, geom POINT); CREATE TABLE b(v PRIMARY KEY, geom POINT)"
     )
@@ -170,18 +182,19 @@ def older_mirror():
     )
     for table in "ab":
         db.execute(f"INSERT INTO {table} VALUES (1, ?)", [geometry()])
+
     for call, expected in [
         ("attach('app.maniac')", f"VARCHAR,{geometry().hex()}"),
         ("resync('app')", f"BIGINT,{WKB.hex()}"),
     ]:
         run(f"CALL maniac_{call}; CALL maniac_wait('app')")
         for table in "ab":
-            assert (found := run(f"SELECT typeof(v), lower(hex(geom)) FROM app.{table}")) == [
-                expected
-            ], (call, table, found)
+            rows = run(f"SELECT typeof(v), lower(hex(geom)) FROM app.{table}")
+            assert rows == [expected], (call, table, rows)
 
 
 def conversions():
+    """A mapping that only converts a column holds back no new table. One that conceals it does."""
     harmless = [
         "x::TIMESTAMP",
         'try_cast(("X") AS DECIMAL(9, 2))::double precision',
@@ -207,19 +220,22 @@ def conversions():
         "computed := {x: 'x::DATE', y: 'md5(y)'}",
         "computed := {z: 'x::DATE'}, exclude_columns := ['x']",
     ]
-    db, run = store("CREATE TABLE one(id INTEGER PRIMARY KEY, x TEXT, y TEXT)"), duckdb("SELECT 1")
+    db = store("CREATE TABLE one(id INTEGER PRIMARY KEY, x TEXT, y TEXT)")
+    run = duckdb("SELECT 1")
     for index, mapping in enumerate(mappings):
         run(
             f"CALL maniac_attach('app.maniac', schema := 'm{index}'); CALL maniac_map('m{index}', 'one', {mapping}); CALL maniac_detach('m{index}')"
         )
+
     db.execute("CREATE TABLE two(id INTEGER PRIMARY KEY, x TEXT, y TEXT)")
+
     for index, mapping in enumerate(mappings):
         run(f"CALL maniac_attach('app.maniac', schema := 'm{index}')")
         eventually(lambda: run(HAS_CAUGHT_UP) == ["true"])
         run(f"CALL maniac_detach('m{index}')")
-        assert bool(
-            run(f"FROM duckdb_tables() WHERE schema_name = 'm{index}' AND table_name = 'two'")
-        ) == (index < len(harmless)), mapping
+        tables = run(f"FROM duckdb_tables() WHERE schema_name = 'm{index}' AND table_name = 'two'")
+        is_harmless = index < len(harmless)
+        assert bool(tables) == is_harmless, mapping
 
 
 def masks():
@@ -240,8 +256,10 @@ def masks():
         run(
             f"CALL maniac_attach('{name}.maniac'); CALL maniac_map('{name}', 'users', computed := {{email: $${mask}$$}})"
         )
+
         db.execute(change)
         eventually(lambda: run(HAS_CAUGHT_UP) == ["true"])
+
         for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
             assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
         assert "email" in "".join(

@@ -19,9 +19,9 @@ fn a_terminal_shows_the_rows_copied_so_far() {
              (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count}) SELECT i, 'a note, the one of row ' || i FROM n"
         ))
         .unwrap();
+
+    // A quick copy prints nothing, so double the table until the copy takes long enough.
     let mut text = attach_on_a_terminal(&tools, directory.path());
-    // A copy that is done within a moment says nothing: however fast the machine, a larger one
-    // takes longer.
     while !text.contains(LINE) && count < 50_000_000 {
         assert!(text.contains(&count.to_string()), "{text}");
         writer
@@ -32,16 +32,16 @@ fn a_terminal_shows_the_rows_copied_so_far() {
         count *= 2;
         text = attach_on_a_terminal(&tools, directory.path());
     }
+
+    // The counts rise, and the last one is erased before the result is printed.
     let lines: Vec<&str> = text.split(LINE).skip(1).collect();
     assert!(!lines.is_empty(), "{text}");
     let rows: Vec<u64> = lines
         .iter()
         .map(|line| line.split(' ').next().unwrap().parse().unwrap())
         .collect();
-    assert!(
-        rows.is_sorted() && rows.iter().all(|rows| *rows <= count),
-        "{rows:?}"
-    );
+    assert!(rows.is_sorted(), "{rows:?}");
+    assert!(rows.iter().all(|rows| *rows <= count), "{rows:?}");
     let end = lines.last().unwrap();
     assert!(
         end.starts_with(&format!(
@@ -53,10 +53,10 @@ fn a_terminal_shows_the_rows_copied_so_far() {
     assert!(text.contains(&count.to_string()), "{text}");
 }
 
-/// What comes before the number of rows.
+/// The text that comes before the number of rows.
 const LINE: &str = "maniac: copying orders: ";
 
-/// What a terminal shows of a mirror's initial load.
+/// Attaches a mirror in DuckDB's shell, and returns all that its terminal has received.
 fn attach_on_a_terminal(tools: &Tools, directory: &Path) -> String {
     let sql = format!(
         "LOAD '{}';\nCALL maniac_attach('shop.maniac');\n",

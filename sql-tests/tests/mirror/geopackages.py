@@ -10,7 +10,8 @@ import re
 from iceberg_readers import ROOT, PyIceberg, start_duckdb
 
 GDAL = ctypes.CDLL(str(next(ROOT.glob(".venv/hosts/gdal/pyogrio.libs/libgdal*"))))
-LINE, RING = "(0 0, 1 1, 2 0)", "(0 0, 4 0, 4 4, 0 0)"
+LINE = "(0 0, 1 1, 2 0)"
+RING = "(0 0, 4 0, 4 4, 0 0)"
 LINEAR = {
     "POINT": "(3 4)",
     "LINESTRING": LINE,
@@ -39,7 +40,8 @@ def call(name, *arguments):
     """Calls a function that returns a pointer."""
     function = GDAL[name]
     function.restype = ctypes.c_void_p
-    assert (result := function(*arguments)), name
+    result = function(*arguments)
+    assert result, name
     return ctypes.c_void_p(result)
 
 
@@ -62,15 +64,17 @@ def write(file, name, kind, shapes):
 
 
 def put(layer, how, fid, text):
-    shape, feature = ctypes.c_void_p(), call("OGR_F_Create", call("OGR_L_GetLayerDefn", layer))
-    assert (
-        GDAL.OGR_G_CreateFromWkt(
-            ctypes.byref(ctypes.c_char_p(text.encode())), None, ctypes.byref(shape)
-        )
-        == 0
-    ), text
+    """Writes a feature with the WKT `text` through GDAL's function `how`, and returns its WKB."""
+    shape = ctypes.c_void_p()
+    feature = call("OGR_F_Create", call("OGR_L_GetLayerDefn", layer))
+    status = GDAL.OGR_G_CreateFromWkt(
+        ctypes.byref(ctypes.c_char_p(text.encode())), None, ctypes.byref(shape)
+    )
+    assert status == 0, text
+
     wkb = ctypes.create_string_buffer(GDAL.OGR_G_WkbSize(shape))
     GDAL.OGR_G_ExportToIsoWkb(shape, 1, wkb)
+
     GDAL.OGR_F_SetFID(feature, ctypes.c_int64(fid))
     GDAL.OGR_F_SetGeometry(feature, shape)
     assert GDAL[how](layer, feature) == 0, text
@@ -93,6 +97,7 @@ def create():
 
 
 def edit(expected, linear):
+    """Changes two features, overwrites a layer and adds one. Returns the same as create()."""
     file = call("OGROpen", b"map.gpkg", 1, None)
     linear[0] = "LINESTRING ZM (1 2 3 4, 5 6 7 8)"
     for name in b"typed", b"l_all":
@@ -106,18 +111,19 @@ def edit(expected, linear):
 
 
 def check(expected, linear):
+    """Requires that the native mirror, the lake and Iceberg have the expected geometries."""
     run(
         "CALL maniac_wait('hot'); CALL maniac_wait('cold'); CALL maniac_wait('ice'); CALL maniac_iceberg('ice')"
     )
+
     for schema in "hot", "lake.cold":
         for name, rows in expected.items():
             assert run(f"SELECT list(geom ORDER BY fid) FROM {schema}.{name}") == [(rows,)], (
                 schema,
                 name,
             )
-        assert (found := run(f"SELECT list(ST_AsText(geom) ORDER BY fid) FROM {schema}.typed")) == [
-            (linear,)
-        ], (schema, found)
+        typed = run(f"SELECT list(ST_AsText(geom) ORDER BY fid) FROM {schema}.typed")
+        assert typed == [(linear,)], (schema, typed)
     assert [row[1] for row in sorted(PyIceberg(url).read("ice", "l_all"))] == expected["l_all"]
     assert run(
         "SELECT count(stopped_tables), sum(repaired_tables + transform_errors) FROM maniac_status()"
@@ -138,4 +144,6 @@ with multiprocessing.get_context("fork").Pool(1) as writer:
     for mirror in "hot", "cold":
         run(f"CALL maniac_map('{mirror}', 'typed', computed := {{geom: 'ST_GeomFromWKB(geom)'}})")
     check(*layers)
-    check(*writer.apply(edit, layers))
+
+    layers = writer.apply(edit, layers)
+    check(*layers)

@@ -42,18 +42,20 @@ fn change(dice: &mut Dice, tables: &[&str], mismatches: bool) -> String {
     }
 }
 
+/// Applies four rounds of commits to one mirror one by one, and to two others as a backlog.
 fn run(seed: u64, steps: u64) {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
     let mut dice = Dice::seeded(seed);
-    let [mut writer, mut duckdb] =
-        [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
+    let mut writer = Session::new(Kind::Sqlite, &tools, directory.path());
+    let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     writer.open("file:shop.maniac?vfs=maniac").unwrap();
     writer.text(&format!("PRAGMA synchronous = OFF; {DEFINITIONS}"));
     duckdb.text(&format!(
         "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')",
         tools.ducklake.display()
     ));
+
     let mirrors = [
         ("single", "single", ""),
         ("batched", "batched", ""),
@@ -78,32 +80,37 @@ fn run(seed: u64, steps: u64) {
             "CALL maniac_view('{name}', 'counts', 'SELECT a, count(*) AS n FROM named_old GROUP BY a')"
         ));
     }
+
+    // The third round has clashing keys, and the fourth has values that do not fit their columns.
     for (round, tables) in [&TABLES[..2], &TABLES[..2], &TABLES[2..], &TABLES[..2]]
         .into_iter()
         .enumerate()
     {
-        let count = |duckdb: &mut Session| {
+        let batch_count = |duckdb: &mut Session| {
             duckdb.text("SELECT batches FROM maniac_status() WHERE mirror = 'batched'")
         };
-        let before: u64 = count(&mut duckdb).parse().unwrap();
+        let before: u64 = batch_count(&mut duckdb).parse().unwrap();
+
         duckdb.text("CALL maniac_pause('batched'); CALL maniac_pause('laked')");
-        for _ in 0..if round == 2 { steps / 4 } else { steps } {
+        let commits = if round == 2 { steps / 4 } else { steps };
+        for _ in 0..commits {
             let changes: String = (0..=dice.below(3))
                 .map(|_| change(&mut dice, tables, round == 3))
                 .collect();
             writer.text(&format!("BEGIN; {changes} COMMIT"));
             duckdb.text("CALL maniac_wait('single')");
         }
+
         for (name, schema, _) in &mirrors[1..] {
             duckdb.text(&format!(
                 "CALL maniac_resume('{name}'); CALL maniac_wait('{name}')"
             ));
             for table in ["numbered_old", "named_old", "clashing_old", "counts"] {
-                let ours = format!("FROM {schema}.{table}");
-                let theirs = format!("FROM single.{table}");
+                let from_backlog = format!("FROM {schema}.{table}");
+                let from_single_commits = format!("FROM single.{table}");
                 for difference in [
-                    format!("{ours} EXCEPT ALL {theirs}"),
-                    format!("{theirs} EXCEPT ALL {ours}"),
+                    format!("{from_backlog} EXCEPT ALL {from_single_commits}"),
+                    format!("{from_single_commits} EXCEPT ALL {from_backlog}"),
                 ] {
                     assert_eq!(
                         duckdb.text(&difference),
@@ -113,7 +120,8 @@ fn run(seed: u64, steps: u64) {
                 }
             }
         }
-        let batches = count(&mut duckdb).parse::<u64>().unwrap() - before;
+
+        let batches = batch_count(&mut duckdb).parse::<u64>().unwrap() - before;
         // Clashing keys and mismatches split a batch, and reload their table.
         assert!(round >= 2 || batches <= 2, "{batches} batches");
         let faults = if round >= 2 {

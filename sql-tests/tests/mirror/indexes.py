@@ -18,8 +18,12 @@ INDEXES = "indexes := ['a', 'b']"
 
 
 class Mirror:
+    """A store, and its native mirror with two secondary indexes and a view."""
+
     def __init__(self, rows):
-        self.app, self.table, self.crashes = open_store(), "t", 0
+        self.app = open_store()
+        self.table = "t"
+        self.crashes = 0
         self.app.executescript(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, spare TEXT, a INTEGER, b TEXT); "
             f"WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) "
@@ -41,10 +45,12 @@ class Mirror:
         return self.db.execute(sql).fetchall()
 
     def write(self, sql):
+        """Commits `sql` in the store, and waits for the mirror."""
         self.app.executescript(f"BEGIN; {sql}; COMMIT")
         self.run("CALL maniac_wait('shop')")
 
     def evolve(self, call, state="Done"):
+        """Starts an evolution, and requires that it ends in `state`."""
         self.run(f"CALL {call}")
         status = self.run("SELECT state, error FROM maniac_evolve_status('shop', wait := true)")
         assert status == [(state, None)], status
@@ -52,15 +58,15 @@ class Mirror:
     def check(self, indexed="ab"):
         """Moves rows into and out of the lookups' results, and compares those with SQLite."""
         self.write(f"UPDATE {self.table} SET a = (a + 1) % 10, b = 'b' || a WHERE id < 30")
+
         for column, value in ("a", 7), ("b", "'b7'"):
             lookup = f"SELECT b, id, a FROM {{}}{self.table} WHERE {column} = {value}"
-            assert (
-                sorted(self.run(lookup.format("shop.")))
-                == sorted(self.app.execute(lookup.format("")))
-                != []
-            )
+            rows = sorted(self.run(lookup.format("shop.")))
+            assert rows == sorted(self.app.execute(lookup.format("")))
+            assert rows != []
             [(_, plan)] = self.run("EXPLAIN ANALYZE " + lookup.format("shop."))
             assert ("Index Scan" in plan) == (column in indexed), plan
+
         assert sorted(self.run("FROM shop.sevens")) == sorted(
             self.app.execute(f"SELECT id FROM {self.table} WHERE a = 7")
         )
@@ -80,21 +86,22 @@ class Mirror:
 
     def survives(self, action, indexed="ab", before="ab"):
         """Runs an action while a reader still sees replaced rows, and then crashes."""
-        reader, lookup = (
-            self.db.cursor(),
-            f"SELECT id FROM shop.{self.table} WHERE a = 7 ORDER BY id",
-        )
+        reader = self.db.cursor()
+        lookup = f"SELECT id FROM shop.{self.table} WHERE a = 7 ORDER BY id"
         seen = reader.execute(f"BEGIN; {lookup}").fetchall()
         self.check(before)
+
         action()
         self.check(indexed)
         assert reader.execute(lookup).fetchall() == seen
         reader.close()
+
         self.crash()
         self.check(indexed)
 
 
 def schema_changes():
+    """The indexes survive changes of the schema, and an attach restores one that was dropped."""
     mirror = Mirror(3000)
     for sql in (
         "ALTER TABLE t RENAME spare TO old",
@@ -103,11 +110,13 @@ def schema_changes():
         "UPDATE t SET a = 0.5 WHERE id = 99",
     ):
         mirror.survives(lambda sql=sql: mirror.write(sql))
+
     mirror.write("ALTER TABLE t RENAME TO u")
     mirror.table = "u"
     mirror.survives(
         lambda: mirror.run("CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac')")
     )
+
     mirror.run(
         "CALL maniac_detach('shop'); DROP INDEX shop._maniac_secondary_0_u; CALL maniac_attach('shop.maniac')"
     )
@@ -124,16 +133,20 @@ def evolutions():
         "b",
     )
     assert mirror.run("SELECT id FROM shop.t LIMIT 1") == [(130_000,)]
+
     mirror.survives(
         lambda: mirror.evolve("maniac_evolve_rollback('shop', 't')", "RolledBack"), before="b"
     )
     assert mirror.run("SELECT has_primary_key FROM duckdb_tables() WHERE table_name = 't'") == [
         (True,)
     ]
+
     mirror.survives(lambda: mirror.evolve("maniac_evolve('shop', 't')"), "")
 
 
 def readers_without_a_mirror():
+    """A DuckDB without the extension finds the right rows in the mirror's file."""
+
     def connect():
         # A closed instance lives on until its mirrors have stopped.
         with contextlib.suppress(duckdb.ConnectionException):
@@ -144,10 +157,11 @@ def readers_without_a_mirror():
     if duckdb.__version__ < "2":
         eventually(lambda: not os.path.exists("olap0.db.wal"))
     mirror.check()
+
     mirror.db.close()
     eventually(connect).close()
-    found = duckdb.connect("olap0.db").execute("SELECT id FROM shop.t WHERE a = 7").fetchall()
-    assert sorted(found) == sorted(mirror.app.execute("SELECT id FROM t WHERE a = 7"))
+    rows = duckdb.connect("olap0.db").execute("SELECT id FROM shop.t WHERE a = 7").fetchall()
+    assert sorted(rows) == sorted(mirror.app.execute("SELECT id FROM t WHERE a = 7"))
 
 
 globals()[sys.argv[2]]()

@@ -11,6 +11,7 @@ const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// An idle mirror checks for due indexes within this time.
 const IDLE_POLL: Duration = Duration::from_secs(6);
 
+/// Opens the mirror's database, and attaches the store.
 fn duckdb(tools: &Tools, directory: &Path) -> Session {
     let mut duckdb = Session::new(Kind::Duckdb, tools, directory);
     duckdb.open("olap.db").unwrap();
@@ -39,6 +40,7 @@ fn a_mirror_with_little_lag_has_its_keys_from_the_start() {
     writer
         .run("CREATE TABLE large AS SELECT value FROM generate_series(1, 150000)")
         .unwrap();
+
     for (how, has_key) in [
         ("mode := 'streaming'", true),
         ("batch_interval := '20 ms'", true),
@@ -71,6 +73,8 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         writer.run(sql).unwrap();
         mirror.run("CALL maniac_wait('shop')").unwrap();
     };
+
+    // Neither batches of many rows nor a few small ones earn the table a key.
     for n in 0..50 {
         batch(
             &mut mirror,
@@ -97,6 +101,8 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         [false, false],
         "reading all keys has cost less"
     );
+
+    // Many small batches do, but only once the mirror is idle.
     let batches = 99;
     for number in 11..=batches {
         small_batch(&mut mirror, number);
@@ -106,11 +112,16 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
         [false, false],
         "no batch waits for an index"
     );
-    let has_keys = (0..200).any(|_| {
+    let mut has_keys = false;
+    for _ in 0..200 {
         sleep(IDLE_POLL / 20);
-        keys(&mut mirror) == [true, true]
-    });
+        has_keys = keys(&mut mirror) == [true, true];
+        if has_keys {
+            break;
+        }
+    }
     assert!(has_keys, "an idle mirror adds the keys");
+
     // What changed in the last batch before the key changes again, and the database has no
     // checkpoint when it is opened.
     let key = batches * 1000;
@@ -125,6 +136,8 @@ fn a_table_that_changes_in_small_batches_gets_its_key() {
     mirror.kill().unwrap();
     let mut mirror = duckdb(&tools, directory.path());
     assert_eq!(keys(&mut mirror), [true, true]);
+
+    // The mirror goes on with its keys.
     writer
         .run("UPDATE large SET n = -3 WHERE id % 1000 = 0; DELETE FROM keyless WHERE n % 500 = 0")
         .unwrap();

@@ -43,6 +43,7 @@ for table, condition in [('uuids', 'true'), ('filtered', 'v % 7 < 6')]:
 print(con.execute('SELECT errors, repaired_tables FROM maniac_status()').fetchone())
 "#;
 
+/// Runs the script after `settings`, and requires that no row differs and nothing was repaired.
 fn run(version: &str, settings: &str) {
     let seed = number("MANIAC_SEED", 1);
     let steps = number("MANIAC_STEPS", 6);

@@ -69,6 +69,7 @@ const STEPS: &[(&str, &str)] = &[
     ),
 ];
 
+/// Returns the first value of the query's result as a text.
 fn text(session: &mut Session, sql: &str) -> String {
     let rows = session
         .run(sql)
@@ -116,6 +117,7 @@ fn smoke_two_processes_and_duckdb_see_what_the_writer_wrote() {
         writer
             .run(step)
             .unwrap_or_else(|error| panic!("{name}: {error}"));
+
         let head = text(&mut writer, "SELECT maniac_head()");
         let written = ["items", "orders"].map(|table| rows(&mut writer, table));
         for reader in &mut readers {
@@ -130,6 +132,7 @@ fn smoke_two_processes_and_duckdb_see_what_the_writer_wrote() {
                 "{name}: what a reader sees"
             );
         }
+
         for mirror in ["shop", "shop_lake"] {
             duckdb
                 .run(&format!("CALL maniac_wait('{mirror}', version := {head})"))
@@ -144,6 +147,7 @@ fn smoke_two_processes_and_duckdb_see_what_the_writer_wrote() {
             );
         }
     }
+
     let integrity = text(&mut readers[1], "PRAGMA integrity_check");
     assert_eq!(integrity, "ok");
     duckdb.exit().unwrap();

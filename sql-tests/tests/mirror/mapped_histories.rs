@@ -28,6 +28,17 @@ const DEFINITIONS: &str = "
 /// Names of mirrors, and where their tables are.
 const MIRRORS: [(&str, &str); 2] = [("shop", "shop"), ("laked", "lake.laked")];
 
+/// How many comparisons of tables have been made.
+#[derive(Default)]
+struct Comparisons {
+    all: usize,
+    /// Those of tables that had a mapping.
+    mapped: usize,
+    /// Those of tables whose mapping no longer fitted.
+    stopped: usize,
+}
+
+/// One random history of a store and its two mirrors.
 struct Case {
     dice: Dice,
     log: Log,
@@ -35,14 +46,13 @@ struct Case {
     reader: Session,
     duckdb: Session,
     attach: [String; 2],
-    /// By table and mirror, with the version from which on they were there.
+    /// The mapping of each table in each mirror, and the version since which it has applied.
     mappings: BTreeMap<(&'static str, usize), (Mapping, i64)>,
     /// The versions that changed the schema, the first one included.
     alterations: Vec<i64>,
-    /// By table and one of these versions.
+    /// The columns of each table at each of those versions, as far as they have been read.
     columns: BTreeMap<(&'static str, i64), Vec<Column>>,
-    /// Tables compared; those of them that had a mapping; and those whose mapping did not fit.
-    compared: [usize; 3],
+    compared: Comparisons,
 }
 
 impl Case {
@@ -68,7 +78,7 @@ impl Case {
             mappings: BTreeMap::new(),
             alterations: Vec::new(),
             columns: BTreeMap::new(),
-            compared: [0; 3],
+            compared: Comparisons::default(),
         };
         case.writer.open(STORE).unwrap();
         case.writer
@@ -81,6 +91,7 @@ impl Case {
         case
     }
 
+    /// Takes `steps` random steps, and then checks both mirrors at the head.
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
             for _ in 0..1 + self.dice.below(4) {
@@ -92,24 +103,31 @@ impl Case {
                 2..=6 => self.map(mirror),
                 7 => self.kill(true),
                 8 => self.pause(mirror),
-                9 => drop(self.duck("CALL maniac_maintain('laked')")),
-                _ => drop(self.check(mirror, 0)),
+                9 => {
+                    self.duck("CALL maniac_maintain('laked')");
+                }
+                _ => {
+                    self.check(mirror, 0);
+                }
             }
         }
+
         for (mirror, (name, _)) in MIRRORS.into_iter().enumerate() {
             self.duck(&format!("CALL maniac_wait('{name}')"));
             // Commits that change nothing there leave no snapshot in a lake, which has the head's
             // rows all the same.
             let head = self.head();
-            assert!(self.check(mirror, head) == head || mirror > 0);
+            let reported = self.check(mirror, head);
+            assert!(reported == head || mirror > 0);
         }
         let status = self.duck("SELECT state, errors, repaired_tables FROM maniac_status()");
-        let right = [
+        let healthy = [
             Value::Text("Streaming".into()),
             Value::Integer("0".into()),
             Value::Integer("0".into()),
         ];
-        assert!(status.iter().all(|row| *row == right), "{status:?}");
+        assert!(status.iter().all(|row| *row == healthy), "{status:?}");
+
         for session in [&mut self.duckdb, &mut self.reader, &mut self.writer] {
             session.exit().unwrap();
         }
@@ -133,7 +151,7 @@ impl Case {
             .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// A transaction that changes some rows.
+    /// Commits a transaction that changes some rows.
     fn write(&mut self) {
         let mut statements = "BEGIN;".to_string();
         for _ in 0..1 + self.dice.below(5) {
@@ -145,7 +163,8 @@ impl Case {
                 .collect();
             let changed = self.dice.pick(&columns).clone();
             let by = self.dice.pick(&columns).clone();
-            let [new, sought] = [&changed, &by].map(|column| value(&mut self.dice, column));
+            let new = value(&mut self.dice, &changed);
+            let sought = value(&mut self.dice, &by);
             let changed = quote(&changed.name);
             let by = quote(&by.name);
             statements += &match self.dice.below(9) {
@@ -198,6 +217,7 @@ impl Case {
         self.alterations.push(head);
     }
 
+    /// Gives a random table a random mapping, directly or by an evolution that may be rolled back.
     fn map(&mut self, mirror: usize) {
         let table = *self.dice.pick(&TABLES);
         let columns = self.columns_at(table, i64::MAX);
@@ -208,6 +228,7 @@ impl Case {
             }
         };
         let call = mapping.call(MIRRORS[mirror].0, table);
+
         if self.dice.chance(50) {
             let (before, _) = self
                 .mappings
@@ -231,8 +252,9 @@ impl Case {
             }
             return;
         }
+
         if self.dice.chance(15) {
-            // Killed somewhere on its way.
+            // DuckDB is killed during the call.
             self.log.add(format!("-- duckdb: {call} -- killed"));
             self.duckdb.send(&call).unwrap();
             std::thread::sleep(Duration::from_millis(self.dice.below(60)));
@@ -244,7 +266,7 @@ impl Case {
         self.mappings.insert((table, mirror), (mapping, head));
     }
 
-    /// Has a table come to a mapping while rows change, and perhaps through a kill.
+    /// Runs an evolution while rows change, perhaps through a kill, and requires the state `end`.
     fn evolve(
         &mut self,
         mirror: usize,
@@ -266,6 +288,7 @@ impl Case {
             self.duckdb.kill().unwrap();
             self.attach_all();
         }
+
         let status =
             format!("SELECT state, error FROM maniac_evolve_status('{name}', wait := true)");
         assert_eq!(
@@ -277,6 +300,7 @@ impl Case {
         self.check(mirror, 0);
     }
 
+    /// Kills DuckDB, changes the store, and attaches both mirrors again.
     fn kill(&mut self, may_alter: bool) {
         self.log.add("-- duckdb is killed");
         self.duckdb.kill().unwrap();
@@ -287,6 +311,7 @@ impl Case {
         self.attach_all();
     }
 
+    /// Checks a paused mirror after rows and columns of the store have changed.
     fn pause(&mut self, mirror: usize) {
         let (name, _) = MIRRORS[mirror];
         self.duck(&format!("CALL maniac_pause('{name}')"));
@@ -329,29 +354,32 @@ impl Case {
     /// later.
     fn compare(&mut self, mirror: usize, least: i64) -> Result<i64, Failure> {
         let (name, schema) = MIRRORS[mirror];
-        let version = match mirror {
+        let version_query = match mirror {
             0 => format!("SELECT version FROM {schema}._maniac_state"),
             _ => content::version_in_lake(name),
         };
-        let reported = integer(&self.duckdb.run(&format!("BEGIN; {version}"))?);
+        let reported = integer(&self.duckdb.run(&format!("BEGIN; {version_query}"))?);
         self.log
             .add(format!("-- {schema} shows version {reported}"));
         let version = reported.max(least);
+
         for table in TABLES {
             let (mapping, since) = self
                 .mappings
                 .get(&(table, mirror))
                 .cloned()
                 .unwrap_or_default();
-            // One that doesn't fit shows what was there before.
-            let mut at = version;
             let has_rejects = match self
                 .duckdb
                 .run(&format!("FROM {schema}._maniac_rejects LIMIT 0"))
             {
+                Ok(_) => true,
                 Err(failure) if lacks_rejects_table(&failure) => false,
-                outcome => outcome.map(|_| true)?,
+                Err(failure) => return Err(failure),
             };
+
+            // A table whose mapping no longer fits shows the last version at which it did.
+            let mut at = version;
             let differences = loop {
                 let columns = self.columns_at(table, at);
                 match mapping.differences(table, &columns, &rows_at(table, at), schema, has_rejects)
@@ -360,16 +388,14 @@ impl Case {
                     None => at = self.altered(at) - 1,
                 }
             };
-            let found = self.duckdb.run(&differences)?;
-            let right = found[0]
-                .iter()
-                .all(|count| *count == Value::Integer("0".into()));
+            let counts = self.duckdb.run(&differences)?;
             assert!(
-                right,
-                "{schema} at version {version}, {table} at {at}: {found:?}\n{}",
+                are_zero(&counts[0]),
+                "{schema} at version {version}, {table} at {at}: {counts:?}\n{}",
                 mapping.call(name, table)
             );
-            // Any version since the table has had this form.
+
+            // Compare the history at a random version since the table has had this form.
             let since = since.max(self.altered(version));
             if at == version && since <= version {
                 let then = since + self.dice.below((version - since) as u64 + 1) as i64;
@@ -381,24 +407,21 @@ impl Case {
                     .differences_in_history(&columns, &rows, schema, then)
                     .or(in_deletes)
                 {
-                    let found = self.duckdb.run(&differences)?;
-                    let right = found[0]
-                        .iter()
-                        .all(|count| *count == Value::Integer("0".into()));
+                    let counts = self.duckdb.run(&differences)?;
                     let call = mapping.call(name, table);
                     assert!(
-                        right,
-                        "{schema} at {version}, history of {table} at {then}: {found:?}\n{call}"
+                        are_zero(&counts[0]),
+                        "{schema} at {version}, history of {table} at {then}: {counts:?}\n{call}"
                     );
                 }
             }
-            let is_mapped = self.mappings.contains_key(&(table, mirror));
-            for (count, counts) in self
-                .compared
-                .iter_mut()
-                .zip([true, is_mapped, at < version])
-            {
-                *count += usize::from(counts);
+
+            self.compared.all += 1;
+            if self.mappings.contains_key(&(table, mirror)) {
+                self.compared.mapped += 1;
+            }
+            if at < version {
+                self.compared.stopped += 1;
             }
         }
         self.duckdb.run("COMMIT")?;
@@ -406,12 +429,18 @@ impl Case {
     }
 }
 
-/// What SQLite has in a table at a version.
+fn are_zero(counts: &[Value]) -> bool {
+    counts
+        .iter()
+        .all(|count| *count == Value::Integer("0".into()))
+}
+
+/// Returns a table function with SQLite's rows of a table at a version.
 fn rows_at(table: &str, at: i64) -> String {
     format!("maniac_scan('shop.maniac', '{table}', at := {at})")
 }
 
-/// A value that the column can hold.
+/// Returns a random literal that the column can hold.
 fn value(dice: &mut Dice, column: &Column) -> String {
     if !column.in_key && dice.chance(15) {
         return "NULL".to_string();
@@ -439,7 +468,8 @@ fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
     let cases = number("MANIAC_CASES", 1);
     let steps = number("MANIAC_STEPS", 10);
     println!("mapped_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
-    let mut compared = [0; 3];
+
+    let mut compared = Comparisons::default();
     for seed in first..first + cases {
         let directory = tempfile::tempdir().unwrap();
         let mut case = Case::new(seed, directory.path());
@@ -453,11 +483,16 @@ fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
             }
             std::panic::resume_unwind(panic);
         }
-        for (all, of_case) in compared.iter_mut().zip(case.compared) {
-            *all += of_case;
-        }
+        compared.all += case.compared.all;
+        compared.mapped += case.compared.mapped;
+        compared.stopped += case.compared.stopped;
     }
-    let [all, mapped, stopped] = compared;
+
+    let Comparisons {
+        all,
+        mapped,
+        stopped,
+    } = compared;
     println!("{all} tables compared, {mapped} of them mapped, {stopped} of these stopped");
     assert!(mapped > 0);
 }

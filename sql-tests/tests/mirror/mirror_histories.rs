@@ -16,7 +16,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::content::{self, SourceContent, Terms};
 use maniac_sql_tests::histories::values::Mismatches;
 use maniac_sql_tests::histories::{Historian, Log};
-use maniac_sql_tests::{Kind, Session, Tools, Value, number};
+use maniac_sql_tests::{Failure, Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// So many versions of the source are kept in memory.
 const MAX_SOURCES: usize = 10;
 
-/// A mirror, its name and where its tables are.
+/// The name of each mirror, and the schema that has its tables.
 const MIRRORS: [(&str, &str); 3] = [
     ("shop", "shop"),
     ("laked", "lake.laked"),
@@ -44,16 +44,25 @@ struct Mirror {
     shown: i64,
 }
 
+impl Mirror {
+    fn is_running(self) -> bool {
+        self.attached && !self.paused
+    }
+}
+
+/// One random history. Its arrays have an element for each of `MIRRORS`.
 struct Case {
     tools: Tools,
     dice: Dice,
     historian: Historian,
     log: Log,
     writer: Session,
+    /// Writes to another branch, which no mirror may show.
     brancher: Session,
     reader: Session,
     duckdb: Session,
     mirrors: [Mirror; 3],
+    /// The mirrors' values of `on_mismatch`.
     policies: [&'static str; 3],
     terms: [Terms; 3],
     /// Where the tiered mirror's old files go.
@@ -62,6 +71,7 @@ struct Case {
     /// handed from one to another.
     threads: u64,
     lake_loaded: bool,
+    /// What SQLite has at the versions that were compared last.
     sources: BTreeMap<i64, Rc<SourceContent>>,
     /// Values compared.
     compared: usize,
@@ -70,6 +80,7 @@ struct Case {
 }
 
 impl Case {
+    /// Creates a store with random settings and a few tables. No mirror is attached yet.
     fn new(seed: u64, directory: &std::path::Path) -> Case {
         let tools = Tools::find();
         let mut dice = Dice::seeded(seed);
@@ -86,9 +97,10 @@ impl Case {
         writer.run(&setup).unwrap();
         let mut log = Log::default();
         log.add(setup);
+
         let all_fit = dice.chance(30);
-        let policies = [(); 3].map(|()| *dice.pick(&["null", "round", "widen", "widen"]));
-        // A comparison reads all rows.
+        let policies = std::array::from_fn(|_| *dice.pick(&["null", "round", "widen", "widen"]));
+        // Few cases have large transactions, because each comparison reads all rows.
         let large = if dice.chance(25) {
             1 + dice.below(3)
         } else {
@@ -133,6 +145,7 @@ impl Case {
             tools,
             dice,
         };
+
         for _ in 0..1 + case.dice.below(case.historian.tables as u64 / 2) {
             case.historian.create_table(&mut case.writer, &mut case.log);
         }
@@ -145,6 +158,7 @@ impl Case {
         case
     }
 
+    /// Takes `steps` random steps, and then checks the mirrors at the head and in the past.
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
             self.write();
@@ -165,15 +179,17 @@ impl Case {
                 _ => {}
             }
         }
+
         self.check_at_rest();
         self.check_the_past();
+
         self.duckdb.exit().unwrap();
         self.brancher.exit().unwrap();
         self.reader.exit().unwrap();
         self.writer.exit().unwrap();
     }
 
-    /// Some transactions.
+    /// Runs some transactions of a random kind.
     fn write(&mut self) {
         match self.dice.below(20) {
             0 => {
@@ -189,13 +205,13 @@ impl Case {
                 self.log.add("-- back on main");
             }
             3 => {
-                // Many small ones.
+                // Many small commits follow each other.
                 for _ in 0..5 + self.dice.below(60) {
                     self.historian.statement(&mut self.writer, &mut self.log, 0);
                 }
             }
             4 => {
-                // As a migration does.
+                // Most of these statements change the schema, as a migration does.
                 for _ in 0..5 + self.dice.below(25) {
                     self.historian
                         .statement(&mut self.writer, &mut self.log, 70);
@@ -223,6 +239,7 @@ impl Case {
         }
     }
 
+    /// Returns a call of `maniac_attach` with random options that suit the mirror.
     fn attach_statement(&mut self, index: usize) -> String {
         let (name, _) = MIRRORS[index];
         let dice = &mut self.dice;
@@ -265,6 +282,7 @@ impl Case {
         sql + ")"
     }
 
+    /// Attaches a mirror, or sometimes kills DuckDB during the attempt.
     fn attach(&mut self, index: usize) {
         if !self.lake_loaded {
             self.duck(&format!(
@@ -276,18 +294,14 @@ impl Case {
         }
         let sql = self.attach_statement(index);
         if self.dice.chance(10) {
-            // Killed somewhere on its way.
             self.log.add(format!("{sql} -- killed"));
             self.duckdb.send(&sql).unwrap();
             std::thread::sleep(Duration::from_millis(self.dice.below(60)));
             return self.kill();
         }
         self.duck(&sql);
-        self.mirrors[index] = Mirror {
-            attached: true,
-            paused: false,
-            ..self.mirrors[index]
-        };
+        self.mirrors[index].attached = true;
+        self.mirrors[index].paused = false;
     }
 
     fn pause_or_resume(&mut self) {
@@ -299,7 +313,7 @@ impl Case {
                     "pause"
                 };
                 self.duck(&format!("CALL maniac_{verb}('{name}')"));
-                self.mirrors[index].paused ^= true;
+                self.mirrors[index].paused = !self.mirrors[index].paused;
             }
         }
     }
@@ -312,7 +326,7 @@ impl Case {
         }
     }
 
-    /// Whatever the mirrors are at.
+    /// Kills DuckDB, whatever its mirrors are doing.
     fn kill(&mut self) {
         if self.duckdb.process_id().is_some() {
             self.log.add("-- duckdb is killed");
@@ -332,29 +346,27 @@ impl Case {
         }
     }
 
+    /// Flushes the tiered mirror if it is running, and checks that the lake is then current.
     fn flush(&mut self) {
-        let Mirror {
-            attached: true,
-            paused: false,
-            ..
-        } = self.mirrors[TIERED]
-        else {
+        if !self.mirrors[TIERED].is_running() {
             return;
-        };
+        }
         let head = self.head();
         if self.call_or_be_killed("CALL maniac_flush('tiered')") {
             let of_main = self
                 .writer
                 .run("SELECT max(version) FROM maniac_log('main')")
                 .unwrap();
-            assert!((integer(&of_main[0][0])..=head).contains(&self.check_the_lake_alone()));
+            let flushed = self.check_the_lake_alone();
+            assert!((integer(&of_main[0][0])..=head).contains(&flushed));
+
             self.write();
             self.wait(TIERED, "");
             self.check(TIERED, |_| {});
         }
     }
 
-    /// Returns whether the call has come to its end.
+    /// Runs a call, or sometimes kills DuckDB during it. Returns whether the call has finished.
     fn call_or_be_killed(&mut self, sql: &str) -> bool {
         if !self.dice.chance(20) {
             self.duck(sql);
@@ -367,7 +379,7 @@ impl Case {
         false
     }
 
-    /// What others see of the tiered mirror, and the version that it reports to them.
+    /// Checks what other clients see of the tiered mirror, and returns the version that they see.
     fn check_the_lake_alone(&mut self) -> i64 {
         self.duckdb.run("BEGIN").unwrap();
         let version = integer(
@@ -392,8 +404,8 @@ impl Case {
             .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// Waits for a mirror, as long as it comes nearer: a busy machine may take minutes for a
-    /// backlog.
+    /// Waits for a mirror as long as it makes progress, because a busy machine may take minutes for
+    /// a backlog.
     fn wait(&mut self, index: usize, arguments: &str) {
         let (name, _) = MIRRORS[index];
         let sql = format!("CALL maniac_wait('{name}'{arguments})");
@@ -409,14 +421,14 @@ impl Case {
         }
     }
 
-    /// The source at a version.
+    /// Returns what SQLite has at a version.
     fn source(&mut self, version: i64) -> Rc<SourceContent> {
         if let Some(source) = self.sources.get(&version) {
             return source.clone();
         }
         self.reader.open(&format!("{STORE}&at={version}")).unwrap();
         let source = Rc::new(content::source(&mut self.reader).unwrap());
-        // Some have thousands of rows.
+        // A version can have thousands of rows, so keep only a few.
         if self.sources.len() == MAX_SOURCES {
             self.sources.clear();
         }
@@ -424,7 +436,8 @@ impl Case {
         source
     }
 
-    /// What a mirror shows, in one transaction, and which version it says that it is.
+    /// Compares what a mirror shows in one transaction with SQLite at the version that it reports,
+    /// and returns that version.
     fn check(&mut self, index: usize, while_reading: impl FnOnce(&mut Case)) -> i64 {
         let (_, schema) = MIRRORS[index];
         self.duckdb.run("BEGIN").unwrap();
@@ -438,6 +451,7 @@ impl Case {
         let shown = content::shown(&mut self.duckdb, schema, "")
             .unwrap_or_else(|error| panic!("{schema}: {error}"));
         self.duckdb.run("COMMIT").unwrap();
+
         self.log.add(format!("-- {schema} shows version {version}"));
         assert!(
             version >= self.mirrors[index].shown,
@@ -454,6 +468,7 @@ impl Case {
         version
     }
 
+    /// Requires that `shown` equals SQLite at `version`.
     fn compare(&mut self, index: usize, version: i64, shown: &content::Shown) {
         let source = self.source(version);
         match content::differences(&source, shown, self.terms[index]) {
@@ -462,7 +477,7 @@ impl Case {
         }
     }
 
-    /// Wherever the mirrors are.
+    /// Checks a random mirror without waiting for it, sometimes while the store changes.
     fn check_in_stream(&mut self) {
         let index = self.dice.below(3) as usize;
         if self.mirrors[index].attached {
@@ -475,21 +490,18 @@ impl Case {
         }
     }
 
-    /// After some version is there.
+    /// Checks that a wait for a recent version returns only once a random mirror has reached it.
     fn check_waited(&mut self) {
         let index = self.dice.below(3) as usize;
-        let Mirror {
-            attached: true,
-            paused: false,
-            ..
-        } = self.mirrors[index]
-        else {
+        if !self.mirrors[index].is_running() {
             return;
-        };
+        }
+
         let head = self.head();
         let version = head - self.dice.below(20.min(head as u64)) as i64;
         self.write();
         self.wait(index, &format!(", version := {version}"));
+
         // Versions of other branches come to no mirror of this one.
         let of_main = self
             .writer
@@ -505,17 +517,19 @@ impl Case {
         );
     }
 
-    /// When everything is there.
+    /// Lets all mirrors catch up, and checks their tables and their status.
     fn check_at_rest(&mut self) {
         while let Some(index) = self.mirrors.iter().position(|mirror| !mirror.attached) {
             self.attach(index);
         }
         for (index, (name, _)) in MIRRORS.into_iter().enumerate() {
-            if std::mem::take(&mut self.mirrors[index].paused) {
+            if self.mirrors[index].paused {
+                self.mirrors[index].paused = false;
                 self.duck(&format!("CALL maniac_resume('{name}')"));
             }
             self.wait(index, "");
         }
+
         let head = self.head();
         for (index, (name, schema)) in MIRRORS.into_iter().enumerate() {
             let shown = content::shown(&mut self.duckdb, schema, "")
@@ -526,6 +540,7 @@ impl Case {
                 strays.is_empty(),
                 "{schema} has or lacks the tables {strays:?}"
             );
+
             let status = self.duckdb.run(&format!(
                 "SELECT state, errors, last_error, repaired_tables, widened_columns, rejected_values FROM maniac_status() WHERE mirror = '{name}'"
             ));
@@ -560,18 +575,13 @@ impl Case {
         }
     }
 
-    /// Snapshots of the lake for earlier versions.
+    /// Checks the lake's snapshots for six random earlier versions.
     fn check_the_past(&mut self) {
         let head = self.head() as u64;
         for _ in 0..6 {
             let asked = self.dice.below(head) as i64 + 1;
-            let found = self.duckdb.run(&format!("SELECT maniac_at_or_before('laked', {asked})")).and_then(|rows| {
-                let id = integer(&rows[0][0]);
-                self.duckdb
-                    .run(&format!("SELECT {id}::BIGINT, version FROM lake.laked._maniac_state AT (VERSION => {id})"))
-            });
-            let (snapshot, version) = match &found {
-                Ok(rows) => (integer(&rows[0][0]), integer(&rows[0][1])),
+            let (snapshot, version) = match self.snapshot_at_or_before(asked) {
+                Ok(snapshot_and_version) => snapshot_and_version,
                 Err(error) if error.to_string().contains("it was not mirrored yet") => continue,
                 Err(error) => panic!("snapshot of version {asked}: {error}"),
             };
@@ -582,6 +592,18 @@ impl Case {
                 Err(error) => panic!("snapshot {snapshot}, version {version}: {error}"),
             }
         }
+    }
+
+    /// Returns the id of the snapshot that the lake has for a version, and the version in it.
+    fn snapshot_at_or_before(&mut self, asked: i64) -> Result<(i64, i64), Failure> {
+        let rows = self
+            .duckdb
+            .run(&format!("SELECT maniac_at_or_before('laked', {asked})"))?;
+        let id = integer(&rows[0][0]);
+        let rows = self.duckdb.run(&format!(
+            "SELECT {id}::BIGINT, version FROM lake.laked._maniac_state AT (VERSION => {id})"
+        ))?;
+        Ok((integer(&rows[0][0]), integer(&rows[0][1])))
     }
 }
 
@@ -598,6 +620,7 @@ fn a_mirror_at_a_version_is_sqlite_at_that_version() {
     let cases = number("MANIAC_CASES", 1);
     let steps = number("MANIAC_STEPS", 12);
     println!("mirror_histories: MANIAC_SEED={first} MANIAC_CASES={cases} MANIAC_STEPS={steps}");
+
     let mut statements = 0;
     let mut compared = 0;
     let mut merged = 0;
@@ -624,8 +647,10 @@ fn a_mirror_at_a_version_is_sqlite_at_that_version() {
         compared += case.compared;
         merged += case.merged;
     }
+
     println!(
         "{statements} statements, {compared} values compared, {merged} tables read from several tiers"
     );
-    assert!(compared > 0 && (merged > 0 || cases < 6));
+    assert!(compared > 0);
+    assert!(merged > 0 || cases < 6);
 }

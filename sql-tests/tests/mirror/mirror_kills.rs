@@ -14,6 +14,7 @@ use maniac_sql_tests::{Kind, Session, SetOnDrop, Tools, Value, compare, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 const ACCOUNTS: u64 = 400;
+/// The amount with which each account starts.
 const EACH: u64 = 1000;
 
 fn rounds(default: u64) -> u64 {
@@ -39,6 +40,7 @@ fn transfer(dice: &mut Dice) -> String {
     )
 }
 
+/// Returns a query whose values are all true if `schema` shows only whole transfers.
 fn invariant(schema: &str) -> String {
     format!(
         "SELECT (SELECT sum(amount) FROM {schema}.cash) + (SELECT sum(amount) FROM {schema}.bank) = {}, \
@@ -47,6 +49,7 @@ fn invariant(schema: &str) -> String {
     )
 }
 
+/// Kills the mirror `rounds` times while transfers stream in, and checks the invariant meanwhile.
 fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: u64) {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
@@ -73,14 +76,15 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
             while !stop.load(Ordering::Acquire) {
                 let batch: String = (0..20).map(|_| transfer(&mut writers_dice)).collect();
                 writer.run(&batch).unwrap();
-                // It ends the segment, too.
+                // A collection also ends the log's active segment.
                 if writers_dice.chance(2) {
                     writer.run("SELECT maniac_gc()").unwrap();
                 }
                 committed.fetch_add(20, Ordering::AcqRel);
             }
         });
-        let ended = SetOnDrop(&stop);
+        let stop_writer = SetOnDrop(&stop);
+
         let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
         duckdb.open("olap.db").unwrap();
         let attach = attach(&tools, lake, options);
@@ -104,21 +108,17 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
                 duckdb.kill().unwrap();
             }
         }
-        drop(ended);
+
+        // Once the writer has stopped, the mirror equals the store.
+        drop(stop_writer);
         stream.join().unwrap();
         duckdb.run("CALL maniac_wait('shop')").unwrap();
         let mut reader = open(&tools, directory.path());
         assert_eq!(compare::all(&mut reader, &mut duckdb, schema).unwrap(), 3);
-        let repaired = duckdb
-            .run("SELECT repaired_tables, errors FROM maniac_status()")
-            .unwrap();
-        assert_eq!(
-            repaired,
-            [[Value::Integer("0".into()), Value::Integer("0".into())]],
-            "repaired tables, errors"
-        );
+        assert_no_repair_or_error(&mut duckdb);
         duckdb.exit().unwrap();
     });
+
     println!(
         "{} commits, {rounds} kills, {queries} queries",
         committed.into_inner()
@@ -129,6 +129,18 @@ fn stream_and_kill(test: &str, schema: &str, lake: bool, options: &str, rounds: 
     );
 }
 
+fn assert_no_repair_or_error(duckdb: &mut Session) {
+    let status = duckdb
+        .run("SELECT repaired_tables, errors FROM maniac_status()")
+        .unwrap();
+    assert_eq!(
+        status,
+        [[Value::Integer("0".into()), Value::Integer("0".into())]],
+        "repaired tables, errors"
+    );
+}
+
+/// Returns the statements that attach the mirror, and first its lake if it has one.
 fn attach(tools: &Tools, lake: bool, options: &str) -> String {
     if lake {
         format!(
@@ -178,7 +190,7 @@ fn a_lake_shows_whole_transactions_through_kills() {
     );
 }
 
-/// A transaction of a round: a new table with a row, or a change of one that is there.
+/// Returns transaction `n` of a round. It creates a table with a row, or changes an earlier one.
 fn change_schema(dice: &mut Dice, round: u64, n: u64) -> String {
     let table = format!("t_{round}_{n}");
     let other = format!("t_{round}_{}", dice.below(n.max(1)));
@@ -197,7 +209,7 @@ fn change_schema(dice: &mut Dice, round: u64, n: u64) -> String {
     }
 }
 
-/// The mirror shows the tables and rows of one version, whatever it was doing when it was killed.
+/// Requires that the mirror shows the tables and rows of one version, and returns that version.
 fn assert_whole(tools: &Tools, directory: &Path, duckdb: &mut Session, schema: &str) -> u64 {
     let shown = duckdb
         .run("SELECT applied_version FROM maniac_status()")
@@ -213,6 +225,7 @@ fn assert_whole(tools: &Tools, directory: &Path, duckdb: &mut Session, schema: &
     version.parse().unwrap()
 }
 
+/// Kills the mirror at most `longest_ms` after it has started on a backlog of schema changes.
 fn change_schema_and_kill(test: &str, schema: &str, lake: bool, longest_ms: u64, rounds: u64) {
     const TRANSACTIONS: u64 = 60;
     let tools = Tools::find();
@@ -226,38 +239,38 @@ fn change_schema_and_kill(test: &str, schema: &str, lake: bool, longest_ms: u64,
     duckdb.open("olap.db").unwrap();
     let attach = attach(&tools, lake, "");
     duckdb.run(&attach).unwrap();
+
     let mut under_way = 0;
     for round in 0..rounds {
         duckdb.run("CALL maniac_pause('shop')").unwrap();
         let before = assert_whole(&tools, directory.path(), &mut duckdb, schema);
+
         // SQLite refuses those whose table is gone.
         for n in 0..TRANSACTIONS {
             if let Err(error) = writer.run(&change_schema(&mut dice, round, n)) {
                 assert!(error.to_string().contains("no such"), "{error}");
-                drop(writer.run("ROLLBACK"));
+                let _ = writer.run("ROLLBACK");
             }
         }
+
         duckdb.run("CALL maniac_resume('shop')").unwrap();
         std::thread::sleep(Duration::from_millis(dice.below(longest_ms)));
         duckdb.kill().unwrap();
+
         duckdb
             .run(&format!("{attach}; CALL maniac_pause('shop')"))
             .unwrap_or_else(|e| panic!("round {round}: {e}"));
-        under_way +=
-            u64::from(assert_whole(&tools, directory.path(), &mut duckdb, schema) > before);
+        let after = assert_whole(&tools, directory.path(), &mut duckdb, schema);
+        if after > before {
+            under_way += 1;
+        }
         duckdb
             .run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
             .unwrap();
     }
+
     compare::all(&mut writer, &mut duckdb, schema).unwrap();
-    let repaired = duckdb
-        .run("SELECT repaired_tables, errors FROM maniac_status()")
-        .unwrap();
-    assert_eq!(
-        repaired,
-        [[Value::Integer("0".into()), Value::Integer("0".into())]],
-        "repaired tables, errors"
-    );
+    assert_no_repair_or_error(&mut duckdb);
     println!("{rounds} kills, {under_way} mirrors that had moved by the first look");
     duckdb.exit().unwrap();
 }
@@ -272,7 +285,7 @@ fn a_mirror_in_a_lake_is_killed_in_batches_of_schema_changes() {
     change_schema_and_kill("lake_schema_kills", "lake.shop", true, 800, rounds(2));
 }
 
-/// Changes of very many rows, which leave none.
+/// Changes of very many rows. The last one empties the table.
 const LARGE: [&str; 5] = [
     "UPDATE big SET n = n + id % 7, v = v || '!'",
     "DELETE FROM big WHERE id % 2 = 0",
@@ -281,7 +294,7 @@ const LARGE: [&str; 5] = [
     "DELETE FROM big",
 ];
 
-/// What one version of the tables has and hardly any other.
+/// Returns checksums of the tables, which hardly any two versions share.
 fn sums(session: &mut Session, prefix: &str) -> Vec<Vec<Value>> {
     let sql = format!(
         "SELECT (SELECT n FROM {prefix}beside), count(*), sum(id), sum(n), sum(id * n % 1000003), sum(id * length(v) % 1000003), \
@@ -292,8 +305,8 @@ fn sums(session: &mut Session, prefix: &str) -> Vec<Vec<Value>> {
         .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
-/// The version whose tables are there while no mirror is attached.
-fn left(duckdb: &mut Session, tools: &Tools, lake: bool) -> String {
+/// Returns the version that a killed mirror has left behind, without attaching it.
+fn version_left_behind(duckdb: &mut Session, tools: &Tools, lake: bool) -> String {
     let sql = if lake {
         format!(
             "{}; SELECT max((TRY_CAST(commit_extra_info AS JSON)->>'version')::BIGINT) FROM lake.snapshots()",
@@ -308,6 +321,7 @@ fn left(duckdb: &mut Session, tools: &Tools, lake: bool) -> String {
     }
 }
 
+/// Kills the mirror twice during each large transaction, and checks what it has left behind.
 fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
     const KILLS: u64 = 2;
     let rows = number("MANIAC_ROWS", 100_000);
@@ -332,11 +346,13 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
     let changes: Vec<&str> = LARGE.into_iter().chain([fill.as_str()]).collect();
     duckdb.open("olap.db").unwrap();
     duckdb.run(&attach(&tools, lake, "")).unwrap();
+
+    // Measure about how long the mirror takes for a change, to aim the kills at that time.
     writer.run(&fill).unwrap();
     let start = Instant::now();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
-    // About how long the mirror takes for a change.
     let taken = start.elapsed();
+
     let mut before_it_was_applied = 0;
     for change in (0..rounds).flat_map(|_| &changes) {
         writer
@@ -348,7 +364,8 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
         for _ in 0..KILLS {
             std::thread::sleep(taken.mul_f64(dice.below(500) as f64 / 1000.0));
             duckdb.kill().unwrap();
-            let version = left(&mut duckdb, &tools, lake);
+
+            let version = version_left_behind(&mut duckdb, &tools, lake);
             let mut then = Session::new(Kind::Sqlite, &tools, directory.path());
             then.open(&format!("{STORE}&at={version}")).unwrap();
             let expected = sums(&mut then, "");
@@ -357,7 +374,10 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
                 expected,
                 "{change}: at version {version} of {head}"
             );
-            before_it_was_applied += u64::from(version != head);
+            if version != head {
+                before_it_was_applied += 1;
+            }
+
             duckdb.exit().unwrap();
             duckdb.run(&attach(&tools, lake, "")).unwrap();
         }
@@ -368,15 +388,9 @@ fn change_much_and_kill(test: &str, schema: &str, lake: bool, rounds: u64) {
             "{change}"
         );
     }
+
     compare::all(&mut writer, &mut duckdb, schema).unwrap();
-    let repaired = duckdb
-        .run("SELECT repaired_tables, errors FROM maniac_status()")
-        .unwrap();
-    assert_eq!(
-        repaired,
-        [[Value::Integer("0".into()), Value::Integer("0".into())]],
-        "repaired tables, errors"
-    );
+    assert_no_repair_or_error(&mut duckdb);
     let kills = rounds * changes.len() as u64 * KILLS;
     println!(
         "{kills} kills in transactions of {rows} rows, {before_it_was_applied} of them before it was applied"

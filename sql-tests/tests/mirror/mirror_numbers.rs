@@ -15,7 +15,7 @@ const CASES: u64 = 2;
 const ROUNDS: u64 = 6;
 const ROWS: u64 = 12;
 
-/// Where the tables are: name of the mirror, schema, arguments.
+/// The name of each mirror, the schema that has its tables, and its arguments of the attach.
 const MIRRORS: [(&str, &str, &str); 2] = [
     ("shop", "shop", ", schema := 'shop'"),
     ("laked", "lake.laked", ", lake := 'lake', schema := 'laked'"),
@@ -27,11 +27,13 @@ fn a_mirror_shows_the_numbers_that_sqlite_shows() {
         |name: &str, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
     let first = number("MANIAC_SEED", 1);
     let cases = number("MANIAC_CASES", CASES);
+
     let mut compared = 0;
     for seed in first..first + cases {
         println!("mirror_numbers: MANIAC_SEED={seed} MANIAC_CASES=1 runs this case alone");
         compared += Case::new(seed).run();
     }
+
     println!("{compared} values compared");
     assert!(compared > 0);
 }
@@ -48,9 +50,8 @@ struct Shown {
 impl Shown {
     /// Reads what SQLite or DuckDB print; `None` for infinities and other texts.
     fn read(text: &str) -> Option<Shown> {
-        let (negative, text) = text
-            .strip_prefix('-')
-            .map_or((false, text), |rest| (true, rest));
+        let negative = text.starts_with('-');
+        let text = text.strip_prefix('-').unwrap_or(text);
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = format!("{whole}{fraction}");
@@ -68,6 +69,7 @@ impl Shown {
         )
     }
 
+    /// Removes the zeroes at both ends of the digits, so that equal numbers compare equal.
     fn normal(mut self) -> Shown {
         while self.digits.ends_with('0') {
             self.digits.pop();
@@ -81,15 +83,17 @@ impl Shown {
         self
     }
 
+    /// Returns the number of digits after the point.
     fn scale(&self) -> i64 {
         (-self.exponent).max(0)
     }
 
+    /// Returns the number of digits before the point.
     fn whole(&self) -> i64 {
         (self.digits.len() as i64 + self.exponent).max(0)
     }
 
-    /// Half away from zero.
+    /// Rounds to `scale` digits after the point, with halves away from zero.
     fn rounded(&self, scale: i64) -> Shown {
         let surplus = self.scale() - scale;
         if surplus <= 0 {
@@ -132,6 +136,7 @@ struct Column {
     types: [String; 2],
 }
 
+/// One table with random numeric columns, and its two mirrors.
 struct Case {
     dice: Dice,
     writer: Session,
@@ -170,7 +175,7 @@ impl Case {
                 "LOAD '{lake}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
             ))
             .unwrap();
-        let policies = [(); 2].map(|()| *dice.pick(&["widen", "round"]));
+        let policies = std::array::from_fn(|_| *dice.pick(&["widen", "round"]));
         let strangers = *dice.pick(&[0, 0, 0, 3]);
         Case {
             dice,
@@ -184,7 +189,9 @@ impl Case {
         }
     }
 
+    /// Runs the case, and returns how many values it has compared.
     fn run(mut self) -> usize {
+        // An initial load chooses the narrowest types.
         for _ in 0..self.dice.below(ROWS) {
             self.change();
         }
@@ -192,6 +199,8 @@ impl Case {
             self.attach(index);
             self.check_first_types(index);
         }
+
+        // The columns widen as the values change.
         for _ in 0..ROUNDS {
             for _ in 0..=self.dice.below(6) {
                 self.change();
@@ -205,6 +214,8 @@ impl Case {
         }
         self.duckdb.run("CALL maniac_maintain('laked')").unwrap();
         self.check(1);
+
+        // A new load chooses the narrowest types again, whatever the old mirror had.
         let (name, schema, _) = MIRRORS[0];
         self.duckdb
             .run(&format!(
@@ -216,6 +227,7 @@ impl Case {
             column.types[0].clear();
         }
         self.check_first_types(0);
+
         self.duckdb.exit().unwrap();
         self.writer.exit().unwrap();
         self.compared
@@ -229,7 +241,7 @@ impl Case {
         self.duckdb.run(&sql).unwrap();
     }
 
-    /// One transaction.
+    /// Commits one random change.
     fn change(&mut self) {
         let id = self.dice.below(ROWS);
         let n = self.dice.below(self.columns.len() as u64) as usize;
@@ -254,7 +266,7 @@ impl Case {
         self.writer.run(&sql).unwrap();
     }
 
-    /// A literal.
+    /// Returns a random literal, which is usually a number.
     fn value(&mut self) -> String {
         let dice = &mut self.dice;
         if dice.chance(self.strangers) {
@@ -295,28 +307,26 @@ impl Case {
         }
     }
 
-    /// What the column holds, by row.
+    /// Returns the values of column `n` by the rows' ids, without blobs.
     fn held(&mut self, n: usize) -> BTreeMap<String, Held> {
         let sql = format!(
             "SELECT id, typeof(c{n}), CAST(c{n} AS TEXT), c{n} FROM t WHERE typeof(c{n}) <> 'blob'"
         );
         let rows = self.writer.run(&sql).unwrap();
-        let held = rows.iter().map(|row| {
-            let real = if let Value::Real(real) = row[3] {
-                Some(real)
-            } else {
-                None
+        let mut values = BTreeMap::new();
+        for row in &rows {
+            let real = match row[3] {
+                Value::Real(real) => Some(real),
+                _ => None,
             };
-            (
-                row[0].to_string(),
-                Held {
-                    class: plain(&row[1]),
-                    text: plain(&row[2]),
-                    real,
-                },
-            )
-        });
-        held.collect()
+            let held = Held {
+                class: plain(&row[1]),
+                text: plain(&row[2]),
+                real,
+            };
+            values.insert(row[0].to_string(), held);
+        }
+        values
     }
 
     /// Compares the column types of an initial load with the model's, and all values.
@@ -351,6 +361,7 @@ impl Case {
         }
     }
 
+    /// Compares all values of a mirror with SQLite's, and records its column types.
     fn check(&mut self, index: usize) {
         let (_, schema, _) = MIRRORS[index];
         let described = self
@@ -369,6 +380,7 @@ impl Case {
             // Only a VARCHAR column gets a narrower type back.
             let has_narrowed = rank(&column.declared, &now) < rank(&column.declared, &before);
             assert!(!has_narrowed || before == "VARCHAR", "{what}: went back");
+
             let rounds = self.policies[index] == "round" && column.declared.starts_with("DECIMAL(");
             let rows = self
                 .duckdb
@@ -392,6 +404,7 @@ impl Case {
     }
 }
 
+/// Returns a column with a random numeric type.
 fn column(dice: &mut Dice) -> Column {
     let declared = match dice.below(8) {
         0 => "BOOLEAN".to_string(),
@@ -430,7 +443,7 @@ fn is_shown(held: &Held, shown: &str, mirror: &str, rounds: bool) -> bool {
     }
 }
 
-/// Digits before and after the point of a DECIMAL.
+/// Returns how many digits a DECIMAL type has before and after the point.
 fn digits_of(decimal: &str) -> (i64, i64) {
     let digits = decimal
         .strip_prefix("DECIMAL(")
@@ -442,7 +455,7 @@ fn digits_of(decimal: &str) -> (i64, i64) {
     (width - scale, scale)
 }
 
-/// How far a type is on the way of a column that is declared so.
+/// Ranks a mirror's type among those that a declared type can widen to. Wider types rank higher.
 fn rank(declared: &str, mirror: &str) -> (i64, i64, i64) {
     let ladder = if declared.starts_with("DECIMAL(") {
         ["", "DECIMAL", "DOUBLE", "VARCHAR", "", ""]
@@ -467,7 +480,7 @@ fn rank(declared: &str, mirror: &str) -> (i64, i64, i64) {
     (step as i64, scale, whole)
 }
 
-/// The type that a column gets which holds these values from the start.
+/// Returns the type that an initial load gives a column with these values.
 fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake: bool) -> String {
     let (fits_first, decimal_room) = match declared {
         "BOOLEAN" => ("BOOLEAN", (19, 0)),
@@ -478,6 +491,7 @@ fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake:
     if strangers {
         return "VARCHAR".to_string();
     }
+
     let is_decimal = declared.starts_with("DECIMAL(");
     let numbers = held.iter().filter(|held| held.class != "null");
     let shown: Option<Vec<Shown>> = numbers
@@ -490,6 +504,8 @@ fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake:
         .map(|held| held.text.parse::<i64>().unwrap().unsigned_abs())
         .max()
         .unwrap_or(0);
+
+    // Find the digits before and after the point of a DECIMAL that holds all numbers, if any does.
     let decimal = shown.and_then(|shown| {
         let shown: Vec<Shown> = shown
             .into_iter()
@@ -505,36 +521,39 @@ fn narrowest(declared: &str, held: &[Held], strangers: bool, rounds: bool, lake:
         let whole = most(Shown::whole);
         let scale = most(Shown::scale).max(decimal_room.1);
         let room = decimal_room.0.max(whole).min(38 - scale);
-        (scale <= 38 && room >= whole).then_some((whole, room, scale))
+        (scale <= 38 && room >= whole).then_some((room, scale))
     });
-    let double = largest <= 1 << 53;
+    let fits_double = largest <= 1 << 53;
     if is_decimal {
         return match decimal {
-            Some((_, whole, scale)) => format!("DECIMAL({},{scale})", whole + scale),
-            None if double => "DOUBLE".to_string(),
+            Some((whole, scale)) => format!("DECIMAL({},{scale})", whole + scale),
+            None if fits_double => "DOUBLE".to_string(),
             None => "VARCHAR".to_string(),
         };
     }
+
+    // Other columns take the first type that fits, from their declared one on.
     let ladder = [
         (
             "BOOLEAN",
             !reals && integers().all(|held| held.text == "0" || held.text == "1"),
         ),
         ("BIGINT", !reals),
-        ("DOUBLE", double),
+        ("DOUBLE", fits_double),
         (
             "HUGEINT",
-            !lake && decimal.is_some_and(|(.., scale)| scale == 0),
+            !lake && decimal.is_some_and(|(_, scale)| scale == 0),
         ),
     ];
     let steps = ladder.iter().skip_while(|(name, _)| *name != fits_first);
     match (steps.clone().find(|(_, fits)| *fits), decimal) {
         (Some((name, _)), _) => name.to_string(),
-        (None, Some((_, whole, scale))) => format!("DECIMAL({},{scale})", whole + scale),
+        (None, Some((whole, scale))) => format!("DECIMAL({},{scale})", whole + scale),
         (None, None) => "VARCHAR".to_string(),
     }
 }
 
+/// Returns a value as a text, without quotes.
 fn plain(value: &Value) -> String {
     match value {
         Value::Text(text) => text.clone(),

@@ -55,8 +55,9 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
     duckdb.run(&format!("{lake} {attach}")).unwrap();
 
     for round in 0..number("MANIAC_ROUNDS", 10) {
-        let away = dice.below(4) == 0;
-        if away {
+        // The store changes, in some rounds while the mirrors are detached.
+        let is_detached = dice.below(4) == 0;
+        if is_detached {
             duckdb
                 .run("CALL maniac_detach('shop'); CALL maniac_detach('laked');")
                 .unwrap();
@@ -74,12 +75,14 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
                 .run(&format!("ALTER TABLE {table} ADD COLUMN {column}{round} INTEGER DEFAULT 'none'; ALTER TABLE {table} DROP COLUMN {column}{round};"))
                 .unwrap();
         }
-        if away {
+        if is_detached {
             duckdb.run(attach).unwrap();
         }
         duckdb
             .run("CALL maniac_wait('shop'); CALL maniac_wait('laked');")
             .unwrap();
+
+        // A mirror's table has the values that fit, and its rejects have the others.
         for schema in ["shop", "lake.laked"] {
             for (name, _, key) in TABLES {
                 let fitting = "coalesce(CASE typeof(n) WHEN 'integer' THEN n END, '-')";
@@ -87,36 +90,41 @@ fn a_mirror_and_its_rejects_have_what_the_source_has() {
                     &mut writer,
                     &format!("SELECT k || '/' || p || '/' || {fitting} || '/' || s FROM {name}"),
                 );
-                let got = texts(
+                let actual = texts(
                     &mut duckdb,
                     &format!(
                         "SELECT k || '/' || p || '/' || coalesce(n::VARCHAR, '-') || '/' || s FROM {schema}.{name}"
                     ),
                 );
-                assert_eq!(got, expected, "round {round}: {schema}.{name}");
+                assert_eq!(actual, expected, "round {round}: {schema}.{name}");
+
                 let expected = texts(
                     &mut writer,
                     &format!(
                         "SELECT {key} || ' ' || typeof(n) || ' ' || n FROM {name} WHERE typeof(n) NOT IN ('integer', 'null')"
                     ),
                 );
-                let got = texts(
+                let actual = texts(
                     &mut duckdb,
                     &format!(
                         "SELECT key::VARCHAR || ' ' || value_type || ' ' || value FROM {schema}._maniac_rejects WHERE table_name = '{name}' AND column_name = 'n'"
                     ),
                 );
-                assert_eq!(got, expected, "round {round}: rejects of {schema}.{name}");
+                assert_eq!(
+                    actual, expected,
+                    "round {round}: rejects of {schema}.{name}"
+                );
             }
             let widened = "SELECT sum(widened_columns + errors)::VARCHAR FROM maniac_status()";
             assert_eq!(texts(&mut duckdb, widened), ["0"], "round {round}");
         }
     }
+
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }
 
-/// A change of a random table; keys are few, so that rows are met again.
+/// Returns a change of a random table. There are few keys, so that rows change repeatedly.
 fn change(dice: &mut Dice) -> String {
     let table = TABLES[dice.below(TABLES.len() as u64) as usize].0;
     let k = dice.below(12);
@@ -143,7 +151,7 @@ fn change(dice: &mut Dice) -> String {
     }
 }
 
-/// The only column of a query's rows, in a stable order.
+/// Returns the only column of a query's rows, sorted.
 fn texts(session: &mut Session, query: &str) -> Vec<String> {
     let rows = session
         .run(query)

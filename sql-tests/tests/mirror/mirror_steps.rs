@@ -181,6 +181,7 @@ fn mirrors_equal_the_source_after_every_step() {
         }
     };
     compare_both(&mut writer, &mut duckdb, "the initial load");
+
     for (index, (name, step)) in STEPS.iter().enumerate() {
         match between(index) {
             Between::Nothing => {}
@@ -196,19 +197,21 @@ fn mirrors_equal_the_source_after_every_step() {
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         match between(index) {
             Between::Nothing => {}
-            Between::Detached => drop(
+            Between::Detached => {
                 duckdb
                     .run(attach)
-                    .unwrap_or_else(|error| panic!("{name}: {error}")),
-            ),
+                    .unwrap_or_else(|error| panic!("{name}: {error}"));
+            }
             Between::Killed => {
                 duckdb
                     .run(&format!("{lake} {attach}"))
                     .unwrap_or_else(|error| panic!("{name}: {error}"));
             }
         }
+
         compare_both(&mut writer, &mut duckdb, name);
     }
+
     duckdb.exit().unwrap();
     writer.exit().unwrap();
 }

@@ -16,14 +16,18 @@ fn a_pause_directly_after_a_resume_returns() {
         .unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.run("CALL maniac_attach('shop.maniac')").unwrap();
+
     let rows = duckdb
         .run(&"CALL maniac_pause('shop'); CALL maniac_resume('shop'); ".repeat(ROUNDS))
         .unwrap();
+
     let paused = rows
         .iter()
         .filter(|row| row[1] == Value::Text("Paused".into()))
         .count();
     assert_eq!(paused, ROUNDS);
+
+    // The mirror still follows the store.
     writer.run("INSERT INTO t VALUES (2)").unwrap();
     duckdb.run("CALL maniac_wait('shop')").unwrap();
     assert_eq!(

@@ -52,6 +52,8 @@ SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUE
 
 
 class Store:
+    """A source, with a method for each event. The other kinds of source derive from it."""
+
     name = store = "shop.maniac"
 
     def __init__(self, branch, exists=False):
@@ -125,22 +127,31 @@ class Store:
 
 
 class File(Store):
-    name, store = "shop.db", "shop.db.maniac"
+    """A plain SQLite file, and the store that captures it."""
+
+    name = "shop.db"
+    store = "shop.db.maniac"
 
     def create(self):
         self.application(f"PRAGMA journal_mode = WAL; {SCHEMA}", ".backup older.db")
         maniac("follow", self.name, "--once")
 
     def application(self, *statements):
+        """Runs statements in a SQLite without the extension, and returns the rows."""
         return subprocess.check_output(
             ["sqlite3", "-cmd", ".timeout 60000", self.name, *statements], text=True
         ).split()
 
     def write(self, sql):
-        self.application(sql) if self.branch == "main" else super().write(sql)
+        if self.branch == "main":
+            self.application(sql)
+        else:
+            super().write(sql)
 
     def rows(self):
-        return self.application("SELECT id, v FROM t") if self.branch == "main" else super().rows()
+        if self.branch == "main":
+            return self.application("SELECT id, v FROM t")
+        return super().rows()
 
     def restore(self):
         self.application(".restore older.db")
@@ -151,7 +162,8 @@ class File(Store):
         os.rename("older.db", self.name)
 
     def reset(self):
-        maniac("revert", self.name, maniac_json("log", self.name, "-n", 1)[0]["version"], "--apply")
+        version = maniac_json("log", self.name, "-n", 1)[0]["version"]
+        maniac("revert", self.name, version, "--apply")
 
     def migration(self):
         self.application("ALTER TABLE t ADD COLUMN note TEXT")
@@ -161,6 +173,8 @@ class File(Store):
 
 
 class Bucket(Store):
+    """A store that consumers read through its backup at a URL."""
+
     def start(self):
         self.name = f"file://{os.getcwd()}/shop"
         maniac("backup", self.store, self.name, "--replace")
@@ -174,11 +188,14 @@ class Bucket(Store):
 
 
 class Cluster(Store):
+    """A store that consumers read from a cluster of one node."""
+
     port = None
 
     def start(self):
         self.port = self.port or free_port()
-        self.name, self.node = f"maniac://127.0.0.1:{self.port}", sqlite(self.store)
+        self.name = f"maniac://127.0.0.1:{self.port}"
+        self.node = sqlite(self.store)
         self.node(
             f"""SELECT maniac_cluster_create('{{"id": 1, "listen": "127.0.0.1:{self.port}"}}')"""
         )
@@ -187,6 +204,7 @@ class Cluster(Store):
         self.node.close()
 
     def refound(self, change):
+        """Stops the cluster, calls `change` on a backup, and founds a new cluster from that."""
         maniac("backup", self.store, "next")
         self.close()
         os.rename(self.store, "abandoned")
@@ -202,6 +220,8 @@ class Cluster(Store):
 
 
 class RunningMirror:
+    """A mirror that stays attached during the event."""
+
     def __init__(self, source):
         self.attach = (
             f"CALL maniac_attach('{source.name}', branch := '{source.branch}', schema := 'm'"
@@ -237,11 +257,16 @@ class RestartedMirror(RunningMirror):
 
 
 class Replica:
+    """A read-only SQLite connection to the source's URL."""
+
     def __init__(self, source):
-        self.open = lambda: sqlite(
-            source.name, f"&mode=ro&maniac_read=linearizable&branch={source.branch}"
-        )
+        self.source = source
         self.shell = self.open()
+
+    def open(self):
+        return sqlite(
+            self.source.name, f"&mode=ro&maniac_read=linearizable&branch={self.source.branch}"
+        )
 
     def rows(self):
         try:
@@ -258,6 +283,8 @@ class Replica:
 
 
 class Publisher:
+    """A process of `maniac publish` that writes events to a file."""
+
     def __init__(self, source):
         self.source = source
         self.start()
@@ -276,15 +303,21 @@ class Publisher:
         self.process = subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True)
 
     def published(self):
+        """Returns the rows that result from the events so far."""
         rows = {}
         for line in pathlib.Path("events.jsonl").read_text().split("\n")[:-1]:
-            if (event := json.loads(line))["topic"].endswith(".t") and (change := event["value"]):
-                if change["op"] == "t":
-                    rows.clear()
-                elif change["op"] == "d":
-                    del rows[event["key"]["id"]]
-                else:
-                    rows[event["key"]["id"]] = change["after"]["v"]
+            event = json.loads(line)
+            if not event["topic"].endswith(".t"):
+                continue
+            change = event["value"]
+            if not change:
+                continue
+            if change["op"] == "t":
+                rows.clear()
+            elif change["op"] == "d":
+                del rows[event["key"]["id"]]
+            else:
+                rows[event["key"]["id"]] = change["after"]["v"]
         return [f"{key}|{value}" for key, value in sorted(rows.items())]
 
     def rows(self):
@@ -317,6 +350,7 @@ def outcome(consumer):
 
 
 def check_cell(kind, event, stack):
+    """Takes one kind of source through one event, and checks each consumer."""
     name = kind.__name__.lower()
     os.environ.update(MANIAC_CACHE_DIR=os.path.abspath("cache"), MANIAC_LOG="off")
     os.environ.pop("MANIAC_KEYFILE", None)
@@ -326,28 +360,30 @@ def check_cell(kind, event, stack):
     source = stack.enter_context(
         contextlib.closing(kind("live" if event in ON_A_BRANCH else "main"))
     )
-    consumers = [RunningMirror, RestartedMirror, Publisher] + [Replica] * ("://" in source.name)
+    consumer_kinds = [RunningMirror, RestartedMirror, Publisher]
+    if "://" in source.name:
+        consumer_kinds.append(Replica)
     consumers = [
-        stack.enter_context(contextlib.closing(consumer(source))) for consumer in consumers
+        stack.enter_context(contextlib.closing(consumer_kind(source)))
+        for consumer_kind in consumer_kinds
     ]
     source.write("UPDATE t SET v = 0")
     assert [consumer.rows() for consumer in consumers] == [["1|0"]] * len(consumers)
+
     getattr(source, event)()
     # These commits take a new history past the version numbers that the consumers have.
     source.write(
         "".join(f"INSERT INTO t(id, v) VALUES ({key}, {key});" for key in range(2, 10))
         + "DELETE FROM t WHERE id = 9"
     )
+
     for consumer in consumers:
         is_restarted = isinstance(consumer, RestartedMirror)
-        must_refuse = (
-            name in REFUSING[event]
-            or name == "cluster"
-            and event in REFOUNDING
-            and not is_restarted
-        )
+        is_refounded = name == "cluster" and event in REFOUNDING
+        must_refuse = name in REFUSING[event] or (is_refounded and not is_restarted)
         rows, refusal = outcome(consumer)
-        assert (rows, bool(refusal)) == (source.rows(), must_refuse), (consumer, rows, refusal)
+        assert rows == source.rows(), (consumer, rows, refusal)
+        assert bool(refusal) == must_refuse, (consumer, rows, refusal)
         # Two commits to a plain file may become one version.
         if is_restarted and name != "file":
             assert consumer.deleted == ["9"] or "the history h lacks" in consumer.warnings, (
@@ -356,9 +392,9 @@ def check_cell(kind, event, stack):
 
 
 def check(kind, events=()):
-    events = events or (
-        REFUSING if os.environ.get("MANIAC_STRIDE") == "1" else SAMPLE[kind.__name__]
-    )
+    """Checks a kind of source with these events. MANIAC_EVENTS replaces them."""
+    if not events:
+        events = REFUSING if os.environ.get("MANIAC_STRIDE") == "1" else SAMPLE[kind.__name__]
     for event in os.environ.get("MANIAC_EVENTS", "").split() or events:
         print(kind.__name__, event, flush=True)
         os.mkdir(event)
@@ -380,18 +416,18 @@ def retained_history():
             source.write(
                 "INSERT INTO t VALUES (3, 3); SELECT maniac_checkpoint(); UPDATE t SET v = 4"
             )
+
+            # The history gets the versions that were committed while the mirror was detached.
             shutil.rmtree("cache")
-            assert (mirror.rows(), sorted(mirror.deleted), mirror.warnings) == (
-                source.rows(),
-                ["1", "2"],
-                "NULL",
-            ), vars(mirror)
+            assert mirror.rows() == source.rows(), vars(mirror)
+            assert sorted(mirror.deleted) == ["1", "2"], vars(mirror)
+            assert mirror.warnings == "NULL", vars(mirror)
             mirror.close()
+
+            # A new mirror can query those versions.
             shutil.rmtree("cache")
-            version, other = (
-                maniac_json("tag", source.store)[0]["version"] + 2,
-                RunningMirror(source),
-            )
+            version = maniac_json("tag", source.store)[0]["version"] + 2
+            other = RunningMirror(source)
             assert other.shell(
                 f"FROM maniac_query_at('m', 'SELECT v FROM t WHERE id = 9', at := {version})"
             ) == ["2"]
@@ -399,6 +435,7 @@ def retained_history():
 
 
 def switched_link():
+    """When a symbolic link is switched to another store, its consumers refuse to continue."""
     for name in "one", "two":
         maniac("sql", name, "--create", f"{SCHEMA}; UPDATE t SET v = {ord(name[0])}")
     os.environ["MANIAC_LOG"] = "off"
@@ -409,11 +446,14 @@ def switched_link():
         contextlib.closing(Publisher(source)) as publisher,
     ):
         assert mirror.rows() == publisher.rows() == source.rows()
+
         os.symlink("two", "next")
         os.rename("next", Store.name)
+
         for consumer in mirror, publisher:
             rows, refusal = outcome(consumer)
-            assert refusal and rows == source.rows()
+            assert refusal
+            assert rows == source.rows()
 
 
 def names():
@@ -440,6 +480,8 @@ def names():
             assert ("give name (--name)" if kind is Cluster else '"topic":"shop.') in published, (
                 published
             )
+
+    # A name that is no source gets the same advice everywhere.
     for name, advice in (
         ("file:x.maniac?vfs=maniac", "give only x.maniac"),
         ("https://host/x", "scheme https"),
@@ -453,14 +495,12 @@ def names():
             assert advice in maniac(*command, code=1), command
         for function in "attach", "attach_all", "log":
             call = f"LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_{function}('{name}')"
-            assert (
-                advice
-                in subprocess.run(
-                    [ROOT / ".venv/tools/duckdb", "-unsigned", "-c", call],
-                    capture_output=True,
-                    text=True,
-                ).stderr
-            ), call
+            shell_run = subprocess.run(
+                [ROOT / ".venv/tools/duckdb", "-unsigned", "-c", call],
+                capture_output=True,
+                text=True,
+            )
+            assert advice in shell_run.stderr, call
 
 
 run_case(

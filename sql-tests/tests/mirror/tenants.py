@@ -27,7 +27,7 @@ ORDERS = (
 
 
 class Failure(Exception):
-    pass
+    """DuckDB has printed something other than rows."""
 
 
 class DuckDB:
@@ -54,16 +54,19 @@ class DuckDB:
         self(f"LOAD '{DIST}/maniac.duckdb_extension'; {setup}")
 
     def __call__(self, sql):
+        """Runs `sql`, and returns its rows or raises Failure."""
         print(f"{sql};\n.print @@", file=self.process.stdin, flush=True)
         lines = []
         while (line := self.process.stdout.readline()) != "@@\n":
             assert line, f"DuckDB has ended at {sql}: {lines}"
-            lines += [line] if line.strip() else []
+            if line.strip():
+                lines.append(line)
         if not all(line.startswith("{") for line in lines):
             raise Failure(sql + "\n" + "".join(lines))
         return [tuple(json.loads(line).values()) for line in lines]
 
     def fails(self, sql, *texts):
+        """Requires that `sql` fails with all of `texts` in its message."""
         try:
             self(sql)
         except Failure as error:
@@ -90,6 +93,7 @@ class DuckDB:
             ) from None
 
     def threads(self):
+        """Returns the names of the process's threads."""
         return subprocess.getoutput(
             f"cat /proc/{self.process.pid}/task/*/comm 2>/dev/null"
         ).splitlines()
@@ -100,10 +104,12 @@ class DuckDB:
 
     def close(self):
         self.process.stdin.close()
-        assert self.process.stdout.read() == "" and self.process.wait() in (0, 1)
+        assert self.process.stdout.read() == ""
+        assert self.process.wait() in (0, 1)
 
 
 def open_tenant(path):
+    """Connects to a plain file, to a store, or to a branch that is written as STORE@BRANCH."""
     pathlib.Path(path).parent.mkdir(exist_ok=True)
     if path.endswith(".db"):
         return connect(path)
@@ -112,11 +118,13 @@ def open_tenant(path):
 
 
 def write(path, script):
+    """Runs `script` in a connection of its own."""
     with contextlib.closing(open_tenant(path)) as db:
         db.executescript(f"PRAGMA synchronous = OFF; {script}")
 
 
 def health(url):
+    """Returns the status code of the dashboard's health check."""
     with contextlib.closing(
         http.client.HTTPConnection(urllib.parse.urlsplit(url).netloc)
     ) as connection:
@@ -125,10 +133,14 @@ def health(url):
 
 
 def stores():
+    """A set of tenants follows stores that appear, break and vanish, and takes a mirror's calls."""
     for name in "acme", "it's a.b":
         write(f"tenants/{name}.maniac", ORDERS)
     pathlib.Path("tenants/junk.maniac").mkdir()
-    db, attach = DuckDB(), "CALL maniac_attach_all('tenants/*.maniac', combine := true)"
+    db = DuckDB()
+    attach = "CALL maniac_attach_all('tenants/*.maniac', combine := true)"
+
+    # A broken tenant is reported, and does not stop the others.
     states = [("acme", "Streaming"), ("it's a.b", "Streaming"), ("junk", "Error")]
     for _ in range(2):
         assert [(row[1], row[4].replace("CatchingUp", "Streaming")) for row in db(attach)] == states
@@ -137,6 +149,8 @@ def stores():
     write("tenants/acme.maniac", "UPDATE orders SET amount = 11")
     db.fails("CALL maniac_wait('tenants')", "1 of the tenants", "junk")
     assert db("FROM tenants__acme.orders") == [(1, 11)]
+
+    # It joins the combined views once it is a store, although its columns differ.
     write(
         "tenants/junk.maniac",
         "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount REAL, tenant TEXT);"
@@ -148,11 +162,14 @@ def stores():
     write("tenants/acme.maniac", "INSERT INTO orders VALUES (2, 9007199254740993)")
     db("CALL maniac_wait('tenants')")
     db.fails("SELECT sum(amount) FROM tenants.orders", "DOUBLE cannot hold")
+
+    # A tenant that vanishes leaves the combined views, and keeps its tables.
     shutil.rmtree("tenants/junk.maniac")
     db.reaches("SELECT view_name FROM duckdb_views() WHERE schema_name = 'tenants'", [("orders",)])
     db.reaches("SELECT max(amount) FROM tenants.orders", [(9007199254740993,)])
     assert db("SELECT count(*) FROM tenants__junk.orders") == [(1,)]
 
+    # The calls work on the whole set, and on one tenant.
     db("CALL maniac_pause('tenants')")
     write("tenants/acme.maniac", "DELETE FROM orders WHERE id = 2")
     db.fails("CALL maniac_wait('tenants__acme')", "paused")
@@ -188,6 +205,7 @@ def restart():
     views = "SELECT view_name FROM duckdb_views() WHERE view_name LIKE 'of%' ORDER BY 1"
     DuckDB(attach).kill()
     write("tenants/b.maniac", "DROP VIEW of_b; UPDATE orders SET amount = 11")
+
     db = DuckDB("ALTER TABLE tenants__c.orders ALTER amount TYPE DOUBLE USING 0")
     # The shell prints a warning about its own log.
     with contextlib.suppress(Failure):
@@ -202,6 +220,7 @@ def restart():
         ("c", 10),
     ]
     db.reaches(views, [("of_a",), ("of_c",)])
+
     # A later attach does not use that listing.
     write("tenants/a.maniac", "CREATE VIEW of_later AS SELECT id FROM orders")
     db.reaches(views, [("of_a",), ("of_c",), ("of_later",)])
@@ -213,6 +232,7 @@ def restart():
 
 
 def errors():
+    """Wrong arguments, clashing names and a missing directory give errors that say what to do."""
     write("tenants/a.maniac", ORDERS)
     db = DuckDB()
     for arguments, text in [
@@ -225,6 +245,8 @@ def errors():
         ("'tenants/a.maniac', branches := '*', branch := 'main'", "leave branch"),
     ]:
         db.fails(f"CALL maniac_attach_all({arguments})", text)
+
+    # An attached set keeps its options and its name, and has no versions.
     db("CALL maniac_attach_all('tenants/*.maniac', combine := true)")
     db("CALL maniac_attach_all('tenants/*.maniac')")
     db.fails("CALL maniac_attach_all('tenants/*.maniac', combine := false)", "combine is true")
@@ -232,35 +254,44 @@ def errors():
         "CALL maniac_attach('tenants/a.maniac', schema := 'tenants')", "a set of tenants named"
     )
     db.fails("CALL maniac_wait('tenants', version := 1)", "its own versions")
+
+    # Two tenants whose names differ only in case cannot both be mirrored.
     write("tenants/A.maniac", ORDERS)
     db.fails("CALL maniac_wait('tenants')", "would share a schema")
     db.fails("FROM tenants.orders", "of the tenant A", "add WHERE tenant <> 'A'")
     others = "SELECT tenant FROM tenants.orders WHERE tenant <> 'A'"
     assert db(others) == [("a",)]
+
+    # The tenants stay while their directory is missing.
     os.rename("tenants", "moved")
     db.reaches(
         "SELECT error_kind NOT NULL FROM maniac_tenants() WHERE tenant IS NULL", db("SELECT true")
     )
     assert db(others) == [("a",)]
+
     db("SET enable_external_access = false")
     db.fails("CALL maniac_attach_all('moved/*')", "enable_external_access")
     db.close()
 
 
 def mappings():
+    """A tenant's own configuration replaces the common one, and a wrong one stops only it."""
     for name in "abc":
         write(f"tenants/{name}.maniac", ORDERS)
     write("tenants/d.maniac", "CREATE TABLE other(x)")
     pathlib.Path("all.toml").write_text('[tables.orders]\nexclude_columns = ["amount"]\n')
     pathlib.Path("b.toml").write_text('[tables.orders]\nrename = { amount = "total" }\n')
     pathlib.Path("c.toml").write_text("[tables.orders\n")
+
     db = DuckDB(
         "CALL maniac_attach_all('tenants/*.maniac', combine := true, config := 'all.toml', "
         "tenant_config := '{tenant}.toml')"
     )
+
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("c",), ("d",)]
     working = "FROM tenants.orders WHERE tenant NOT IN ('c', 'd') ORDER BY ALL"
     assert db(working) == [("a", 1, None), ("b", 1, 10)]
+
     os.remove("c.toml")
     db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'})")
     db.reaches(
@@ -280,14 +311,20 @@ def combined_rows():
         "CALL maniac_attach('other.maniac', schema := 'tenants__b'); CALL maniac_detach('tenants__b');"
         "CALL maniac_attach_all('tenants/*.maniac', combine := true)"
     )
+
+    # The schema of tenant b belongs to another store.
     assert db("SELECT tenant FROM maniac_tenants() WHERE state = 'Error'") == [("b",)]
     db.fails("SELECT count(*) FROM tenants.orders", "of the tenant b", "add WHERE tenant <> 'b'")
     others = "SELECT tenant FROM tenants.orders WHERE tenant <> 'b' ORDER BY ALL"
     assert db(others) == [("a",), ("c",)]
+
+    # The schema of tenant c is gone.
     shutil.rmtree("tenants/b.maniac")
     db("CALL maniac_detach('tenants__c'); DROP SCHEMA tenants__c CASCADE")
     db.fails("FROM tenants.orders WHERE tenant <> 'b'", "of the tenant c")
     db.reaches("SELECT tenant FROM tenants.orders WHERE tenant <> 'c'", [("a",)])
+
+    # The mapping of tenant a no longer fits.
     db(
         "CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'}); CALL maniac_wait('tenants')"
     )
@@ -305,7 +342,8 @@ def neighbours():
         "CALL maniac_attach_all('tenants/*', threads := 1, mode := 'streaming', on_mismatch := 'error')"
     )
     write("tenants/failing.maniac", "INSERT INTO orders VALUES (2, 'text')")
-    locked, is_done = open_tenant("tenants/locked.db"), threading.Event()
+    locked = open_tenant("tenants/locked.db")
+    is_done = threading.Event()
     locked.executescript("BEGIN EXCLUSIVE; UPDATE orders SET amount = 11")
 
     def write_nonstop():
@@ -315,12 +353,14 @@ def neighbours():
 
     writer = threading.Thread(target=write_nonstop, daemon=True)
     writer.start()
+
     for amount in range(5):
         write("tenants/quiet.maniac", f"UPDATE orders SET amount = {amount}")
         db.reaches('SELECT amount FROM "tenants__quiet.maniac".orders', [(amount,)])
     db.reaches("SELECT state FROM maniac_tenants() WHERE tenant = 'failing.maniac'", [("Error",)])
     locked.execute("COMMIT")
     db.reaches('SELECT amount FROM "tenants__locked.db".orders', [(11,)])
+
     # The store that a deleted file leaves is no tenant.
     os.remove("tenants/locked.db")
     db.reaches("SELECT count(*) FROM maniac_tenants()", [(3,)])
@@ -333,25 +373,26 @@ def many(suffix, count):
     """More tenants than connections, open stores and descriptors. Commits wake the closed ones."""
     paths = [f"tenants/{number:03}{suffix}" for number in range(count)]
     for number, path in enumerate(paths):
-        write(
-            path, ("PRAGMA journal_mode = WAL;" if suffix == ".db" and number % 4 else "") + ORDERS
-        )
+        uses_wal = suffix == ".db" and number % 4 != 0
+        write(path, ("PRAGMA journal_mode = WAL;" if uses_wal else "") + ORDERS)
     # While the application has a connection, the -wal and -shm files exist.
     applications = [open_tenant(path) for path in paths if suffix == ".db"]
     for application in applications:
         application.execute("SELECT count(*) FROM orders").fetchall()
+
     db = DuckDB("ATTACH ':memory:' AS memory", open_files=600)
     db(f"CALL maniac_attach_all('tenants/*{suffix}', database := 'memory', combine := true)")
     assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
     threads = db.threads()
     assert len(threads) < (56 if suffix == ".db" else 16) + os.cpu_count(), sorted(threads)
-    eventually(
-        lambda: (
-            not any(
-                "tenants/000" in path and ".maniac" in path for path in open_paths(db.process.pid)
-            )
+
+    def is_first_store_open():
+        return any(
+            "tenants/000" in path and ".maniac" in path for path in open_paths(db.process.pid)
         )
-    )
+
+    eventually(lambda: not is_first_store_open())
+
     for path in paths:
         write(path, "UPDATE orders SET amount = 20")
     db.reaches("SELECT sum(amount)::BIGINT FROM memory.tenants.orders", [(20 * count,)])
@@ -366,6 +407,7 @@ def many(suffix, count):
 
 
 def many_stores():
+    """Idle stores are closed, and a mirror notices if one was replaced meanwhile."""
     db, paths = many(".maniac", 48)
 
     # A closed store is restored from a backup, and gets another history of the same length.
@@ -380,6 +422,7 @@ def many_stores():
     for name in os.listdir(paths[0]):
         os.rename(f"{paths[0]}/{name}", f"old-{name}")
     shutil.copytree("backup.maniac", paths[0], dirs_exist_ok=True)
+
     db("CALL maniac_resume('tenants__000')")
     db.fails("CALL maniac_wait('tenants__000')", "maniac_resync")
     db("CALL maniac_resync('tenants__000')")
@@ -388,11 +431,13 @@ def many_stores():
 
 
 def many_files():
+    """Idle plain files are closed, and are reopened when they change."""
     db, _ = many(".db", 80)
     db.close()
 
 
 def branches():
+    """The branches of a store or a bucket are tenants, which come and go with their branches."""
     write(
         "./saas.maniac",
         ORDERS + "; SELECT maniac_branch_create('tenant_a'), maniac_branch_create('other')",
@@ -401,6 +446,7 @@ def branches():
         f"{LAKE}; CALL maniac_attach_all('saas.maniac', branches := 'tenant_*', lake := 'lake', "
         "combine := true, threads := 1)"
     )
+
     write("./saas.maniac", "SELECT maniac_branch_create('tenant_b')")
     write("./saas.maniac@tenant_b", "UPDATE orders SET amount = 20")
     db.reaches("FROM saas.orders ORDER BY ALL", [("a", 1, 10), ("b", 1, 20)])
@@ -413,11 +459,12 @@ def branches():
         [(version,)] = other.execute("SELECT max(version) FROM maniac_log")
     db(f"CALL maniac_wait('saas__a', version := {version})")
 
-    # One poll of a bucket makes all of its branches current.
     url = pathlib.Path("bucket").absolute().as_uri()
-    upload = lambda: write(
-        "./saas.maniac", f"SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()"
-    )
+
+    def upload():
+        write("./saas.maniac", f"SELECT maniac_remote('{url}'); SELECT maniac_wait_remote()")
+
+    # One poll of a bucket makes all of its branches current.
     write("./saas.maniac", "SELECT maniac_branch_create('tenant_c')")
     upload()
     db(
@@ -432,6 +479,7 @@ def branches():
             ("a", amount),
             ("c", amount),
         ]
+
     os.rename("bucket", "moved")
     db.fails("CALL maniac_wait('cloud')", "has no store", url)
     db.close()
@@ -441,14 +489,17 @@ class RandomTenant:
     """A tenant that changes its rows and tables, and that can be made unreadable."""
 
     def __init__(self, rng, name, path):
-        self.rng, self.name, self.path, self.names, self.is_broken = rng, name, path, 0, False
+        self.rng = rng
+        self.name = name
+        self.path = path
+        self.names = 0
+        self.is_broken = False
         self.hidden = f"hidden-{name}"
-        write(
-            path,
-            rng.choice(["PRAGMA journal_mode = WAL", "SELECT 1"])
-            if path.endswith(".db")
-            else "SELECT 1",
-        )
+
+        if path.endswith(".db"):
+            write(path, rng.choice(["PRAGMA journal_mode = WAL", "SELECT 1"]))
+        else:
+            write(path, "SELECT 1")
         self.change()
 
     def contents(self):
@@ -465,13 +516,17 @@ class RandomTenant:
             }
 
     def change(self):
-        rng, tables = self.rng, self.contents()
+        """Creates a table, or changes some rows and sometimes the schema."""
+        rng = self.rng
+        tables = self.contents()
         free = [name for name in ("t0", "t1", "t2") if name not in tables]
         if free and (not tables or rng.random() < 0.1):
-            return write(
+            write(
                 self.path,
                 f"CREATE TABLE {rng.choice(free)}(id INTEGER PRIMARY KEY, v {rng.choice(['INTEGER', 'TEXT'])})",
             )
+            return
+
         table = rng.choice(sorted(tables))
         columns = tables[table][0]
         self.names += 1
@@ -484,19 +539,21 @@ class RandomTenant:
         schema_changes += [
             f"ALTER TABLE {table} RENAME {name} TO c{self.names}" for name in columns[2:3]
         ]
-        row_change = lambda: rng.choice(
-            [
-                f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, {rng.randrange(999)})",
-                f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, NULL), ({rng.randrange(20)}, 1)",
-                f"UPDATE {table} SET {rng.choice(columns[1:])} = {rng.randrange(999)} WHERE id % 3 = {rng.randrange(3)}",
-                f"DELETE FROM {table} WHERE id % 7 = {rng.randrange(7)}",
-            ]
-        )
+
+        def row_change():
+            return rng.choice(
+                [
+                    f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, {rng.randrange(999)})",
+                    f"REPLACE INTO {table}(id, v) VALUES ({rng.randrange(20)}, NULL), ({rng.randrange(20)}, 1)",
+                    f"UPDATE {table} SET {rng.choice(columns[1:])} = {rng.randrange(999)} WHERE id % 3 = {rng.randrange(3)}",
+                    f"DELETE FROM {table} WHERE id % 7 = {rng.randrange(7)}",
+                ]
+            )
+
         statements = [row_change() for _ in range(rng.randint(1, 5))]
-        write(
-            self.path,
-            ";".join(statements + ([rng.choice(schema_changes)] if rng.random() < 0.3 else [])),
-        )
+        if rng.random() < 0.3:
+            statements.append(rng.choice(schema_changes))
+        write(self.path, ";".join(statements))
 
     def toggle(self):
         """Moves the tenant away, and sometimes leaves garbage in its place. Or puts it back."""
@@ -513,8 +570,11 @@ class RandomTenant:
 def check_equal(db, tenants, is_settled):
     """Compares each readable tenant with SQLite, and the combined views if all are readable."""
     combined = {}
-    for tenant in (tenant for tenant in tenants if not tenant.is_broken):
-        contents, name = tenant.contents(), f"tenants__{tenant.name}"
+    for tenant in tenants:
+        if tenant.is_broken:
+            continue
+        contents = tenant.contents()
+        name = f"tenants__{tenant.name}"
         schema = f'"{name}"'
         tables = f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}' AND table_name[1] = 't' ORDER BY 1"
         expected = {tables: [(table,) for table in sorted(contents)]}
@@ -528,6 +588,7 @@ def check_equal(db, tenants, is_settled):
             if not is_settled:
                 db.reaches(sql, rows)
             assert db(sql) == rows, (sql, db(sql), rows)
+
     if is_settled:
         views = db("SELECT view_name FROM duckdb_views() WHERE schema_name = 'tenants' ORDER BY 1")
         assert views == [(table,) for table in sorted(combined)], views
@@ -535,12 +596,12 @@ def check_equal(db, tenants, is_settled):
             assert db(f"SELECT tenant, id FROM tenants.{table} ORDER BY 1, 2") == [
                 row[:2] for row in rows
             ], table
+
             # Beside numbers, the texts of other tenants cannot be read.
             if {int, str} <= {type(v) for _, _, v in rows}:
                 db.fails(f"SELECT max(v) FROM tenants.{table}", "is VARCHAR")
-            has_texts = db(f"SELECT column_type FROM (DESCRIBE SELECT v FROM tenants.{table})") == [
-                ("VARCHAR",)
-            ]
+            column_type = db(f"SELECT column_type FROM (DESCRIBE SELECT v FROM tenants.{table})")
+            has_texts = column_type == [("VARCHAR",)]
             refused = {""} | {
                 tenant for tenant, _, v in rows if isinstance(v, str) and not has_texts
             }
@@ -553,7 +614,9 @@ def check_equal(db, tenants, is_settled):
 
 
 def simulation():
-    rng, tenants = random.Random(SEED), []
+    """Each readable tenant equals SQLite, through random changes, outages and kills."""
+    rng = random.Random(SEED)
+    tenants = []
     print(f"MANIAC_SEED={SEED}", file=sys.stderr)
     os.mkdir("tenants")
     attach = f"CALL maniac_attach_all('tenants/*', combine := true, threads := {rng.randint(1, 3)})"
@@ -566,9 +629,11 @@ def simulation():
     # More tenants than can be open at once.
     for _ in range(36):
         add()
+
     for round_number in range(int(os.environ.get("MANIAC_ROUNDS", 2))):
         for _ in range(50):
-            tenant, choice = rng.choice(tenants), rng.random()
+            tenant = rng.choice(tenants)
+            choice = rng.random()
             if choice < 0.03:
                 add()
             elif choice < 0.05:
@@ -578,6 +643,7 @@ def simulation():
                 tenant.toggle()
             else:
                 tenant.change()
+
         if round_number % 2 == 0:
             check_equal(db, tenants, is_settled=False)
             # The kill meets batches and loads.

@@ -146,10 +146,12 @@ class Tenants(DatabaseFile):
 
 
 def call(target, arguments):
+    """Returns the statement that attaches the target with these arguments."""
     return f"CALL {target.function}({', '.join(arguments)})"
 
 
 def refusal_of(shell, sql):
+    """Returns the message with which `sql` must fail."""
     try:
         rows = shell(sql)
     except Refusal as refusal:
@@ -183,6 +185,7 @@ def check_mirror(shell, target, source, batch_size):
 
 @contextlib.contextmanager
 def new_day(name, target, source):
+    """Adds orders, and yields a new DuckDB process in the new directory `name`."""
     source.write(ADD_ORDERS)
     os.mkdir(name)
     with contextlib.chdir(name), contextlib.closing(target.open()) as shell:
@@ -190,6 +193,7 @@ def new_day(name, target, source):
 
 
 def live_through_days(target, source):
+    """Attaches the mirror with all options, then with none, with one changed and with all again."""
     options = COMMON_OPTIONS + target.options
     is_url = "://" in source.location
     relative = source.location if is_url else f"../{os.path.basename(source.location)}"
@@ -263,11 +267,13 @@ INVALID_TIER_OPTIONS = [
 
 
 def check_with_command(settings, code):
+    """Returns the output of `maniac serve --check` for a mirror with these settings."""
     pathlib.Path("serve.toml").write_text(f"[[mirror]]\nstore = 'sales.maniac'\n{settings}\n")
     return maniac("serve", "serve.toml", "--check", code=code)
 
 
 def invalid_options():
+    """`maniac serve --check` and `maniac_attach` refuse the same options with the same reasons."""
     Store()
     lake = "lake = 'served.ducklake'"
     check_with_command("options = { batch_size = 1 }", code=0)
@@ -297,9 +303,11 @@ def hot_rows():
             shell = stack.enter_context(contextlib.closing(Tiers().open()))
             options = "schema := 'shop', lake := 'lake', tiered := true, hot_for := '1 day'"
             shell(f"CALL maniac_attach('{source.location}', {options})")
+
             source.write(ADD_ORDERS)
             shell("CALL maniac_wait('shop'); CALL maniac_flush('shop')")
             shell("CALL maniac_maintain('shop')")
+
             hot = (
                 "SELECT rows FROM maniac_tiers('shop') WHERE tier = 'hot' AND table_name = 'orders'"
             )
@@ -311,6 +319,7 @@ def cluster_log():
     os.environ.update(MANIAC_CACHE_DIR=os.path.abspath("cache"), MANIAC_LOG="off")
     with contextlib.closing(Cluster()) as source, contextlib.closing(duckdb()) as shell:
         source.write(ADD_ORDERS)
+
         kinds = "SELECT kind FROM maniac_log('{}') WHERE contains(kind, 'not replicated')"
         (omission,) = shell(kinds.format(source.location))
         assert "read them in a node's store" in omission, omission

@@ -5,7 +5,7 @@ use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
 const MIRRORS: [&str; 2] = ["olap.shop", "lake.laked"];
 
-/// As the benchmark declares them, keys included.
+/// The tables with their columns and keys, as the benchmark declares them.
 const TABLES: &[(&str, &str)] = &[
     (
         "customer",
@@ -49,8 +49,8 @@ const TABLES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The queries, each answered by DuckDB's own tables and then by the mirrors. Rows are compared as
-/// multisets: where two are equal in what a query orders by, it leaves their order open.
+/// Requires that the mirrors answer each query as DuckDB's own tables do. Rows are compared as
+/// multisets, because a query leaves the order of rows that tie open.
 fn compare_queries(duckdb: &mut Session, when: &str) {
     let answer = |duckdb: &mut Session, schema: &str, query: usize| {
         let rows = duckdb.run(&format!("USE {schema}; PRAGMA tpch({query})"));
@@ -72,7 +72,7 @@ fn compare_queries(duckdb: &mut Session, when: &str) {
     }
 }
 
-/// The types of the DECIMAL columns, and the sum of the prices of the orders.
+/// Requires that the orders' prices are still DECIMAL(15,2), and have the right sum.
 fn assert_decimals(duckdb: &mut Session, when: &str) {
     let sum = |schema: &str| {
         format!("SELECT typeof(sum(o_totalprice)), sum(o_totalprice) FROM {schema}.orders")
@@ -97,7 +97,7 @@ fn assert_decimals(duckdb: &mut Session, when: &str) {
         duckdb.run("SELECT sum(widened_columns), sum(rejected_values), sum(rounded_values) FROM maniac_status()");
     assert_eq!(
         widened.unwrap(),
-        [[(); 3].map(|()| Value::Integer("0".into()))],
+        [["0", "0", "0"].map(|digits| Value::Integer(digits.into()))],
         "{when}: widened, rejected, rounded"
     );
 }
@@ -108,6 +108,8 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
     let directory = tempfile::tempdir().unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();
+
+    // Generate the data in DuckDB, and import it into the store.
     duckdb
         .run(&format!(
             "LOAD '{}'; ATTACH 'own.db' AS own; USE own; CALL dbgen(sf = 0.01); USE olap;",
@@ -127,6 +129,8 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
             .run(&format!(".import --csv {table}.csv {table}"))
             .unwrap();
     }
+
+    // Both mirrors load it.
     duckdb
         .run(&format!(
             "LOAD '{}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files'); CALL maniac_attach('shop.maniac'); \
@@ -139,6 +143,7 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
     assert_decimals(&mut duckdb, "copied");
     compare_queries(&mut duckdb, "copied");
 
+    // SQLite's floating-point arithmetic changes all prices.
     for amount in ["1", "0.1"] {
         let update = format!("SET o_totalprice = o_totalprice + {amount}");
         let when = format!("{amount} more for all orders");
@@ -149,17 +154,17 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
         assert_decimals(&mut duckdb, &when);
         compare_queries(&mut duckdb, &when);
     }
-    // Such as 173665.46999999997, which SQLite's shell shows as 173665.47.
-    let crooked = sqlite
+    // Many prices are now like 173665.46999999997, which SQLite's shell shows as 173665.47.
+    let has_inexact_prices = sqlite
         .run("SELECT count(*) > 1000 FROM orders WHERE o_totalprice <> round(o_totalprice, 2)")
         .unwrap();
     assert_eq!(
-        crooked,
+        has_inexact_prices,
         [[Value::Integer("1".into())]],
         "prices with more digits than two"
     );
 
-    // Row by row, and many of them: the mirrors follow these.
+    // These changes touch a small share of the rows, which the mirrors apply one by one.
     for price in ["l_extendedprice * 1.1", "l_extendedprice / 3 + 0.07"] {
         let share = "l_orderkey % 50 = 7";
         sqlite
@@ -175,6 +180,7 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
         .run("DELETE FROM own.orders WHERE o_orderkey % 100 = 3")
         .unwrap();
     duckdb.run(&format!("{wait}; USE olap")).unwrap();
+
     for mirror in MIRRORS {
         assert_eq!(
             compare::all(&mut sqlite, &mut duckdb, mirror).unwrap(),
@@ -182,6 +188,7 @@ fn the_queries_answer_as_duckdbs_own_tables_do() {
         );
     }
     assert_decimals(&mut duckdb, "after rows were followed");
+
     duckdb.exit().unwrap();
     sqlite.exit().unwrap();
 }
