@@ -2,13 +2,14 @@
 //! change all over, the lake is flushed and compacted, and rows and files move between the tiers.
 //! The same holds for a reader of the lake alone.
 //!
-//! `MANIAC_ROUNDS` sets how many times 100 transactions there are.
+//! `MANIAC_ROUNDS` sets the number of rounds, each of 100 transactions.
 
 use maniac_sql_tests::{Kind, Session, Tools};
 
 const ACCOUNTS: u64 = 5000;
 
-/// A payment is in its table and taken from an account, or neither.
+/// Returns a round's transactions. Each records a payment and takes it from an account, and every
+/// fifth also refunds the oldest one, so that the total never changes.
 fn payments(round: u64) -> String {
     let payment = |n: u64| {
         let account = n * 7919 % ACCOUNTS + 1;
@@ -31,8 +32,8 @@ fn payments_and_balances_add_up_in_every_query() {
     let rounds = std::env::var("MANIAC_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
-    let [mut sqlite, mut duckdb] =
-        [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
+    let mut sqlite = Session::new(Kind::Sqlite, &tools, directory.path());
+    let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
     let tables = format!(
         "PRAGMA synchronous = OFF; CREATE TABLE payments(id INTEGER PRIMARY KEY, account INTEGER, amount INTEGER); \
@@ -58,8 +59,9 @@ fn payments_and_balances_add_up_in_every_query() {
             .unwrap_or_else(|error| panic!("{sql}: {error}"))[0][0]
             .to_string()
     };
-    let mut moves = std::collections::BTreeSet::new();
+    let mut tier_states = std::collections::BTreeSet::new();
     for round in 0..rounds {
+        // Read the total while the payments commit.
         sqlite.send(&payments(round)).unwrap();
         for schema in ["shop", "lake.shop", "shop", "shop"] {
             let sum = format!(
@@ -73,17 +75,19 @@ fn payments_and_balances_add_up_in_every_query() {
             );
         }
         sqlite.receive().unwrap();
-        // The rest continues by itself; this makes sure of some of it on any machine.
+
+        // Rows also move by themselves, but these calls ensure some moves on any machine.
         if round % 10 == 9 {
             value("SELECT count(*) FROM maniac_flush('shop')");
             value("SELECT count(*) FROM maniac_maintain('shop')");
         }
-        moves.insert(value(
+        tier_states.insert(value(
             "SELECT string_agg(parts, '' ORDER BY parts) FROM shop._maniac_tiers",
         ));
     }
-    println!("the views were seen in {} states", moves.len());
-    assert!(moves.len() as u64 > rounds / 10);
+
+    println!("the views were seen in {} states", tier_states.len());
+    assert!(tier_states.len() as u64 > rounds / 10);
     assert_eq!(
         value("SELECT sum(compacted_bytes) > 0 FROM maniac_tiers('shop')"),
         "true"

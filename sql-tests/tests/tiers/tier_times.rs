@@ -9,14 +9,14 @@
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools, compare, number};
 
-/// With the ends of their definitions. Both have the same columns.
+/// The tables, each with the end of its definition. Both have the same columns.
 const TABLES: [(&str, &str); 2] = [
     ("texts", "PRIMARY KEY (a))"),
     ("pairs", "PRIMARY KEY (b, a)) WITHOUT ROWID"),
 ];
 const TIMES: [&str; 2] = ["day", "moment"];
 
-/// Mostly around the ages that are asked for.
+/// Returns NULL or a call of `function`, mostly for a time near one of the limits of `hot_for`.
 fn time(dice: &mut Dice, function: &str) -> String {
     let days = dice.pick(&[-400, -11, -10, -9, -2, -1, 0, 3]);
     if dice.chance(10) {
@@ -26,6 +26,7 @@ fn time(dice: &mut Dice, function: &str) -> String {
     }
 }
 
+/// Returns a random change of a few rows.
 fn change(dice: &mut Dice) -> String {
     let (table, _) = dice.pick(&TABLES);
     let a = dice.below(20);
@@ -45,16 +46,19 @@ fn change(dice: &mut Dice) -> String {
     }
 }
 
+/// Returns the statements that attach the mirror with random rules for its tiers.
 fn attach(dice: &mut Dice, tools: &Tools) -> String {
-    let ages = TABLES.iter().filter_map(|(table, _)| {
+    let mut age_columns = Vec::new();
+    for (table, _) in TABLES {
         let column = dice.pick(&TIMES);
-        dice.chance(80).then(|| format!("{table}: '{column}'"))
-    });
-    let ages = ages.collect::<Vec<_>>().join(", ");
-    let ages = if ages.is_empty() {
-        ages
+        if dice.chance(80) {
+            age_columns.push(format!("{table}: '{column}'"));
+        }
+    }
+    let ages = if age_columns.is_empty() {
+        String::new()
     } else {
-        format!(", age_column := {{{ages}}}")
+        format!(", age_column := {{{}}}", age_columns.join(", "))
     };
     let season = if dice.chance(20) {
         ", keep_hot := {texts: 'n = 3'}"
@@ -83,8 +87,8 @@ fn run(seed: u64, steps: u64) -> u64 {
     let mut dice = Dice::seeded(seed);
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
-    let [mut sqlite, mut duckdb] =
-        [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &tools, directory.path()));
+    let mut sqlite = Session::new(Kind::Sqlite, &tools, directory.path());
+    let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     let changes =
         |dice: &mut Dice, count: u64| (0..count).map(|_| change(dice)).collect::<String>();
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
@@ -103,6 +107,7 @@ fn run(seed: u64, steps: u64) -> u64 {
         .unwrap();
     duckdb.open("olap.db").unwrap();
     duckdb.run(&attach(&mut dice, &tools)).unwrap();
+
     let mut cooled = 0;
     for step in 0..steps {
         let mut statements = changes(&mut dice, 6);
@@ -112,6 +117,8 @@ fn run(seed: u64, steps: u64) -> u64 {
                 &format!("ALTER TABLE {table} ADD COLUMN more_{step} INT DEFAULT {step};");
         }
         sqlite.run(&statements).unwrap();
+
+        // The mirror is flushed, maintained, attached with other rules, or killed in a flush.
         let call = match dice.below(12) {
             0..=2 => "CALL maniac_flush('shop')".to_string(),
             3 => "CALL maniac_maintain('shop')".to_string(),
@@ -125,10 +132,11 @@ fn run(seed: u64, steps: u64) -> u64 {
             _ => "SELECT 1".to_string(),
         };
         println!("{statements}\n-- {call}");
-        // Changes continue beside it.
+        // More changes commit during the call.
         sqlite.send(&changes(&mut dice, 3)).unwrap();
         duckdb.run(&call).unwrap();
         sqlite.receive().unwrap();
+
         duckdb.run("CALL maniac_wait('shop')").unwrap();
         for (table, _) in TABLES {
             let compared =
@@ -143,6 +151,7 @@ fn run(seed: u64, steps: u64) -> u64 {
         let merged = "SELECT count(*) FROM duckdb_views() WHERE schema_name = 'shop' AND sql LIKE '%ANTI JOIN%'";
         cooled += value(merged).parse::<u64>().unwrap();
     }
+
     duckdb.exit().unwrap();
     sqlite.exit().unwrap();
     cooled
