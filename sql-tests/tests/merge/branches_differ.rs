@@ -10,6 +10,7 @@ const SCHEMA: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT, b INTEGER);
      INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000) SELECT i, 'row ' || i, i FROM n; \
      INSERT INTO words SELECT 'k' || id, id FROM t WHERE id % 3 = 0;";
 
+/// Runs `sql`, and returns its rows with a space after each value and `|` between the rows.
 fn text(session: &mut Session, sql: &str) -> String {
     let rows = session
         .run(sql)
@@ -24,6 +25,7 @@ fn text(session: &mut Session, sql: &str) -> String {
         .join("|")
 }
 
+/// Commits a random change to one of the tables.
 fn write(session: &mut Session, dice: &mut Dice) {
     let n = dice.below(2500);
     let m = dice.below(40) + 1;
@@ -47,7 +49,7 @@ fn write(session: &mut Session, dice: &mut Dice) {
         .unwrap_or_else(|error| panic!("{sql}: {error}"));
 }
 
-/// The keys of the rows that differ, as SQL finds them and as `maniac_diff` does.
+/// Checks that SQL and `maniac_diff` find the same keys of rows that differ.
 fn check_difference(session: &mut Session) {
     for (table, key) in [("t", "id"), ("words", "k"), ("notes", "_rowid_")] {
         let one = format!("SELECT {key} AS k, * FROM main.{table}");
@@ -80,13 +82,17 @@ fn smoke_differences_changesets_and_merges_agree_with_sql() {
     main.run("ATTACH 'file:shop.maniac?vfs=maniac&branch=dev' AS dev")
         .unwrap();
     let mut dev = open("dev");
+
     for round in 0..12 {
+        // Both branches change, and their difference is right after each commit.
         let start = text(&mut main, "SELECT maniac_head()");
         for _ in 0..=dice.below(6) {
             write(&mut main, &mut dice);
             write(&mut dev, &mut dice);
             check_difference(&mut main);
         }
+
+        // A copy of the round's first state catches up through the round's changeset.
         let copy = format!("copy{round}");
         text(
             &mut main,
@@ -111,17 +117,23 @@ fn smoke_differences_changesets_and_merges_agree_with_sql() {
             "{copy}"
         );
         copied.exit().unwrap();
+
+        // In every third round, a merge in each direction makes the branches equal.
         if round % 3 == 2 {
-            let way = if dice.below(2) == 0 { "ours" } else { "theirs" };
-            text(&mut main, &format!("SELECT maniac_merge('dev', '{way}')"));
+            let policy = if dice.below(2) == 0 { "ours" } else { "theirs" };
+            text(
+                &mut main,
+                &format!("SELECT maniac_merge('dev', '{policy}')"),
+            );
             text(&mut dev, "SELECT maniac_merge('main')");
             assert_eq!(
                 text(&mut main, "SELECT count(*) FROM maniac_diff('main', 'dev')").trim(),
                 "0",
-                "round {round}, {way}"
+                "round {round}, {policy}"
             );
         }
     }
+
     for session in [&mut main, &mut dev] {
         assert_eq!(text(session, "PRAGMA integrity_check").trim(), "ok");
         for table in TABLES {

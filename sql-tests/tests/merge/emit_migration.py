@@ -5,6 +5,7 @@ import sys
 
 
 def django():
+    """Writes two Django migrations, and prints their SQL."""
     import django
     from django.conf import settings
     from django.core.management import call_command
@@ -28,18 +29,21 @@ def django():
         (folder / f"m{n}.py").write_text(
             f"{head}    dependencies = {[('shop', 'm0')] * n}\n    operations = [{text}]\n"
         )
+
     sys.path.insert(0, ".")
     settings.configure(
         INSTALLED_APPS=["shop"],
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
     )
     django.setup()
+
     call_command("sqlmigrate", "shop", "m0")
     print("-- next")
     call_command("sqlmigrate", "shop", "m1")
 
 
 def alembic():
+    """Prints the SQL of two migrations in Alembic's offline mode."""
     import sqlalchemy as sa
     from alembic.migration import MigrationContext
     from alembic.operations import Operations
@@ -49,6 +53,7 @@ def alembic():
             dialect_name="sqlite", opts={"as_sql": True, "literal_binds": True}
         )
     )
+
     books = op.create_table(
         "books",
         sa.Column("id", sa.Integer, primary_key=True),
@@ -57,6 +62,7 @@ def alembic():
     )
     op.execute("CREATE TABLE alembic_version (version_num VARCHAR(32) NOT NULL PRIMARY KEY)")
     print("-- next")
+
     op.execute(books.update().where(books.c.price.is_(None)).values(price="0"))
     with op.batch_alter_table("books", copy_from=books) as batch:
         batch.alter_column("price", type_=sa.Integer, nullable=False)

@@ -17,6 +17,7 @@ from following import duckdb, fails, maniac, run_case, value
 
 
 def write(branch, sql, store="s"):
+    """Runs `sql` on a branch through a connection of its own."""
     with contextlib.closing(open_store(store, branch)) as db:
         db.executescript(sql)
 
@@ -27,12 +28,23 @@ def collect(db):
 
 
 def size(pattern):
+    """Returns the total size of the files that match `pattern`."""
     return sum(file.stat().st_size for file in pathlib.Path().glob(pattern))
 
 
+def open_copy(kind, name):
+    """Opens the tag or the branch `name` in the store of one kind of history."""
+    if kind == "tags":
+        return open_store(kind, parameters=f"&at={name}")
+    return open_store(kind, name)
+
+
 def pages_are_shared():
+    """Eight branches or tags take less than three times the space of one, however they arose."""
     for kind in "forks", "first_checkpoint", "tags", "old_forks", "resets", "erasure":
-        main, names, versions = open_store(kind), [f"b{n}" for n in range(8)], []
+        main = open_store(kind)
+        names = [f"b{n}" for n in range(8)]
+        versions = []
         main.executescript(
             f"CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t SELECT i, 100, randomblob(900) FROM {numbers(1000)}"
         )
@@ -58,29 +70,24 @@ def pages_are_shared():
             for n in 7, 0, 3, 5, 1, 6, 2, 4:
                 call(main, "checkpoint")
                 call(main, "branch_create", names[n], "main", versions[n])
-        readers = [
-            open_store(kind, parameters=f"&at={name}") if kind == "tags" else open_store(kind, name)
-            for name in names
-        ]
+        readers = [open_copy(kind, name) for name in names]
         contents = [dump(db) for db in readers]
+
         if kind == "erasure":
             call(main, "erase", versions[0])
         collect(main)
+
         copies = size(f"{kind}.maniac/chunks/*.pack") / (value(main, "PRAGMA page_count") * 4096)
         assert copies < 2.8, (kind, copies)
         for name, content in zip(names, contents):
-            assert_same(
-                open_store(kind, parameters=f"&at={name}")
-                if kind == "tags"
-                else open_store(kind, name),
-                content,
-                kind,
-            )
+            assert_same(open_copy(kind, name), content, kind)
         assert_sound(main)
 
 
 def dropped_branches_are_forgotten():
-    main, sizes = open_store(), []
+    """The catalog does not grow with dropped branches, and keeps the merge bases in use."""
+    main = open_store()
+    sizes = []
     main.executescript(
         "CREATE TABLE t(id INTEGER PRIMARY KEY); SELECT maniac_branch_create('stale'); SELECT maniac_branch_create('shared')"
     )
@@ -92,15 +99,20 @@ def dropped_branches_are_forgotten():
     )
     orphan = open_store(branch="task-0")
     assert rows(orphan, "SELECT * FROM t") == []
+
+    # Ninety short-lived branches leave the catalog small.
     for n in range(90):
         call(main, "branch_create", f"task-{n + 1}")
         write(f"task-{n}", f"INSERT INTO t VALUES ({n})")
         assert call(main, "merge", f"task-{n}")["rows"] == 1
+
         call(main, "branch_drop", f"task-{n}")
         if n % 30 == 29:
             collect(main)
             sizes.append(size("s.maniac/catalog/*"))
     assert sizes[-1] < min(sizes[0] + 100, 1500), sizes
+
+    # A connection to a forgotten branch fails, and a base on a dropped branch still serves.
     fails(lambda: rows(orphan, "SELECT * FROM t"), "")
     assert "has been dropped" in call(orphan, "last_error")
     assert call(main, "merge", "stale")["ancestor"] == base
@@ -109,6 +121,7 @@ def dropped_branches_are_forgotten():
 
 
 def resets():
+    """A reset gives a branch the rows and schema of another one, and keeps its own history."""
     main = open_store()
     main.executescript("""CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t VALUES (1, 1, 1), (2, 2, 2);
         SELECT maniac_branch_create('preview'); SELECT maniac_branch_create('other')""")
@@ -120,11 +133,13 @@ def resets():
         "ALTER TABLE t RENAME b TO c",
         "DROP TABLE t",
     )
+
     for mistake in mistakes:
         for has_moved in False, True:
             call(preview, "reset", "main")
             preview.executescript(mistake)
-            spoilt, before = dump(reader), call(preview, "head")
+            spoilt = dump(reader)
+            before = call(preview, "head")
             if has_moved:
                 main.execute("INSERT INTO t(a, b) VALUES (3, 3)")
                 fails(lambda: call(preview, "reset", call(main, "head")), "never had version")
@@ -135,8 +150,10 @@ def resets():
             assert_same(reader, main)
             assert_mirrored(run, preview, "t", "a")
             assert_same(open_store(branch="preview", parameters=f"&at={before}"), spoilt)
+
             # A later merge brings only what has followed the reset.
-            base, total = call(main, "head"), value(main, "SELECT sum(a + b) FROM t")
+            base = call(main, "head")
+            total = value(main, "SELECT sum(a + b) FROM t")
             main.execute("UPDATE t SET b = b + 10")
             preview.execute("INSERT INTO t(a, b) VALUES (4, 4)")
             total += 10 * value(main, "SELECT count(*) FROM t") + 8
@@ -146,17 +163,23 @@ def resets():
                 merged["rows"],
                 value(main, "SELECT sum(a + b) FROM t"),
             ) == (base, 1, total), (mistake, merged)
+
+    # A reset also takes the name of a tag, but refuses an ambiguous or unknown name.
     other.executescript("UPDATE t SET a = 50; SELECT maniac_tag('fifty')")
     tagged = dump(other)
     other.execute("ALTER TABLE t ADD z")
     collect(main)
     maniac("reset", "s.maniac", "other", "--branch", "preview")
     assert_same(reader, other)
+
     call(main, "tag", "other")
     fails(lambda: call(preview, "reset", "other"), "names a branch, and also")
     fails(lambda: call(preview, "reset", "unknown"), "no branch or tag")
+
     call(preview, "reset", "fifty")
     assert_mirrored(run, preview, "t", "a")
+
+    # The branch keeps its rows after the tag and the other branch are gone.
     main.executescript("SELECT maniac_untag('fifty'); SELECT maniac_branch_drop('other')")
     collect(main)
     assert_same(open_store(branch="preview"), tagged)

@@ -13,6 +13,7 @@ NAMES = (f"b{n}" for n in itertools.count())
 
 
 def branch(db):
+    """Creates a branch of `db`, and returns its name and a connection with foreign keys on."""
     name = next(NAMES)
     call(db, "branch_create", name)
     db = open_store(branch=name)
@@ -21,16 +22,17 @@ def branch(db):
 
 
 def fork(root, setup):
+    """Returns two branches, each as a name and a connection, whose base has run `setup`."""
     first = branch(root)
     first[1].executescript(f"BEGIN; {setup}; COMMIT")
     return first, branch(first[1])
 
 
 def merge(db, source, options):
+    """Merges `source` into `db`, checks the constraints, and returns `db`."""
     call(db, "merge", source, options)
-    assert (
-        rows(db, "PRAGMA foreign_key_check") == [] and value(db, "PRAGMA integrity_check") == "ok"
-    )
+    assert rows(db, "PRAGMA foreign_key_check") == []
+    assert value(db, "PRAGMA integrity_check") == "ok"
     return db
 
 
@@ -55,19 +57,20 @@ def listed(db):
 
 
 def family(child, grandchild="ON DELETE CASCADE"):
+    """Returns the schema of a parent, a child and a grandchild, with the given references."""
     return f"""CREATE TABLE p(id PRIMARY KEY, code UNIQUE); INSERT INTO p VALUES (0, 'zero'), (1, 'one');
         CREATE TABLE c(id PRIMARY KEY, p {child}); CREATE TABLE g(id PRIMARY KEY, c REFERENCES c {grandchild})"""
 
 
 def identity(columns, table="p"):
+    """Returns SQL to append that declares which columns identify a table's rows."""
     return f"; SELECT maniac_merge_rule('{table}', 'identified by ({columns})')"
 
 
-DELETE, ADOPT = (
-    "DELETE FROM p WHERE id = 1",
-    "INSERT INTO c VALUES ('c', 1), ('d', 1); INSERT INTO g VALUES ('g', 'd')",
-)
-RENAME, BY_CODE = "UPDATE p SET code = 'uno' WHERE id = 1", "INSERT INTO c VALUES ('c', 'one')"
+DELETE = "DELETE FROM p WHERE id = 1"
+ADOPT = "INSERT INTO c VALUES ('c', 1), ('d', 1); INSERT INTO g VALUES ('g', 'd')"
+RENAME = "UPDATE p SET code = 'uno' WHERE id = 1"
+BY_CODE = "INSERT INTO c VALUES ('c', 'one')"
 TAGS = """CREATE TABLE p(id INTEGER PRIMARY KEY, name); CREATE UNIQUE INDEX u ON p(lower(name) DESC) WHERE name != '';
     CREATE TABLE c(note, p REFERENCES p, PRIMARY KEY (note, p));
     CREATE TABLE g(note, p, FOREIGN KEY (note, p) REFERENCES c)"""
@@ -184,13 +187,16 @@ CHOICES = [
 
 
 def examples():
+    """Each example is refused without a policy, and has its expected rows with one."""
     root = open_store()
-    for setup, first, second, expected in (
-        ACTIONS + [(s, b, a, e) for s, a, b, e in ACTIONS] + CHOICES
-    ):
+    swapped_actions = [
+        (setup, second, first, expected) for setup, first, second, expected in ACTIONS
+    ]
+    for setup, first, second, expected in ACTIONS + swapped_actions + CHOICES:
         winner, loser = fork(root, setup)
         winner[1].executescript(first)
         loser[1].executescript(second)
+
         fails(
             lambda db=winner[1], name=loser[0]: call(db, "merge", name),
             "'ours' or 'theirs' resolves",
@@ -203,10 +209,11 @@ def examples():
                     "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'maniac%'",
                 )
             ]
-            found = "|".join(
+            content = "|".join(
                 " ".join(sorted(",".join(map(str, row)) for row in table)) for table in tables
             )
-            assert found == expected and listed(db), (setup, first, second, found)
+            assert content == expected, (setup, first, second, content)
+            assert listed(db), (setup, first, second, content)
 
 
 def searches_and_counters():
@@ -240,6 +247,7 @@ def searches_and_counters():
         other[1].executescript(
             ADOPT + "; INSERT INTO p(id, code) VALUES (2, 'two'); INSERT INTO c VALUES ('e', 2)"
         )
+
         for db in merges(one, other):
             assert rows(
                 db, "SELECT table_name, key ->> 'name' FROM maniac_conflicts WHERE kind = 'counter'"
@@ -266,7 +274,9 @@ def pulls():
     db.executescript(
         "INSERT INTO c VALUES ('c', 1); INSERT INTO p VALUES (3, 'two'); INSERT INTO pins VALUES (3)"
     )
+
     call(db, "pull", "theirs, p=identified by (code)")
+
     assert rows(db, "SELECT * FROM pins") == [(2,)]
     assert rows(db, "SELECT local, resolution FROM maniac_resolved_conflicts ORDER BY kind") == [
         ('{"id":3,"code":"two"}', "replaced"),
@@ -283,6 +293,7 @@ def invalid_data():
         "PRAGMA foreign_keys = OFF; INSERT INTO c VALUES ('own', 9, 1), ('new', 1, 1)"
     )
     db.executescript(f"PRAGMA foreign_keys = OFF; {DELETE}; PRAGMA foreign_keys = ON")
+
     assert call(db, "merge", name, "ours")["unchecked"] == ["c(q) REFERENCES g"]
     assert rows(db, "SELECT id FROM c") == [("own",)]
     assert rows(db, "SELECT key ->> 'id', resolution FROM maniac_conflicts") == [
@@ -293,7 +304,8 @@ def invalid_data():
 
 def cost():
     """With indexes, the number of SQLite's instructions does not depend on the size of the tables."""
-    root, steps = open_store(), []
+    root = open_store()
+    steps = []
     for size in 10, 20_000:
         (_, db), (name, other) = fork(
             root,
@@ -305,6 +317,7 @@ def cost():
         )
         db.executescript(ADOPT + "; INSERT INTO p VALUES (2, 'x'); INSERT INTO c VALUES ('x', 2)")
         other.executescript(DELETE + "; INSERT INTO p VALUES (3, 'x')")
+
         steps.append([])
         db.set_progress_handler(lambda: steps[-1].append(1), 1)
         assert call(db, "merge", name, "theirs, p=identified by (code)")["conflicts"] == 4
@@ -313,7 +326,8 @@ def cost():
 
 def random_schema(rng):
     """Each row has a `mark` that identifies it, and a `note` that is never written twice."""
-    tables, parents = [], []
+    tables = []
+    parents = []
     for n in range(3):
         key = rng.choice(["id", "id", "id", "id, a", "x, y", None])
         unique = rng.sample(["a", "a, b", "x, b", "y"], rng.randrange(3))
@@ -339,12 +353,15 @@ def random_schema(rng):
 
 
 def write_randomly(rng, db, weights):
+    """Runs 100 random statements. `weights` are for inserts, updates, notes and deletes."""
+
     def number():
         return rng.choice([1, 2, 3, 4, 5, "NULL"])
 
     db.execute("BEGIN")
     for _ in range(100):
-        table, text = f"t{rng.randrange(3)}", f"'{rng.getrandbits(48):x}'"
+        table = f"t{rng.randrange(3)}"
+        text = f"'{rng.getrandbits(48):x}'"
         row = f"mark = (SELECT mark FROM {table} ORDER BY mark LIMIT 1 OFFSET {rng.randrange(8)})"
         statements = [
             f"INSERT INTO {table} VALUES ({rng.randrange(1, 9)}, {number()}, {rng.randrange(1, 4)}, {number()}, {number()}, {text}, {text})",
@@ -362,29 +379,39 @@ def write_randomly(rng, db, weights):
 
 
 def notes(db):
+    """Returns the notes in all three tables."""
     return {note for n in range(3) for (note,) in rows(db, f"SELECT note FROM t{n}")}
 
 
 def random_constraints():
-    root, reasons = open_store(), set()
+    """Under random constraints, each note that should survive a merge is in a row or a conflict."""
+    root = open_store()
+    reasons = set()
     for seed in range(SEED, SEED + 40 * SCALE):
         rng = random.Random(seed)
-        schema, winner = random_schema(rng), branch(root)
+        schema = random_schema(rng)
+        winner = branch(root)
         print(seed, schema)
         winner[1].executescript(
             schema + "".join(identity("a, b, x, y", f"t{n}") for n in range(3) if seed % 2)
         )
         write_randomly(rng, winner[1], [1, 0, 0, 0])
-        base, loser = notes(winner[1]), branch(winner[1])
+        base = notes(winner[1])
+        loser = branch(winner[1])
         for _, db in winner, loser:
             write_randomly(rng, db, [rng.choice([2, 12]), 4, 1, rng.choice([0.3, 2])])
-        one, other = notes(winner[1]), notes(loser[1])
-        for db in (
-            merges(winner, loser)
-            if seed % 3
-            else [merge(winner[1], loser[0], rng.choice(["ours", "theirs"]) + ", renumber")]
-        ):
-            missing = ((one | other) - base | one & other) - notes(db) - listed(db)
+        one = notes(winner[1])
+        other = notes(loser[1])
+
+        if seed % 3:
+            results = merges(winner, loser)
+        else:
+            results = [merge(winner[1], loser[0], rng.choice(["ours", "theirs"]) + ", renumber")]
+
+        added = (one | other) - base
+        kept_by_both = one & other
+        for db in results:
+            missing = (added | kept_by_both) - notes(db) - listed(db)
             assert not missing, (seed, missing)
             reasons |= {
                 reason
@@ -392,6 +419,8 @@ def random_constraints():
                     db, "SELECT reason FROM maniac_conflicts WHERE reason NOT NULL"
                 )
             }
+
+    # The seeds have reached every way to resolve a violation.
     for outcome in (
         "is united",
         "the row is withdrawn",

@@ -19,6 +19,7 @@ struct Outcomes {
     refused: u64,
 }
 
+/// Runs 40 random steps in a new store, and compares the result of each merge with the model.
 fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes) {
     let directory = tempfile::tempdir().unwrap();
     let mut session = Session::new(Kind::Sqlite, tools, directory.path());
@@ -31,6 +32,7 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
             .run(&format!("SELECT maniac_branch_create('{name}')"))
             .unwrap();
     }
+
     let mut models = vec![Model::new(); BRANCHES.len()];
     for step in 1..=40 {
         let here = dice.below(4) as usize;
@@ -40,6 +42,8 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
                 BRANCHES[here]
             ))
             .unwrap();
+
+        // Write to one of the three rows that belong to this branch.
         if dice.chance(50) {
             let id = 10 * here as u64 + dice.below(3);
             let (sql, exists) = match models[here].get(&id) {
@@ -53,6 +57,8 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
             models[here].insert(id, (step, exists));
             continue;
         }
+
+        // Otherwise, merge another branch, sometimes after a garbage collection.
         if dice.chance(15) {
             session.run("SELECT maniac_gc()").unwrap();
         }
@@ -68,26 +74,30 @@ fn run_case(tools: &Tools, dice: &mut Dice, table: &str, outcomes: &mut Outcomes
             continue;
         }
         outcomes.merged += 1;
+
+        // The later write of each row wins.
         for (id, write) in models[there].clone() {
             models[here]
                 .entry(id)
-                .and_modify(|own| *own = write.max(*own))
+                .and_modify(|current| *current = write.max(*current))
                 .or_insert(write);
         }
+
         let rows = session
             .run("SELECT id || '=' || v FROM t ORDER BY id")
             .unwrap();
-        let found: Vec<String> = rows.iter().map(|row| row[0].to_string()).collect();
+        let actual: Vec<String> = rows.iter().map(|row| row[0].to_string()).collect();
         let live = models[here].iter().filter(|(_, (_, exists))| *exists);
         let expected: Vec<String> = live.map(|(id, (step, _))| format!("{id}={step}")).collect();
         assert_eq!(
-            found, expected,
+            actual, expected,
             "step {step}: {} merges {}",
             BRANCHES[here], BRANCHES[there]
         );
     }
 }
 
+/// Runs the random cases on the table that `CREATE {table}` defines.
 fn run(table: &str) {
     let tools = Tools::find();
     let mut dice = Dice::new("merge_graphs", 1);
@@ -95,6 +105,7 @@ fn run(table: &str) {
     for _ in 0..number("MANIAC_CASES", 8) {
         run_case(&tools, &mut dice, table, &mut outcomes);
     }
+
     println!("{outcomes:?}");
     assert!(
         2 * outcomes.merged > outcomes.refused,

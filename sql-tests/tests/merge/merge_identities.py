@@ -19,12 +19,14 @@ CREATE TRIGGER changed AFTER UPDATE OF token ON notes BEGIN
 """
 RULES = "SELECT maniac_merge_rule('notes', 'renumber'), maniac_merge_rule('replies', 'renumber'), maniac_merge_rule('notes.views', 'sum');"
 REPLIES = "SELECT r.token, n.token FROM replies r LEFT JOIN notes n ON n.id = r.note ORDER BY 1"
-FOLDERS, ROOT = itertools.count(), os.getcwd()
+FOLDERS = itertools.count()
+ROOT = os.getcwd()
 
 
 def branches(setup, *names):
     """Returns connections to main and to further branches of a store in a new folder."""
-    os.mkdir(folder := f"{ROOT}/{next(FOLDERS)}")
+    folder = f"{ROOT}/{next(FOLDERS)}"
+    os.mkdir(folder)
     os.chdir(folder)
     main = open_store("s")
     main.executescript(setup)
@@ -34,6 +36,7 @@ def branches(setup, *names):
 
 
 def clones(setup):
+    """Returns connections to a new store and to its clone."""
     (hub,) = branches(setup)
     call(hub, "push", "origin")
     call(hub, "clone", "origin", "laptop.maniac")
@@ -41,6 +44,7 @@ def clones(setup):
 
 
 def assert_indexed(db):
+    """Checks that the full-text index agrees with the notes."""
     db.executescript(
         "BEGIN; INSERT INTO search(search, rank) VALUES ('integrity-check', 1); ROLLBACK"
     )
@@ -58,13 +62,17 @@ def graphs():
                 raise
             random_graph(seed, seen, keeps_history=True)
             seen["pruned bases"] += 1
+
     print(dict(seen))
     assert seen["pruned bases"] <= SCALE // 5
-    assert seen["several bases"] and seen["renumbered"]
+    assert seen["several bases"]
+    assert seen["renumbered"]
 
 
 def expected(writes):
-    notes, replies = {}, {}
+    """Returns the notes and the replies that result from a set of writes."""
+    notes = {}
+    replies = {}
     for step, kind, token in sorted(writes):
         if kind == "insert":
             notes[token] = {"a": None, "b": None, "views": 0}
@@ -72,45 +80,54 @@ def expected(writes):
             del notes[token]
         elif kind == "reply":
             replies[step] = token
+        elif kind == "views":
+            notes[token]["views"] += 1
         else:
-            notes[token][kind] = notes[token][kind] + 1 if kind == "views" else step
-    return sorted((token, *note.values()) for token, note in notes.items()), [
-        reply for reply in replies.items() if reply[1] in notes
-    ]
+            notes[token][kind] = step
+
+    note_rows = sorted((token, *note.values()) for token, note in notes.items())
+    reply_rows = [reply for reply in replies.items() if reply[1] in notes]
+    return note_rows, reply_rows
 
 
 def random_graph(seed, seen, keeps_history):
+    """Checks one random history against the model, and counts the kinds of its merges in `seen`."""
     # Without AUTOINCREMENT, only the log shows that an id was reused.
-    rng, names, prunes = random.Random(seed), ["main", "staging", "one", "two"], seed % 2
+    rng = random.Random(seed)
+    names = ["main", "staging", "one", "two"]
+    prunes = seed % 2
     setup = (
         NOTES.format("AUTOINCREMENT" * prunes)
         + RULES
         + "SELECT maniac_retain(0)" * (prunes and not keeps_history)
     )
     dbs = dict(zip(names, branches(setup, *names[1:])))
-    known, commits, ancestors = (
-        {name: set() for name in names},
-        {name: {0} for name in names},
-        {0: {0}},
-    )
+    writes = {name: set() for name in names}
+    commits = {name: {0} for name in names}
+    ancestors = {0: {0}}
+
     for step in range(1, 70):
-        name, action = rng.choice(names), rng.random()
-        db, notes = dbs[name], expected(known[name])[0]
+        name = rng.choice(names)
+        action = rng.random()
+        db = dbs[name]
+        notes = expected(writes[name])[0]
         db.execute("PRAGMA foreign_keys = ON")
         if action < 0.5:
-            kind = (
-                rng.choice(["insert", "insert", "delete", "a", "b", "views", "reply"])
-                if notes
-                else "insert"
-            )
+            if notes:
+                kind = rng.choice(["insert", "insert", "delete", "a", "b", "views", "reply"])
+            else:
+                kind = "insert"
             token = f"t{step}" if kind == "insert" else rng.choice(notes)[0]
+
+            # Skip a write that would conflict with one that this branch has not merged yet.
             unseen = {
                 write[1]
-                for write in set().union(*known.values()) - known[name]
+                for write in set().union(*writes.values()) - writes[name]
                 if write[2] == token
             }
-            if "delete" in unseen or kind == "delete" and unseen or kind in unseen & {"a", "b"}:
+            if "delete" in unseen or (kind == "delete" and unseen) or kind in unseen & {"a", "b"}:
                 continue
+
             db.execute(
                 {
                     "insert": "INSERT INTO notes(token) VALUES (?)",
@@ -120,7 +137,7 @@ def random_graph(seed, seen, keeps_history):
                 }.get(kind, f"UPDATE notes SET {kind} = {step} WHERE token = ?"),
                 [token],
             )
-            known[name].add((step, kind, token))
+            writes[name].add((step, kind, token))
         elif action < 0.55:
             call(db, "gc")
             continue
@@ -129,18 +146,14 @@ def random_graph(seed, seen, keeps_history):
             dbs["main"].executescript(
                 f"SELECT maniac_branch_drop('{name}'); SELECT maniac_branch_create('{name}')"
             )
-            dbs[name], known[name], commits[name] = (
-                open_store("s", name),
-                set(known["main"]),
-                set(commits["main"]),
-            )
+            dbs[name] = open_store("s", name)
+            writes[name] = set(writes["main"])
+            commits[name] = set(commits["main"])
             continue
         else:
             source = rng.choice([other for other in names if other != name])
-            where, common = (
-                f"seed {seed}, step {step}: {name} merges {source}",
-                commits[name] & commits[source],
-            )
+            where = f"seed {seed}, step {step}: {name} merges {source}"
+            common = commits[name] & commits[source]
             try:
                 result = call(db, "merge", source)
             except sqlite3.Error as error:
@@ -156,16 +169,17 @@ def random_graph(seed, seen, keeps_history):
                     "renumbered": int("renumbered" in result),
                 }
             )
-            known[name] |= known[source]
+            writes[name] |= writes[source]
             commits[name] |= commits[source]
-            found = (
+            actual = (
                 rows(db, "SELECT token, a, b, views FROM notes ORDER BY token"),
                 rows(db, REPLIES),
             )
-            assert found == expected(known[name]), (where, found, expected(known[name]))
+            assert actual == expected(writes[name]), (where, actual, expected(writes[name]))
             assert_indexed(db)
         commits[name].add(step)
         ancestors[step] = set(commits[name])
+
     for db in dbs.values():
         assert_sound(db)
         db.close()
@@ -179,19 +193,20 @@ def contested_graphs():
 
 
 def contested_graph(seed):
-    rng, names, is_synced, rules = (
-        random.Random(seed),
-        ["main", "one", "two"],
-        seed % 2,
-        RULES * (seed % 4 < 2),
-    )
+    """Checks that no edit or reply reaches another note in one random history."""
+    rng = random.Random(seed)
+    names = ["main", "one", "two"]
+    is_synced = seed % 2
+    rules = RULES * (seed % 4 < 2)
     setup = NOTES.format("") + rules
     dbs = list(clones(setup) if is_synced else branches(setup, *names[1:]))
     if is_synced:
         call(dbs[0], "clone", "origin", "phone.maniac")
         dbs.append(open_store("phone"))
+
     for step in range(80):
-        db, policy = rng.choice(dbs), rng.choice(["ours", "theirs"])
+        db = rng.choice(dbs)
+        policy = rng.choice(["ours", "theirs"])
         db.execute("PRAGMA foreign_keys = ON")
         if rng.random() < 0.65:
             last = f"id = (SELECT id FROM notes ORDER BY id DESC LIMIT 1 OFFSET {rng.choice([0, 0, 1])})"
@@ -206,6 +221,7 @@ def contested_graph(seed):
                 )
             )
             continue
+
         if is_synced:
             call(db, "pull", policy)
             if rng.random() < 0.7:
@@ -217,6 +233,8 @@ def contested_graph(seed):
                 rng.choice([name for name, other in zip(names, dbs) if other is not db]),
                 policy,
             )
+
+        # Each edit and reply starts with the token of the note that it was written for.
         written = rows(db, "SELECT ifnull(a, token), token FROM notes") + rows(db, REPLIES)
         assert all(text.split()[0] == token for text, token in written), (seed, step, written)
         assert rows(db, "SELECT token FROM notes GROUP BY 1 HAVING count(*) > 1") == [], (
@@ -244,16 +262,17 @@ def conflicting_bases():
             call(db, "merge", "one")
             call(db, "merge", "two", choice)
         staging.execute("INSERT INTO t VALUES (9, 9)")
+
         if here != there:
             fails(
                 lambda main=main: call(main, "merge", "staging"),
                 "the merge bases conflict about this row",
             )
         assert call(main, "merge", "staging", policy)["conflicts"] == (here != there)
+
         winner = here if policy == "ours" else there
-        assert rows(main, "SELECT a FROM t") == ([(1,)] if winner == "ours" else second[sql]) + [
-            (9,)
-        ]
+        contested_rows = [(1,)] if winner == "ours" else second[sql]
+        assert rows(main, "SELECT a FROM t") == contested_rows + [(9,)]
 
 
 def migrated_bases():
@@ -278,7 +297,9 @@ def migrated_bases():
     main.executescript(
         "SELECT maniac_branch_drop('one'); SELECT maniac_branch_drop('two'); SELECT maniac_retain(0); SELECT maniac_gc()"
     )
+
     call(staging, "merge", "main")
+
     assert rows(staging, "SELECT a, b, c FROM t") == [
         (1, "b", "c"),
         (2, None, "c"),
@@ -296,20 +317,24 @@ def unmergeable_bases():
     )
     for db in dbs:
         db.create_collation("own", lambda left, right: (left > right) - (left < right))
-        db.execute(
-            "CREATE INDEX i ON t(a COLLATE own)" if db is main else "SELECT maniac_merge('main')"
-        )
+        if db is main:
+            db.execute("CREATE INDEX i ON t(a COLLATE own)")
+        else:
+            db.execute("SELECT maniac_merge('main')")
     one.execute("INSERT INTO t VALUES (1, 'x')")
     two.execute("INSERT INTO t VALUES (2, 'y')")
     for db in main, staging:
         db.executescript("SELECT maniac_merge('one'); SELECT maniac_merge('two')")
+
     staging.execute("INSERT INTO t VALUES (3, 'z')")
     assert call(main, "merge", "staging", "dry run")["rows"] == 1
+
     staging.execute("DELETE FROM t WHERE id = 1")
     fails(lambda: call(main, "merge", "staging"), "give different results")
 
 
 def branch_of_a_clone():
+    """A branch's edits follow a row that a pull has renumbered since the branch was created."""
     hub, laptop = clones(NOTES.format("") + RULES)
     hub.executescript(
         "INSERT INTO notes(token) VALUES ('hub'), ('hub2'), ('hub3'); SELECT maniac_push()"
@@ -318,12 +343,15 @@ def branch_of_a_clone():
         "INSERT INTO notes(token) VALUES ('laptop'); SELECT maniac_branch_create('draft')"
     )
     assert call(laptop, "pull")["renumbered"] == {"notes": {"1": 4}}
+
     laptop.executescript("SELECT maniac_push(); SELECT maniac_retain(0); SELECT maniac_gc()")
     draft = open_store("laptop", "draft")
     draft.executescript(
         "UPDATE notes SET a = 'edit'; INSERT INTO notes(token) VALUES ('draft'); INSERT INTO replies SELECT id, id, token FROM notes"
     )
+
     assert call(laptop, "merge", "draft")["renumbered_source"] == {"notes": {"1": 4, "2": 5}}
+
     call(draft, "merge", "main")
     for db in laptop, draft:
         assert rows(db, "SELECT id, token, a FROM notes") == [
@@ -338,6 +366,7 @@ def branch_of_a_clone():
 
 
 def reused_ids_without_log():
+    """Without the log, a merge cannot tell an edit from a reused id, and asks the user."""
     for way in "own pull", "second pull", "push", "pull and push":
         print(way)
         hub, laptop = clones(
@@ -351,10 +380,13 @@ def reused_ids_without_log():
         hub.execute("UPDATE t SET done = 1")
         pusher, puller = (laptop, hub) if "push" in way else (hub, laptop)
         call(pusher, "push")
+
         fails(lambda puller=puller: call(puller, "pull"), "may have deleted row 3")
         assert rows(puller, "SELECT key FROM maniac_conflicts") == [('{"id":3}',)]
         fails(lambda puller=puller: call(puller, "pull", "ours"), "t=ids not reused")
         assert call(puller, "pull", "t=ids not reused, dry run")["conflicts"] == 0
+
+        # Giving the row another id keeps both rows.
         puller.execute("UPDATE t SET id = 4 WHERE id = 3")
         call(puller, "pull", "theirs")
         assert rows(puller, "SELECT text, done FROM t ORDER BY 1") == [
@@ -366,6 +398,7 @@ def reused_ids_without_log():
 
 
 def incomplete_index():
+    """An external-content index without triggers is a conflict, and either policy rebuilds it."""
     for module, policy in ("fts4", "ours"), ("fts5", "theirs"):
         hub, laptop = clones(
             f"CREATE TABLE t(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE s USING {module}(text, content='t')"
@@ -373,10 +406,12 @@ def incomplete_index():
         assert rows(
             hub, "SELECT target FROM maniac_sync_check WHERE problem LIKE 'No trigger%'"
         ) == [("s",)]
+
         hub.executescript(
             "INSERT INTO t VALUES (1, 'word'); INSERT INTO s(s) VALUES ('rebuild'); SELECT maniac_push()"
         )
         laptop.execute("INSERT INTO t VALUES (2, 'word')")
+
         fails(lambda laptop=laptop: call(laptop, "pull"), "either policy rebuilds it")
         assert call(laptop, "pull", policy)["conflicts"] == 1
         assert rows(laptop, "SELECT rowid FROM s WHERE s MATCH 'word'") == [(1,), (2,)]
@@ -405,14 +440,17 @@ def reused_ids():
             fails(lambda db=sides[replacer]: call(db, "push"), "pull first")
             call(sides[replacer], "pull")
         sides[1 - replacer].execute(use)
-        request = (
-            [ours, "merge", "dev"] if way == "merge" else call(theirs, "push") and [ours, "pull"]
-        )
+
+        if way == "merge":
+            request = [ours, "merge", "dev"]
+        else:
+            call(theirs, "push")
+            request = [ours, "pull"]
         fails(lambda request=request: call(*request), "conflict" if rules else "reused its id")
         assert call(*request, policy)["conflicts"]
-        assert value(ours, "SELECT count(*) FROM notes WHERE a != token") == 0 and rows(
-            ours, REPLIES
-        ) in ([], [("old", "old")])
+
+        assert value(ours, "SELECT count(*) FROM notes WHERE a != token") == 0
+        assert rows(ours, REPLIES) in ([], [("old", "old")])
         assert value(ours, "SELECT count(*) FROM search('new')") == bool(
             rules or policy == ["ours", "theirs"][replacer]
         )
@@ -420,6 +458,7 @@ def reused_ids():
         for db in sides:
             db.close()
 
+    # A row that a revert has brought back is still the same row.
     main, dev = branches(NOTES.format("") + "INSERT INTO notes(token) VALUES ('old')", "dev")
     main.executescript(
         "DELETE FROM notes; SELECT maniac_revert(maniac_head()); UPDATE notes SET a = 1"

@@ -35,29 +35,36 @@ INSERT INTO orders(note) VALUES ('first');
 
 
 def fork(setup):
+    """Runs `setup` in a new store, and returns connections to main and to its new branch `dev`."""
     main = open_store()
     main.executescript(setup + "; SELECT maniac_branch_create('dev')")
     return main, open_store(branch="dev")
 
 
 def columns():
+    """Changes of different columns of a row are combined, unless the result violates a CHECK."""
     main, dev = fork(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO t VALUES (1, 1, 10, 0), (2, 1, 10, 0)"
     )
     main.executescript("UPDATE t SET a = 2, c = 5 WHERE id = 1; UPDATE t SET a = 8 WHERE id = 2")
     dev.executescript("UPDATE t SET b = 20, c = 5 WHERE id = 1; UPDATE t SET b = 3 WHERE id = 2")
+
     for db, source in (main, "dev"), (dev, "main"):
         fails(lambda: call(db, "merge", source), "1 conflict")
         assert rows(db, "SELECT kind, key FROM maniac_conflicts") == [("constraint", '{"id":2}')]
+
+    # Once the combined row is valid, a dry run commits nothing, and the merge succeeds.
     dev.execute("UPDATE t SET b = 9 WHERE id = 2")
     head = call(main, "head")
-    assert call(main, "merge", "dev", "dry run")["rows"] == 2 and call(main, "head") == head
+    assert call(main, "merge", "dev", "dry run")["rows"] == 2
+    assert call(main, "head") == head
     assert call(main, "merge", "dev")["conflicts"] == 0
     assert rows(main, "SELECT * FROM t") == [(1, 2, 20, 5), (2, 8, 9, 0)]
     fails(lambda: call(main, "merge", "dev", "ours, theirs"), "only one")
 
 
 def renumbering():
+    """Colliding rows get new ids, and their references and search indexes follow."""
     main, dev = fork(SHOP)
     for db, name in (main, "ada"), (dev, "bob"):
         db.executescript(f"""PRAGMA foreign_keys = ON;
@@ -66,12 +73,19 @@ def renumbering():
             INSERT INTO payments VALUES (2, '{name}'); INSERT INTO labels VALUES (2, '{name}');
             INSERT INTO colors(name) VALUES ('red')""")
     dev.execute("UPDATE orders SET parent = 2 WHERE id = 1")
+
+    # The merge needs the option, and a rule for the table with a UNIQUE column.
     fails(lambda: call(dev, "merge", "main"), "conflict")
     fails(lambda: call(dev, "merge", "main", "renumber"), "colors=identified by (name)")
+
     call(dev, "merge_rule", "colors", "identified by (name)")
-    before, expected = dump(dev), {"items": {"1": 2}, "orders": {"2": 4, "3": 5}}
+    before = dump(dev)
+    expected = {"items": {"1": 2}, "orders": {"2": 4, "3": 5}}
+
+    # A dry run reports the new ids, and changes nothing.
     assert call(dev, "merge", "main", "renumber, dry run")["renumbered"] == expected
     assert_same(dev, before)
+
     assert call(dev, "merge", "main", "renumber")["renumbered"] == expected
     assert rows(dev, "SELECT * FROM orders") == [
         (1, "first", 4),
@@ -83,16 +97,14 @@ def renumbering():
     assert rows(dev, "SELECT * FROM items") == [(1, 2, "tea"), (2, 4, "tea")]
     for table, two, four in ("invoices", 2, 4), ("labels", 2, 4), ("payments", "2", "4"):
         assert sorted(rows(dev, f"SELECT * FROM {table}")) == [(two, "ada"), (four, "bob")], table
-    assert (
-        rows(dev, "SELECT * FROM colors") == [(1, "red")]
-        and value(dev, "SELECT seq FROM sqlite_sequence") == 5
-    )
+    assert rows(dev, "SELECT * FROM colors") == [(1, "red")]
+    assert value(dev, "SELECT seq FROM sqlite_sequence") == 5
+
     for index in "outer_text", "own_text":
-        assert [value(dev, f"SELECT rowid FROM {index}(?)", name) for name in ("ada", "bob")] == [
-            2,
-            4,
-        ]
+        matches = [value(dev, f"SELECT rowid FROM {index}(?)", name) for name in ("ada", "bob")]
+        assert matches == [2, 4]
         dev.execute(f"INSERT INTO {index}({index}, rank) VALUES ('integrity-check', 1)")
+
     # A later change of the row that has kept its id reaches that row.
     main.execute("UPDATE items SET what = 'green tea'")
     call(main, "merge", "dev")
@@ -101,48 +113,63 @@ def renumbering():
 
 
 def fast_forward():
+    """A merge into an unchanged branch takes the source's pages, and disturbs no reader."""
     main, dev = fork("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (0, 0)")
     run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
     for round in range(3):
-        reader, old = open_store(), dump(main)
+        reader = open_store()
+        old = dump(main)
         reader.executescript("BEGIN; SELECT * FROM t")
         dev.executescript(
             f"ALTER TABLE t ADD c{round}; INSERT INTO t(v) SELECT hex(randomblob(300)) FROM {numbers(2000)}"
         )
+
         result = call(main, "merge", "dev")
-        assert (
-            result["rows"] is None
-            and value(main, "SELECT bytes FROM maniac_log WHERE version = ?", result["version"])
-            < 5000
+
+        assert result["rows"] is None
+        logged_bytes = value(
+            main, "SELECT bytes FROM maniac_log WHERE version = ?", result["version"]
         )
+        assert logged_bytes < 5000
         assert_same(main, dev)
         assert_same(reader, old)
         assert_mirrored(run, main, "t", "id")
+
         # A small merge in between does not count as a change of main.
         dev.execute("UPDATE t SET v = ? WHERE id = 0", [round + 1])
         assert call(main, "merge", "dev")["rows"] == 1
+
     call(main, "branch_drop", "dev")
     assert_sound(main)
 
 
 def random_fast_forwards():
     """Branches take each other's pages, between checkpoints, pruning and reopening."""
+
+    def content(db):
+        return rows(db, "SELECT id, substr(v, 1, 8) FROM t")
+
     for seed in range(SEED * 100, SEED * 100 + SCALE):
-        rng, name = random.Random(seed), f"s{seed}"
+        rng = random.Random(seed)
+        name = f"s{seed}"
         main = open_store(name)
         main.executescript(
             f"CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t SELECT i, zeroblob(2000) FROM {numbers(400)}"
         )
         keeps_history = seed % 2
         call(main, "retain", "7 days" if keeps_history else 0)
-        content = lambda db: rows(db, "SELECT id, substr(v, 1, 8) FROM t")
-        expected, past = {"main": content(main)}, []
+        expected = {"main": content(main)}
+        past = []
+
         for step in range(60):
-            branch, action = rng.choice(sorted(expected)), rng.random()
+            branch = rng.choice(sorted(expected))
+            action = rng.random()
             db = open_store(name, branch)
             if action < 0.5:
+                # Another branch catches up and rewrites most pages, and this branch merges it.
                 if len(expected) < 2 or rng.random() < 0.3:
-                    call(db, "branch_create", source := f"b{step}")
+                    source = f"b{step}"
+                    call(db, "branch_create", source)
                 else:
                     source = rng.choice(sorted(expected.keys() - {branch}))
                 other = open_store(name, source)
@@ -154,7 +181,9 @@ def random_fast_forwards():
                     other.executescript("DELETE FROM t WHERE id > 400; VACUUM")
                 if rng.random() < 0.3:
                     call(other, "checkpoint")
+
                 assert call(db, "merge", source)["rows"] is None, (seed, step)
+
                 expected[branch] = expected[source] = content(other)
                 other.close()
                 if (
@@ -174,36 +203,53 @@ def random_fast_forwards():
                 call(db, rng.choice(["checkpoint", "gc"]))
             past.append((branch, call(db, "head"), expected[branch]))
             db.close()
+
             for branch in expected:
                 with contextlib.closing(open_store(name, branch)) as db:
                     assert content(db) == expected[branch], (seed, step, branch)
-        count = "SELECT count(*) || ' ' || sum(id * length(v)) FROM t"
-        for branch, version, then in past[::4] if keeps_history else []:
-            if branch in expected:
-                db = open_store(name, branch, f"&at={version}")
-                assert content(db) == then and value(db, "PRAGMA integrity_check") == "ok", (
-                    seed,
-                    version,
-                )
-                assert value(db, count) in maniac(
-                    "sql", f"{name}.maniac", count, "--branch", branch, "--at", version
-                )
+
+        # A sample of the past versions is still readable, also through the command.
+        if keeps_history:
+            count = "SELECT count(*) || ' ' || sum(id * length(v)) FROM t"
+            for branch, version, old_content in past[::4]:
+                if branch in expected:
+                    db = open_store(name, branch, f"&at={version}")
+                    assert content(db) == old_content, (seed, version)
+                    assert value(db, "PRAGMA integrity_check") == "ok", (seed, version)
+                    assert value(db, count) in maniac(
+                        "sql", f"{name}.maniac", count, "--branch", branch, "--at", version
+                    )
         assert_sound(main)
 
 
 def revert_and_reset():
+    """A revert undoes one transaction, and a reset returns to an earlier version."""
     db = open_store()
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a INT, b INT)")
-    commit = lambda sql: db.executescript(sql) and call(db, "head")
-    first, start = commit("INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)"), dump(db)
+
+    def commit(sql):
+        """Runs `sql`, and returns the version of its commit."""
+        db.executescript(sql)
+        return call(db, "head")
+
+    def table_state():
+        return (
+            rows(db, "SELECT * FROM t"),
+            rows(db, "SELECT name FROM pragma_table_info('t')"),
+            rows(db, "SELECT * FROM sqlite_sequence"),
+        )
+
+    # A revert keeps later changes and the AUTOINCREMENT counter.
+    first = commit("INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)")
+    start = dump(db)
     bad = commit("BEGIN; UPDATE t SET a = 0; INSERT INTO t VALUES (3, 3, 3); COMMIT")
     commit("UPDATE t SET b = 7 WHERE id = 1")
     assert call(db, "revert", bad)["rows"] == 3
-    assert (
-        rows(db, "SELECT * FROM t") == [(1, 1, 7), (2, 2, 2)]
-        and value(db, "SELECT seq FROM sqlite_sequence") == 3
-    )
+    assert rows(db, "SELECT * FROM t") == [(1, 1, 7), (2, 2, 2)]
+    assert value(db, "SELECT seq FROM sqlite_sequence") == 3
     fails(lambda: call(db, "revert", first), "1 conflict")
+
+    # Changes of the schema can be reverted too.
     for statement in (
         "ALTER TABLE t ADD c",
         "ALTER TABLE t RENAME a TO z",
@@ -211,30 +257,29 @@ def revert_and_reset():
         "ALTER TABLE t RENAME TO u",
         "DROP TABLE t",
     ):
-        before = (
-            rows(db, "SELECT * FROM t"),
-            rows(db, "SELECT name FROM pragma_table_info('t')"),
-            rows(db, "SELECT * FROM sqlite_sequence"),
-        )
+        before = table_state()
         call(db, "revert", commit(statement))
-        assert before == (
-            rows(db, "SELECT * FROM t"),
-            rows(db, "SELECT name FROM pragma_table_info('t')"),
-            rows(db, "SELECT * FROM sqlite_sequence"),
-        ), statement
+        assert before == table_state(), statement
     call(db, "tag", "now")
     fails(lambda: call(db, "revert", call(db, "head") + 1), "not a transaction")
-    run, now = duckdb("CALL maniac_attach('s.maniac', schema := 'm')"), dump(db)
+
+    # A reset reaches the mirror, and can be repeated and undone.
+    run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
+    now = dump(db)
     version = call(db, "reset", first)
     assert_same(db, start)
     assert_mirrored(run, db, "t", "b")
     assert call(db, "reset", first) == version
     assert maniac_json("reset", "s.maniac", "now")["version"] > version
     assert_same(db, now)
+
+    # A dry run shows the changes, and commits nothing.
     head = call(db, "head")
     assert "b: 7 -> 1" in maniac("revert", "s.maniac", head, "--dry-run")
     assert call(db, "head") == head
+
     fails(lambda: call(db, "reset", 0), "did not exist")
+
     db.execute("BEGIN")
     fails(lambda: call(db, "reset", first), "transaction of its own")
 

@@ -26,21 +26,22 @@ WRITES_ROWS = re.compile(r"(?im)^\s*(insert|replace|update|delete|with|create ta
 
 
 def copy_of(db):
+    """Returns a copy of `db` in a plain SQLite database in memory."""
     plain = sqlite3.connect(":memory:", isolation_level=None)
     db.backup(plain)
     return plain
 
 
 def stop_clock(db, time_ms):
-    now, helper = (
-        datetime.datetime.fromtimestamp(time_ms / 1000, datetime.UTC).isoformat(),
-        sqlite3.connect(":memory:"),
-    )
+    """Replaces the date and time functions of `db` with ones for which it is always `time_ms`."""
+    now = datetime.datetime.fromtimestamp(time_ms / 1000, datetime.UTC).isoformat()
+    helper = sqlite3.connect(":memory:")
 
     def evaluate(name, *arguments):
-        arguments = [now if one == "now" else one for one in arguments] + [now] * (
-            len(arguments) == (name == "strftime")
-        )
+        arguments = [now if argument == "now" else argument for argument in arguments]
+        # A missing time also means now. Only strftime has an argument before the time.
+        if len(arguments) == (1 if name == "strftime" else 0):
+            arguments.append(now)
         return value(helper, f"SELECT {name}({', '.join('?' * len(arguments))})", *arguments)
 
     names = {
@@ -56,7 +57,9 @@ def stop_clock(db, time_ms):
 
 
 def offline(db, script, foreign_keys, time_ms=0):
-    plain, up = copy_of(db), script.split("-- +goose Down")[0]
+    """Runs the script on a plain copy of `db`, and returns that copy."""
+    plain = copy_of(db)
+    up = script.split("-- +goose Down")[0]
     stop_clock(plain, time_ms)
     plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
     if (
@@ -74,13 +77,17 @@ class Writer:
     """Makes up writes whose values often match each other, and the constants of the script."""
 
     def __init__(self, db, script, rng):
-        self.db, self.rng, tables = db, rng, [name for (name,) in rows(db, TABLES)]
+        self.db = db
+        self.rng = rng
+        tables = [name for (name,) in rows(db, TABLES)]
         named = [name for name in tables if re.search(rf"(?i)\b{name}\b", script)]
         self.tables = tables + named * (1 + 2 * len(tables) // (len(named) or 1))
         self.texts = re.findall(r"'([^']*)'", re.sub("--.*", "", script)) or ["a"]
 
     def value(self, table, column, kind, is_required):
-        rng, number = self.rng, self.rng.randrange(self.rng.choice([3, 30]))
+        """Returns a random value that suits a column's foreign key or type."""
+        rng = self.rng
+        number = self.rng.randrange(self.rng.choice([3, 30]))
         if not is_required and rng.random() < 0.1:
             return None
         for parent, key in rows(
@@ -92,11 +99,10 @@ class Writer:
             key = key or value(
                 self.db, "SELECT max(name) FROM pragma_table_info(?) WHERE pk", parent
             )
-            return (
-                rng.choice(rows(self.db, f'SELECT "{key}" FROM "{parent}"') or [(None,)])[0]
-                if parent in self.tables
-                else number
-            )
+            if parent not in self.tables:
+                return number
+            return rng.choice(rows(self.db, f'SELECT "{key}" FROM "{parent}"') or [(None,)])[0]
+
         if re.search("(?i)int|bool|real|num", kind):
             return number
         if re.search("(?i)date|time", kind):
@@ -109,7 +115,9 @@ class Writer:
         return rng.choice([str(number), str(number), text, text, f"{text}{number}"])
 
     def statement(self, kinds):
-        table, kind = self.rng.choice(self.tables), self.rng.choice(kinds)
+        """Returns the SQL and the parameters of a random write of one of the given kinds."""
+        table = self.rng.choice(self.tables)
+        kind = self.rng.choice(kinds)
         columns = rows(
             self.db,
             'SELECT name, type, "notnull" OR pk, dflt_value, pk FROM pragma_table_info(?)',
@@ -119,52 +127,57 @@ class Writer:
             columns = [
                 column for column in columns if column[3] is None or self.rng.random() < 0.6
             ] or columns
-            names, values = (
-                '", "'.join(column[0] for column in columns),
-                [self.value(table, *column[:3]) for column in columns],
-            )
+            names = '", "'.join(column[0] for column in columns)
+            values = [self.value(table, *column[:3]) for column in columns]
             return (
                 f'INSERT INTO "{table}"("{names}") VALUES ({", ".join("?" * len(values))})',
                 values,
             )
+
         key = ", ".join(f'"{column[0]}"' for column in columns if column[4]) or "rowid"
         offset = self.rng.randrange(value(self.db, f'SELECT count(*) FROM "{table}"') or 1)
-        where, column = (
-            f'WHERE ({key}) = (SELECT {key} FROM "{table}" LIMIT 1 OFFSET {offset})',
-            self.rng.choice(columns),
-        )
+        where = f'WHERE ({key}) = (SELECT {key} FROM "{table}" LIMIT 1 OFFSET {offset})'
+        column = self.rng.choice(columns)
         if kind == "delete":
             return f'DELETE FROM "{table}" {where}', []
         return f'UPDATE "{table}" SET "{column[0]}" = ? {where}', [self.value(table, *column[:3])]
 
     def write(self, count, kinds, is_valid):
         """Tries `count` writes, and keeps those after which the script still works offline."""
-        before, done = copy_of(self.db), []
+        before = copy_of(self.db)
+        done = []
         for _ in range(count if self.tables else 0):
             with contextlib.suppress(sqlite3.Error):
                 statement = self.statement(kinds)
-                done += [statement] * bool(self.db.execute(*statement).rowcount)
+                if self.db.execute(*statement).rowcount:
+                    done.append(statement)
         if not done or is_valid(self.db):
             return done
+
+        # Undo the writes, and try again in smaller batches.
         before.backup(self.db)
-        return [one for _ in range(4) for one in self.write(count // 4, kinds, is_valid)]
+        return [
+            statement for _ in range(4) for statement in self.write(count // 4, kinds, is_valid)
+        ]
 
 
-def hide_random_values(found, wanted, again):
+def hide_random_values(actual, expected, again):
     """Returns the rows of two databases, with only the lengths of the columns that differ between two offline runs."""
+
+    def content(db, columns):
+        return sorted(map(repr, rows(db, f'SELECT {columns} FROM "{table}"')))
+
     results = [], []
-    for (table,) in rows(wanted, TABLES):
-        content = lambda db, columns: sorted(
-            map(repr, rows(db, f'SELECT {columns} FROM "{table}"'))
-        )
+    for (table,) in rows(expected, TABLES):
         names = [
-            f'"{name}"' for (name,) in rows(wanted, "SELECT name FROM pragma_table_xinfo(?)", table)
+            f'"{name}"'
+            for (name,) in rows(expected, "SELECT name FROM pragma_table_xinfo(?)", table)
         ]
         columns = ", ".join(
-            name if content(wanted, name) == content(again, name) else f"length({name})"
+            name if content(expected, name) == content(again, name) else f"length({name})"
             for name in names
         )
-        for result, db in zip(results, [found, wanted]):
+        for result, db in zip(results, [actual, expected]):
             result.append(
                 (
                     rows(db, "SELECT sql FROM sqlite_schema WHERE tbl_name = ? ORDER BY 1", table),
@@ -189,7 +202,8 @@ def compare(base, script, rng, foreign_keys):
             )
         return True
 
-    writer, count = Writer(copy_of(base), script, rng), 0
+    writer = Writer(copy_of(base), script, rng)
+    count = 0
     writer.write(128, ["insert"], is_valid)
     # Old histories have keys whose parents are gone, and these cannot be enforced.
     has_parents = not rows(
@@ -197,11 +211,14 @@ def compare(base, script, rng, foreign_keys):
         f'SELECT 1 FROM ({TABLES}) t, pragma_foreign_key_list(t.name) WHERE "table" COLLATE NOCASE NOT IN ({TABLES})',
     )
     writer.db.execute(f"PRAGMA foreign_keys = {has_parents}")
+
     with (
         tempfile.TemporaryDirectory(dir=".") as folder,
         contextlib.closing(open_store(f"{folder}/s")) as db,
     ):
         writer.db.backup(db)
+
+        # Each start catches up with the writes so far, and further writes follow it.
         for size in 4, 16, 32:
             db.execute(f"PRAGMA foreign_keys = {foreign_keys}")
             call(db, "migration_start", "m", script)
@@ -210,30 +227,36 @@ def compare(base, script, rng, foreign_keys):
                 size, ["insert", "insert", "update", "update", "delete"], is_valid
             ):
                 count += db.execute(*statement).rowcount
+
+        # The offline runs see the time at which the migration started.
         with contextlib.closing(open_store(f"{folder}/s", "maniac/migration-state/m")) as state:
             time_ms = value(state, "SELECT started_ms FROM maniac_migration")
-        wanted, again = (offline(db, script, foreign_keys, time_ms) for _ in range(2))
+        expected, again = (offline(db, script, foreign_keys, time_ms) for _ in range(2))
         call(db, "migration_cutover", "m")
+
         if "randomblob" in script:
-            found, wanted = hide_random_values(db, wanted, again)
-            assert found == wanted, (found, wanted)
+            actual, expected = hide_random_values(db, expected, again)
+            assert actual == expected, (actual, expected)
         else:
-            assert_same(db, wanted)
+            assert_same(db, expected)
         return value(db, "SELECT ifnull(warnings, '') FROM maniac_migrations"), count
 
 
 def history():
     """Prints the counts for one folder. MANIAC_FOREIGN_KEYS=1 enforces foreign keys."""
-    base, counts = sqlite3.connect(":memory:"), collections.Counter()
+    base = sqlite3.connect(":memory:")
+    counts = collections.Counter()
     foreign_keys = int(os.environ.get("MANIAC_FOREIGN_KEYS", 0))
     for path in sorted(pathlib.Path(os.environ.get("MANIAC_MIGRATIONS", SCRIPTS)).glob("*.sql")):
         script = path.read_text()
         try:
-            before, base = base, offline(base, script, foreign_keys)
+            before = base
+            base = offline(base, script, foreign_keys)
         except sqlite3.Error as error:
             counts["fail offline"] += 1
             print(f"{path.name}: fails offline: {error}")
             continue
+
         code = re.sub(r"(?is)create trigger.*?\bend\s*;", "", script.split("-- +goose Down")[0])
         counts.update({"scripts": 1, "write rows": int(bool(WRITES_ROWS.search(code)))})
         try:
@@ -251,14 +274,19 @@ def history():
             outcome = "refused" if "cannot run online" in str(error) else "wrong"
             counts[outcome] += 1
             print(f"{path.name}: {outcome}: {error}")
+
     print(dict(counts))
-    assert counts["scripts"] and not counts["wrong"]
+    assert counts["scripts"]
+    assert not counts["wrong"]
     return counts
 
 
 def example_history():
+    """Every script in `migration_scripts` runs online, with SQLite's result."""
     counts = history()
-    assert counts["writes"] and not counts["refused"] and not counts["fail offline"]
+    assert counts["writes"]
+    assert not counts["refused"]
+    assert not counts["fail offline"]
 
 
 # These work on tables of any size.
@@ -308,10 +336,12 @@ CREATE TABLE x# AS SELECT id, rank() OVER (ORDER BY n) r FROM post
 CREATE TABLE x# AS SELECT (SELECT max(post.n)) m FROM post
 DELETE FROM setting WHERE value = 'a'
 """
-TRACED, UNTRACED = TRACED.strip().splitlines(), UNTRACED.strip().splitlines()
+TRACED = TRACED.strip().splitlines()
+UNTRACED = UNTRACED.strip().splitlines()
 
 
 def compare_steps(steps, seed):
+    """Compares a script of `steps`, in which `#` is the step's number. Returns its warnings."""
     base = sqlite3.connect(":memory:")
     base.executescript((SCRIPTS / "1-tables.sql").read_text())
     script = ";\n".join(step.replace("#", str(n)) for n, step in enumerate(steps))
@@ -322,11 +352,13 @@ def compare_steps(steps, seed):
 
 
 def each_lookup():
+    """Each statement has SQLite's result, and exactly the untraced ones warn about large tables."""
     for step in TRACED + UNTRACED:
         assert ("only while" in compare_steps([step], SEED)) == (step in UNTRACED), step
 
 
 def random_lookups():
+    """Random sequences of the statements have SQLite's result."""
     for seed in range(SEED * 1000, SEED * 1000 + 5 * SCALE):
         rng = random.Random(seed)
         compare_steps(rng.sample(TRACED * 2 + UNTRACED, rng.randint(2, 4)), seed)

@@ -7,19 +7,25 @@ from following import fails, run_case, value
 
 SETUP = """CREATE TABLE t(id INTEGER PRIMARY KEY, price, note); INSERT INTO t VALUES (1, 2, 0), (2, 3, 0);
 CREATE TABLE keyless(a); INSERT INTO keyless VALUES (1), (2); CREATE VIRTUAL TABLE search USING fts5(a)"""
-ADD, CENTS = "ALTER TABLE t ADD x", "UPDATE t SET price = price * 100"
+ADD = "ALTER TABLE t ADD x"
+CENTS = "UPDATE t SET price = price * 100"
 REBUILD = "CREATE TABLE n(id INTEGER PRIMARY KEY, price); INSERT INTO n SELECT id, price * 100 FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t"
-INSERT, EDIT = "INSERT INTO t(id, price) VALUES (9, 9)", "UPDATE t SET price = 7 WHERE id = 1"
-RESET, REVERT = "SELECT maniac_reset({before})", "SELECT maniac_revert({cutover})"
-ROLLBACK, DROP = "SELECT maniac_migration_rollback('m')", "SELECT maniac_migration_drop('m')"
+INSERT = "INSERT INTO t(id, price) VALUES (9, 9)"
+EDIT = "UPDATE t SET price = 7 WHERE id = 1"
+RESET = "SELECT maniac_reset({before})"
+REVERT = "SELECT maniac_revert({cutover})"
+ROLLBACK = "SELECT maniac_migration_rollback('m')"
+DROP = "SELECT maniac_migration_drop('m')"
 PRUNE = "SELECT maniac_retain(0); SELECT maniac_checkpoint(); SELECT maniac_gc()"
 
 
 def later(script):
+    """Returns SQL that runs `script` as another migration."""
     return f"SELECT maniac_migration_start('later', '{script}'); SELECT maniac_migration_cutover('later')"
 
 
 def create(name):
+    """Returns a connection to a new store with the tables of `SETUP`."""
     db = open_store(name)
     db.executescript(SETUP)
     return db
@@ -32,13 +38,15 @@ def migrate(db, script, name="m"):
         outcome = "skips" if call(db, "migration_start", name, script) == "Completed" else "runs"
         call(db, "migration_cutover", name)
     except sqlite3.Error as error:
-        assert "already run" in str(error) and "--name" in str(error), error
+        assert "already run" in str(error), error
+        assert "--name" in str(error), error
         outcome = "refuses"
     assert (call(db, "head") != head) == (outcome == "runs")
     return outcome
 
 
 def reruns():
+    """After later changes, a repeated script is skipped, runs again or is refused."""
     scripts = [
         ADD,
         CENTS,
@@ -70,25 +78,29 @@ def reruns():
         (f"{ADD}; {CENTS}", [later("ALTER TABLE t DROP x")], "skips"),
         ("CREATE TABLE a(x)", ["ALTER TABLE a RENAME TO b"], "refuses"),
     ]
+
     for n, (script, steps, expected) in enumerate(cases):
         db = create(f"s{n}")
         before = call(db, "head")
         migrate(db, script)
         db.executescript(";".join(steps).format(before=before, cutover=call(db, "head")))
+
         if expected != "skips":
             fails(lambda: call(db, "migration_cutover", "m"), '"m"')
-        assert (found := migrate(db, script)) == expected, (script, steps, found)
+        outcome = migrate(db, script)
+        assert outcome == expected, (script, steps, outcome)
         assert migrate(db, script) == expected.replace("runs", "skips"), (script, steps)
         db.close()
 
 
 def an_upgrade_runs_again():
+    """After a reset, a sequence of migrations runs again as a whole."""
     db = create("s")
     before = call(db, "head")
+    scripts = [ADD, CENTS, "ALTER TABLE t ADD y", "UPDATE t SET price = price + 1"]
+
     for expected in ["runs", "skips"] * 2:
-        for n, script in enumerate(
-            [ADD, CENTS, "ALTER TABLE t ADD y", "UPDATE t SET price = price + 1"]
-        ):
+        for n, script in enumerate(scripts):
             assert migrate(db, script, f"m{n}") == expected, script
         assert value(db, "SELECT min(price) FROM t") == 201
         if expected == "skips":
@@ -96,6 +108,7 @@ def an_upgrade_runs_again():
 
 
 def forks_and_merges():
+    """A branch runs a script only if its own history lacks it, and leaves main unchanged."""
     fork = "SELECT maniac_branch_create('tenant')"
     early_fork = "SELECT maniac_branch_create('tenant', 'main', {before})"
     cases = [
@@ -109,28 +122,39 @@ def forks_and_merges():
         ([fork, ROLLBACK], [], "refuses"),
         ([DROP, fork, PRUNE], [], "refuses"),
     ]
+
     for n, (on_main, on_tenant, expected) in enumerate(cases):
         db = create(f"s{n}")
         before = call(db, "head")
         migrate(db, CENTS)
         db.executescript(";".join(on_main).format(before=before))
-        tenant, content = open_store(f"s{n}", "tenant"), dump(db)
+        tenant = open_store(f"s{n}", "tenant")
+        content = dump(db)
         tenant.executescript(";".join(on_tenant).format(before=before))
+
         fails(lambda: call(tenant, "migration_rollback", "m"), "on this branch")
-        assert (found := migrate(tenant, CENTS)) == expected, (on_main, on_tenant, found)
+
+        outcome = migrate(tenant, CENTS)
+        assert outcome == expected, (on_main, on_tenant, outcome)
         assert migrate(tenant, CENTS) == expected.replace("runs", "skips")
-        assert value(tenant, "SELECT price FROM t WHERE id = 1") == 200 and dump(db) == content
+        assert value(tenant, "SELECT price FROM t WHERE id = 1") == 200
+        assert dump(db) == content
 
 
 def dropped_branches():
-    db, tenants = create("s"), {}
-    refs = lambda: rows(
-        db, "SELECT name FROM maniac_branches UNION ALL SELECT name FROM maniac_tags"
-    )
+    """A branch's migrations are dropped and renamed with it, and a failed drop removes nothing."""
+    db = create("s")
+    tenants = {}
+
+    def refs():
+        return rows(db, "SELECT name FROM maniac_branches UNION ALL SELECT name FROM maniac_tags")
+
     for name in "ab":
         call(db, "branch_create", name)
         tenants[name] = open_store("s", name)
         assert migrate(tenants[name], CENTS) == "runs"
+
+    # A tag, a child or an open transaction blocks the drop.
     for block, unblock, reason in [
         ("SELECT maniac_tag('kept')", "SELECT maniac_untag('kept')", "kept"),
         ("SELECT maniac_branch_create('child')", "SELECT maniac_branch_drop('child')", "child"),
@@ -146,14 +170,19 @@ def dropped_branches():
         fails(lambda: call(db, "branch_drop", "a"), reason)
         assert refs() == before
         rows(tenants["a"], unblock)
+
+    # The migration of a renamed branch follows it.
     call(db, "branch_drop", "a")
     call(db, "branch_rename", "b", "a")
     assert rows(db, "SELECT name, branch FROM maniac_migrations") == [("m", "a")]
     assert migrate(open_store("s", "a"), CENTS) == "skips"
+
+    # Main has merged the migration's effect, so the script must not run there again.
     call(db, "merge", "a")
     call(db, "branch_drop", "a")
     db.executescript(PRUNE)
-    assert refs() == [("main",)] and migrate(db, CENTS) == "refuses"
+    assert refs() == [("main",)]
+    assert migrate(db, CENTS) == "refuses"
     assert_sound(db)
 
 

@@ -50,16 +50,19 @@ INSERT INTO new SELECT id, name, price * 100, score FROM users; DROP TABLE users
 
 
 def create(name="s", parameters=""):
+    """Returns a connection to a new store with the tables of `SETUP`."""
     db = open_store(name, parameters=parameters)
     db.executescript(SETUP)
     return db
 
 
 def random_script(rng):
+    """Returns a script that changes from one to four tables in random ways."""
     steps = []
     for n, table in enumerate(rng.sample(sorted(KEYS), rng.randint(1, 4))):
         key = KEYS[table]
-        declared, copied = (f"{key}, ", f"{key.split()[0]}, ") if key else ("", "")
+        declared = f"{key}, " if key else ""
+        copied = f"{key.split()[0]}, " if key else ""
         expression = rng.choice(
             [
                 "price",
@@ -79,9 +82,8 @@ def random_script(rng):
             f"CREATE VIEW v{n} AS SELECT count(*) FROM versions; CREATE TRIGGER t{n} AFTER DELETE ON versions BEGIN SELECT 1; END",
             f"INSERT INTO versions(name) VALUES ('m{n}'); PRAGMA user_version = {n + 1}",
         ]
-        steps += rng.choice([[], [f"DELETE FROM {table} WHERE score % 11 = 0"]]) + rng.sample(
-            choices, rng.randint(1, 3)
-        )
+        steps += rng.choice([[], [f"DELETE FROM {table} WHERE score % 11 = 0"]])
+        steps += rng.sample(choices, rng.randint(1, 3))
         steps += rng.choice(
             [
                 [],
@@ -95,49 +97,43 @@ def random_script(rng):
 
 
 def write(db, rng):
-    table, score = rng.choice(sorted(KEYS)), rng.randrange(330)
-    name, price = (
-        rng.choice(["n1", "N1", f"x{score}"]),
-        rng.choice([None, 1, 1.0, "1", 2.5, b"\0" * 5000, score]),
+    """Runs one random statement of the application."""
+    table = rng.choice(sorted(KEYS))
+    score = rng.randrange(330)
+    name = rng.choice(["n1", "N1", f"x{score}"])
+    price = rng.choice([None, 1, 1.0, "1", 2.5, b"\0" * 5000, score])
+    key_column = "key, " if table == "notes" else ""
+    key_value = f"'k{score}', " if table == "notes" else ""
+
+    # Each candidate is a statement and its parameters.
+    replace = (
+        f"REPLACE INTO {table}({key_column}name, price, score) VALUES ({key_value}?, ?, ?)",
+        name,
+        price,
+        score,
     )
-    key = ("key, ", f"'k{score}', ") if table == "notes" else ("", "")
-    sql, *parameters = rng.choice(
-        4
-        * [
-            (
-                f"REPLACE INTO {table}({key[0]}name, price, score) VALUES ({key[1]}?, ?, ?)",
-                name,
-                price,
-                score,
-            )
-        ]
-        + 4
-        * [
-            (
-                f"UPDATE OR REPLACE {table} SET name = ?, price = ? WHERE score = ?",
-                name,
-                price,
-                score % rng.choice([5, 330]),
-            )
-        ]
-        + 3 * [(f"DELETE FROM {table} WHERE score = ?", score)]
-        + [
-            ("DELETE FROM users WHERE id = (SELECT max(id) FROM users)",),
-            ("UPDATE OR REPLACE users SET id = ? WHERE score = ?", score + 400, score),
-            ("INSERT INTO search VALUES (?)", name),
-            ("INSERT INTO versions(name) VALUES (?)", name),
-            (
-                rng.choice(
-                    [
-                        "VACUUM",
-                        "ANALYZE",
-                        f"PRAGMA user_version = {score}",
-                        "SELECT maniac_checkpoint()",
-                    ]
-                ),
-            ),
-        ]
+    update = (
+        f"UPDATE OR REPLACE {table} SET name = ?, price = ? WHERE score = ?",
+        name,
+        price,
+        score % rng.choice([5, 330]),
     )
+    delete = (f"DELETE FROM {table} WHERE score = ?", score)
+    maintenance = [
+        "VACUUM",
+        "ANALYZE",
+        f"PRAGMA user_version = {score}",
+        "SELECT maniac_checkpoint()",
+    ]
+    rare = [
+        ("DELETE FROM users WHERE id = (SELECT max(id) FROM users)",),
+        ("UPDATE OR REPLACE users SET id = ? WHERE score = ?", score + 400, score),
+        ("INSERT INTO search VALUES (?)", name),
+        ("INSERT INTO versions(name) VALUES (?)", name),
+        (rng.choice(maintenance),),
+    ]
+
+    sql, *parameters = rng.choice(4 * [replace] + 4 * [update] + 3 * [delete] + rare)
     db.execute(sql, parameters).fetchall()
 
 
@@ -146,16 +142,15 @@ def assert_equals_offline(db, name, script, store="s"):
     version = value(db, "SELECT cutover_version FROM maniac_migrations WHERE name = ?", name)
     plain = sqlite3.connect(":memory:", isolation_level=None)
     with contextlib.closing(open_store(store, parameters=f"&at=maniac/migration/{name}")) as before:
-        assert (
-            rows(
-                db,
-                "SELECT version FROM maniac_log WHERE version > ? AND version < ?",
-                call(before, "head"),
-                version,
-            )
-            == []
+        versions_between = rows(
+            db,
+            "SELECT version FROM maniac_log WHERE version > ? AND version < ?",
+            call(before, "head"),
+            version,
         )
+        assert versions_between == []
         before.backup(plain)
+
     plain.executescript(script)
     with contextlib.closing(open_store(store, parameters=f"&at={version}")) as after:
         assert_same(after, plain, script)
@@ -164,10 +159,12 @@ def assert_equals_offline(db, name, script, store="s"):
 @contextlib.contextmanager
 def writer(step, name="s"):
     """Calls `step` in a thread until the block ends. It may fail once the schema has changed."""
-    stop, errors = threading.Event(), []
+    stop = threading.Event()
+    errors = []
 
     def run():
-        db, rng = open_store(name), random.Random(SEED)
+        db = open_store(name)
+        rng = random.Random(SEED)
         while not stop.wait(0.002):
             try:
                 step(db, rng)
@@ -187,9 +184,13 @@ def writer(step, name="s"):
 
 
 def random_scripts():
+    """Random scripts beside random writes have the result of an offline migration."""
     for seed in range(SEED * 1000, SEED * 1000 + 10 * SCALE):
-        rng, store = random.Random(seed), f"s{seed}"
-        db, script = create(store), random_script(rng)
+        rng = random.Random(seed)
+        store = f"s{seed}"
+        db = create(store)
+        script = random_script(rng)
+
         try:
             with writer(write, store):
                 assert call(db, "migration_start", "m", script) == "ReadyForCutover"
@@ -200,12 +201,14 @@ def random_scripts():
                 call(db, "migration_cutover", "m")
         except sqlite3.Error as error:
             raise AssertionError(f"seed {seed}: {script}") from error
+
         assert_equals_offline(db, "m", script, store)
         assert_sound(db)
         db.close()
 
 
 def many_changes_without_history():
+    """A migration catches up with large changes and rolls back, although the log is pruned."""
     db = create()
     call(db, "retain", 0)
     script = REBUILD.replace(" UNIQUE", "")
@@ -217,9 +220,11 @@ def many_changes_without_history():
         db.executescript(f"{sql}; SELECT maniac_gc()")
         call(db, "migration_start", "m", script)
         call(db, "gc")
+
     before = dump(db)
     call(db, "migration_cutover", "m")
     assert_equals_offline(db, "m", script)
+
     call(db, "gc")
     call(db, "migration_rollback", "m")
     assert_same(db, before)
@@ -230,7 +235,10 @@ def kill_in(state, db, store):
     process = subprocess.Popen(
         [MANIAC, "migrate", f"{store}.maniac", "m.sql"], stdout=subprocess.DEVNULL
     )
-    is_reached = lambda: rows(db, "SELECT state FROM maniac_migrations") == [(state,)]
+
+    def is_reached():
+        return rows(db, "SELECT state FROM maniac_migrations") == [(state,)]
+
     while process.poll() is None:
         process.send_signal(signal.SIGSTOP)
         # A reader waits for a commit that is being synced, so the slice ends on a timer.
@@ -245,10 +253,8 @@ def kill_in(state, db, store):
 
 def kills():
     """The command is killed in each state. The migration then resumes, or is rolled back."""
-    script, names = (
-        REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)",
-        itertools.count(),
-    )
+    script = REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)"
+    names = itertools.count()
     pathlib.Path("m.sql").write_text(script)
     states = [
         "Created",
@@ -260,13 +266,15 @@ def kills():
     ]
     for state, resumes in list(itertools.product(states, [True, False])) * SCALE:
         for _ in range(100):
-            db = create(store := f"s{next(names)}")
+            store = f"s{next(names)}"
+            db = create(store)
             schema = dump(db)["schema"]
             if kill_in(state, db, store):
                 break
             db.close()
         else:
             raise AssertionError(f"the command was never seen in the state {state}")
+
         if resumes:
             with writer(lambda db, rng: db.execute("INSERT INTO events VALUES (1, 2, 3)"), store):
                 maniac("migrate", f"{store}.maniac", "m.sql")
@@ -274,21 +282,20 @@ def kills():
         else:
             events = value(db, "SELECT count(*) FROM events")
             maniac("migrate", f"{store}.maniac", "--rollback", "m")
-            assert (dump(db)["schema"], value(db, "SELECT count(*) FROM events")) == (
-                schema,
-                events,
-            )
-            assert rows(db, "SELECT name FROM maniac_branches") == [("main",)] and not rows(
-                db, "SELECT * FROM maniac_tags"
-            )
+            assert dump(db)["schema"] == schema
+            assert value(db, "SELECT count(*) FROM events") == events
+            assert rows(db, "SELECT name FROM maniac_branches") == [("main",)]
+            assert not rows(db, "SELECT * FROM maniac_tags")
         assert_sound(db)
 
 
 def refusals():
+    """A script that cannot run online is refused with its reason, and commits nothing."""
     db = create()
     db.executescript(f"""CREATE TRIGGER audit AFTER UPDATE ON notes BEGIN INSERT INTO events VALUES (1, 1, 1); END;
         INSERT INTO users(name) SELECT i FROM {numbers(10001)}; INSERT INTO events(name) SELECT name FROM users""")
     head = value(db, "SELECT version FROM maniac_store")
+
     for script, reason in {
         "DELETE FROM users WHERE name IN search": "virtual",
         "UPDATE notes SET score = 1": "trigger",
@@ -302,21 +309,31 @@ def refusals():
 
 
 def holds_and_failures():
-    db, state = create(), lambda: rows(db, "SELECT state, lag_versions FROM maniac_migrations")
+    """A rejected row holds a migration until it is repaired, and a schema change fails it."""
+    db = create()
+
+    def state():
+        return rows(db, "SELECT state, lag_versions FROM maniac_migrations")
+
     call(db, "migration_start", "m", REBUILD)
     fails(lambda: open_store(branch="maniac/migration/m").execute("DELETE FROM users"), "readonly")
     fails(lambda: call(db, "migration_start", "m", "DROP TABLE users"), "another script")
+
+    # A row that violates the new schema holds the cutover.
     for values, constraint in ("NULL, 1, 1000", "NOT NULL"), ("'x', 1, 7", "UNIQUE"):
         db.executescript(f"UPDATE users SET price = 2; REPLACE INTO users VALUES (900, {values})")
         fails(lambda: call(db, "migration_cutover", "m"), "held", '{"id":900}', constraint)
-    assert state() == [("ReplayingChangesets", 4)] and "900" in value(
-        db, "SELECT error FROM maniac_migrations"
-    )
+    assert state() == [("ReplayingChangesets", 4)]
+    assert "900" in value(db, "SELECT error FROM maniac_migrations")
+
+    # Without that row, the cutover succeeds, and can be repeated.
     db.execute("DELETE FROM users WHERE id = 900")
     assert call(db, "migration_cutover", "m") == call(db, "migration_cutover", "m")
     assert_equals_offline(db, "m", REBUILD)
+
     call(db, "migration_drop", "m")
 
+    # A migration that has failed can be rolled back.
     call(db, "migration_start", "m", "ALTER TABLE users ADD x")
     db.execute("CREATE TABLE other(x)")
     before = dump(db)
@@ -327,19 +344,23 @@ def holds_and_failures():
         "UNIQUE",
     )
     assert state() == [("Failed", None)]
+
     call(db, "migration_rollback", "m")
     assert_same(db, before)
     assert state() == []
 
 
 def new_foreign_keys_and_statistics():
-    db, script = (
-        create(),
-        "ALTER TABLE events ADD user REFERENCES users; UPDATE events SET user = nullif(score, 0)",
+    """An orphan of a new foreign key holds the cutover, which keeps the latest statistics."""
+    db = create()
+    script = (
+        "ALTER TABLE events ADD user REFERENCES users; UPDATE events SET user = nullif(score, 0)"
     )
     call(db, "migration_start", "m", script)
+
     db.executescript("INSERT INTO events VALUES ('orphan', 1, 999); ANALYZE")
     fails(lambda: call(db, "migration_cutover", "m"), "held", "orphan", "no row of users")
+
     db.execute("INSERT INTO users(id) VALUES (999)")
     statistics = sorted(rows(db, "SELECT tbl, ifnull(idx, ''), stat FROM sqlite_stat1"))
     call(db, "migration_cutover", "m")
@@ -357,9 +378,9 @@ def removed_parents():
     ]
     kinds += [("TEXT COLLATE NOCASE", "'a'", "TEXT", "'A'")]
     ways = [("DELETE FROM p", "a", ""), ("UPDATE p SET a = 5", "b, a", "ALTER TABLE p ADD x")]
-    for n, ((parent, key, child, reference), (removal, columns, more)) in enumerate(
-        itertools.product(kinds, ways)
-    ):
+    for n, (kind, way) in enumerate(itertools.product(kinds, ways)):
+        parent, key, child, reference = kind
+        removal, columns, more = way
         db = open_store(f"s{n}")
         db.executescript(f"""CREATE TABLE p(a {parent} PRIMARY KEY, b, UNIQUE (b, a)); INSERT INTO p VALUES ({key}, 0), (8, 0);
             CREATE TABLE old(id, a, b); INSERT INTO old VALUES (7, {reference}, 0), (9, 'an older orphan', 0)""")
@@ -368,14 +389,17 @@ def removed_parents():
         for statement in "SELECT 1", "DELETE FROM p WHERE a = 8":
             db.executescript(statement)
             call(db, "migration_start", "m", script)
+
         db.execute(removal)
         fails(lambda: call(db, "migration_cutover", "m"), "held", '{"id":7} of c', "no row of p")
+
         db.execute("DELETE FROM old WHERE id = 7")
         call(db, "migration_cutover", "m")
         assert_equals_offline(db, "m", script, f"s{n}")
 
 
 def a_rollback_makes_no_orphans():
+    """A rollback that would restore a row without its parent waits until the parent exists."""
     db = create()
     db.executescript(
         "CREATE TABLE c(id INTEGER PRIMARY KEY, user REFERENCES users); INSERT INTO c VALUES (1, 2)"
@@ -392,6 +416,7 @@ def a_rollback_makes_no_orphans():
         db.execute(statement)
         fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
         assert rows(db, "SELECT table_name, key FROM maniac_conflicts") == [("c", '{"id":1}')]
+
         db.execute("INSERT INTO users(id) VALUES (?)", [user])
         call(db, "migration_rollback", "m")
         assert rows(db, "PRAGMA foreign_key_check") == []
@@ -414,44 +439,58 @@ def lookups_in_large_tables():
     db.executescript(
         "UPDATE users SET name = 'n' || id % 3; DELETE FROM users WHERE id = 7; DELETE FROM events WHERE score = 8"
     )
+
     call(db, "migration_cutover", "m")
     assert_equals_offline(db, "m", script)
 
 
 def enforced_foreign_keys():
-    db, warnings = (
-        create(),
-        lambda name: value(db, "SELECT warnings FROM maniac_migrations WHERE name = ?", name),
-    )
+    """A script cascades and is checked as on the connection that started it."""
+    db = create()
+
+    def warnings(name):
+        return value(db, "SELECT warnings FROM maniac_migrations WHERE name = ?", name)
+
     db.executescript("""PRAGMA foreign_keys = ON; CREATE TABLE kept(user REFERENCES users);
         CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (20)""")
-    call(db, "migration_start", "m", script := "DELETE FROM users WHERE score < 10")
+    script = "DELETE FROM users WHERE score < 10"
+    call(db, "migration_start", "m", script)
     fails(lambda: call(open_store(), "migration_start", "m", script), "setting of foreign_keys")
+
+    # A row that refers to a deleted user holds the cutover, whichever of the two changed last.
     db.executescript("INSERT INTO child VALUES (2), (21); INSERT INTO kept VALUES (3)")
     fails(lambda: call(db, "migration_cutover", "m"), "held", "no row of users")
+
     db.execute("UPDATE kept SET user = 20")
     call(db, "migration_start", "m", script)
     db.execute("UPDATE users SET score = 0 WHERE id = 20")
     fails(
         lambda: call(db, "migration_cutover", "m"), "held", "of kept is rejected", "no row of users"
     )
+
+    # The deletion cascades even if a connection without foreign keys cuts over.
     db.execute("DELETE FROM kept")
     call(open_store(), "migration_cutover", "m")
-    assert (rows(db, "SELECT * FROM child"), warnings("m")) == ([(21,)], None)
+    assert rows(db, "SELECT * FROM child") == [(21,)]
+    assert warnings("m") is None
+
+    # A rebuild cascades too, as it does offline, and the migration warns about it.
     call(db, "migration_start", "rebuild", REBUILD)
-    assert "statement 3 (DROP TABLE users) cascades" in warnings("rebuild") and "child" in warnings(
-        "rebuild"
-    )
+    assert "statement 3 (DROP TABLE users) cascades" in warnings("rebuild")
+    assert "child" in warnings("rebuild")
+
     db.execute("INSERT INTO child VALUES (22)")
     call(db, "migration_cutover", "rebuild")
     assert_equals_offline(db, "rebuild", "PRAGMA foreign_keys = ON;" + REBUILD)
 
 
 def scripts_of_the_command():
+    """`maniac migrate` reads standard input or a file, and cascades only with --foreign-keys."""
     db = create()
     db.executescript(
         "CREATE TABLE child(user REFERENCES users ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)"
     )
+
     for script, *flags in (
         ("-- nothing",),
         ("DELETE FROM users WHERE id = 1",),
@@ -465,6 +504,8 @@ def scripts_of_the_command():
             stdout=subprocess.DEVNULL,
         )
     assert rows(db, "SELECT * FROM child") == [(1,)]
+
+    # A file named migration.sql takes the name of its folder.
     os.mkdir("001_init")
     pathlib.Path("001_init/migration.sql").write_text("DROP TABLE child")
     maniac("migrate", "s.maniac", "001_init/migration.sql")
@@ -472,6 +513,7 @@ def scripts_of_the_command():
 
 
 def a_rollback_of_a_lookup():
+    """A rollback drops a looked-up column only if the script would compute the same values."""
     db = create()
     call(
         db,
@@ -480,10 +522,12 @@ def a_rollback_of_a_lookup():
         "ALTER TABLE notes ADD owner; UPDATE notes SET owner = (SELECT name FROM users WHERE id = notes.score)",
     )
     call(db, "migration_cutover", "m")
+
     db.executescript(
         "INSERT INTO users(id, name) VALUES (900, 'kim'); INSERT INTO notes VALUES ('new', 1, 1, 900, 'other')"
     )
     fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
+
     db.execute("UPDATE notes SET owner = 'kim' WHERE key = 'new'")
     call(db, "migration_rollback", "m")
     assert rows(db, "SELECT n.*, u.name FROM notes n, users u WHERE key = 'new' AND id = 900") == [
@@ -492,7 +536,9 @@ def a_rollback_of_a_lookup():
 
 
 def rollbacks():
-    db, other = create(), open_store()
+    """A rollback keeps the writes since the cutover, or lists those that it cannot keep."""
+    db = create()
+    other = open_store()
     schema = dump(db)["schema"]
     call(
         db,
@@ -503,6 +549,8 @@ def rollbacks():
     call(db, "migration_cutover", "m")
     call(db, "migration_rollback", "m")
     assert dump(other)["schema"] == schema
+
+    # The old schema cannot hold a value that was written to the new column.
     call(
         db,
         "migration_start",
@@ -514,15 +562,19 @@ def rollbacks():
         UPDATE notes SET score = -1 WHERE key = 'k3'; INSERT INTO events VALUES ('kept', 1, 1); UPDATE users SET x = 2 WHERE id = 9""")
     fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 1")
     assert rows(db, "SELECT table_name, key FROM maniac_conflicts") == [("users", '{"id":9}')]
+
+    # Without that value, the rollback keeps all other writes.
     other.execute("UPDATE users SET x = 1")
     call(db, "migration_rollback", "m")
-    assert dump(other)["schema"] == schema and rows(other, "SELECT * FROM pairs") == []
+    assert dump(other)["schema"] == schema
+    assert rows(other, "SELECT * FROM pairs") == []
     assert rows(other, "SELECT id, name FROM users WHERE id IN (2, 500)") == [(500, "kept")]
     assert rows(other, "SELECT price, score FROM notes WHERE key = 'k3'") == [(1.5, -1)]
     assert value(other, "SELECT count(*) FROM events WHERE name = 'kept'") == 1
 
 
 def a_rollback_after_vacuum():
+    """A rollback is refused after VACUUM has renumbered rows that lost a column."""
     db = open_store()
     db.executescript(
         "CREATE TABLE t(name, secret); INSERT INTO t VALUES ('a', 1), ('b', 2), ('c', 3); DELETE FROM t WHERE name = 'a'"
@@ -530,27 +582,32 @@ def a_rollback_after_vacuum():
     call(db, "migration_start", "m", "ALTER TABLE t DROP secret")
     call(db, "migration_cutover", "m")
     db.execute("VACUUM")
+
     fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 2")
 
 
 def history_mirrors_and_buckets():
+    """A cutover works with encryption, mirrors, old versions, buckets and backups."""
     pathlib.Path("key").write_bytes(os.urandom(32))
     os.environ["MANIAC_KEYFILE"] = "key"
-    db, bucket = create(), f"file://{os.getcwd()}/bucket"
+    db = create()
+    bucket = f"file://{os.getcwd()}/bucket"
     call(db, "remote", bucket)
     run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
-    old, version, script = (
-        dump(db),
-        call(db, "head"),
-        REBUILD.replace(" UNIQUE", "") + "UPDATE users SET name = 'secret'",
-    )
+    old = dump(db)
+    version = call(db, "head")
+    script = REBUILD.replace(" UNIQUE", "") + "UPDATE users SET name = 'secret'"
+
     with writer(lambda db, rng: db.execute("INSERT INTO users(name) VALUES ('x')")):
         call(db, "migration_start", "m", script)
         call(db, "checkpoint")
         call(db, "migration_cutover", "m")
+
     assert_equals_offline(db, "m", script)
     assert_mirrored(run, db, "users", "cents")
     assert_same(open_store(parameters=f"&at={version}"), old)
+
+    # Copies are equal to the store, both before and after the migration is dropped.
     for copy in "one", "two":
         call(db, "wait_remote")
         call(db, "restore", bucket, f"{copy}.maniac")
@@ -561,35 +618,40 @@ def history_mirrors_and_buckets():
             db.executescript(
                 "SELECT maniac_migration_drop('m'); SELECT maniac_checkpoint(); SELECT maniac_gc()"
             )
+
     assert not any(
         b"secret" in file.read_bytes() for file in pathlib.Path().rglob("*") if file.is_file()
     )
 
 
 def cluster():
+    """A migration starts on the leader, and is cut over through a follower."""
+    # The probes stay open until both ports are known, so that the ports differ.
+    addresses = []
     with contextlib.ExitStack() as probes:
-        one, two = [
-            "127.0.0.1:%d"
-            % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-            for _ in range(2)
-        ]
-    slow, script = (
-        ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}'],
-        REBUILD.replace(" UNIQUE", ""),
-    )
+        for _ in range(2):
+            probe = probes.enter_context(socket.create_server(("127.0.0.1", 0)))
+            addresses.append(f"127.0.0.1:{probe.getsockname()[1]}")
+    one, two = addresses
+    slow = ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}']
+    script = REBUILD.replace(" UNIQUE", "")
     create("one").close()
+
     with Service("cluster", "create", "one.maniac", "--id", "1", "--listen", one, *slow):
         with Service(
             "cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow
         ):
             maniac("cluster", "add", "one.maniac", 2, two)
-            leader, follower = open_store("one"), open_store("two")
+            leader = open_store("one")
+            follower = open_store("two")
             for db in leader, follower:
                 db.execute("PRAGMA maniac_read = linearizable")
+
             with writer(lambda db, rng: db.execute("INSERT INTO users(name) VALUES ('x')"), "one"):
                 call(leader, "migration_start", "m", script)
                 assert value(follower, "SELECT count(*) FROM users") >= 300
                 call(follower, "migration_cutover", "m")
+
             assert_same(leader, follower)
             assert_equals_offline(leader, "m", script, "one")
 
@@ -606,7 +668,10 @@ def scripts_of_frameworks():
         setup, script = subprocess.run(
             command, env=environment, stdout=subprocess.PIPE, text=True, check=True
         ).stdout.split("-- next\n")
-        assert "DROP TABLE" in script and "UPDATE" in script and "INDEX" in script, script
+        assert "DROP TABLE" in script, script
+        assert "UPDATE" in script, script
+        assert "INDEX" in script, script
+
         db = open_store(name)
         db.executescript(
             setup
@@ -617,12 +682,16 @@ def scripts_of_frameworks():
             "UPDATE books SET price = '3' WHERE id = {}",
             "DELETE FROM books WHERE id = {}",
         ]
-        change = lambda db, rng: db.execute(rng.choice(changes).format(rng.randrange(2000)))
+
+        def change(db, rng):
+            db.execute(rng.choice(changes).format(rng.randrange(2000)))
+
         with writer(change, name):
             call(db, "migration_start", "m", script)
             for seed in range(50):
                 change(db, random.Random(seed))
             call(db, "migration_cutover", "m")
+
         assert_equals_offline(db, "m", script, name)
 
 

@@ -62,19 +62,28 @@ UPGRADES = [
 
 
 def words(content):
+    """Returns the unique words that occur anywhere in `content`."""
     return set(re.findall(r"\b[nf]\d+(?:e\d+)?\b", str(content)))
 
 
 class Simulation:
+    """The state that the devices share, with a record of what they have written and deleted."""
+
     def __init__(self, seed):
-        self.rng, self.key = random.Random(seed), KEYS[seed % len(KEYS)]
-        self.clock, self.written, self.deleted, self.views = 0, set(), set(), collections.Counter()
-        self.has_integer_keys, self.origin_version = "INTEGER" in self.key, 0
+        self.rng = random.Random(seed)
+        self.key = KEYS[seed % len(KEYS)]
+        self.clock = 0
+        self.written = set()
+        self.deleted = set()
+        self.views = collections.Counter()
+        self.has_integer_keys = "INTEGER" in self.key
+        self.origin_version = 0
 
     def sql(self, template):
         return template.format(key=self.key, type=self.key.split()[0])
 
     def word(self, prefix):
+        """Returns a new unique word, and records it as written."""
         self.clock += 1
         self.written.add(f"{prefix}{self.clock}")
         return f"{prefix}{self.clock}"
@@ -84,15 +93,21 @@ class Simulation:
 
 
 class Device:
+    """A clone with the application, which always pulls with the same policy."""
+
     def __init__(self, simulation, name):
-        self.simulation, self.rng, self.name = simulation, simulation.rng, name
-        self.db, self.policy = open_store(name), self.rng.choice(["ours", "theirs"])
+        self.simulation = simulation
+        self.rng = simulation.rng
+        self.name = name
+        self.db = open_store(name)
+        self.policy = self.rng.choice(["ours", "theirs"])
         self.db.execute("PRAGMA foreign_keys = ON")
 
     def version(self):
         return value(self.db, "SELECT count(*) FROM schema_migrations")
 
     def upgrade(self, version):
+        """Runs the upgrades that this device lacks, up to `version`."""
         for number in range(self.version(), version):
             self.db.executescript(f"""PRAGMA foreign_keys = OFF; BEGIN; {self.simulation.sql(UPGRADES[number])};
                 INSERT INTO schema_migrations VALUES ({number + 1}, {self.simulation.clock}); COMMIT;
@@ -109,6 +124,7 @@ class Device:
         }
 
     def delete(self, sql, *parameters):
+        """Runs a deletion, and records the words that it has removed."""
         before = words(self.content())
         self.db.execute(sql, parameters)
         self.simulation.deleted |= before - words(self.content())
@@ -120,12 +136,14 @@ class Device:
         )
 
     def edit(self):
-        simulation, rng, run = self.simulation, self.rng, self.db.execute
-        (folder, _), (note, name), action = (
-            self.pick("folders"),
-            self.pick("notes"),
-            rng.randrange(20),
-        )
+        """Makes one random change, as the application's current version would."""
+        simulation = self.simulation
+        rng = self.rng
+        run = self.db.execute
+        folder, _ = self.pick("folders")
+        note, name = self.pick("notes")
+        action = rng.randrange(20)
+
         if folder is None or action == 0:
             run(
                 "INSERT INTO folders(id, name) VALUES (?, ?)",
@@ -180,7 +198,8 @@ class Device:
 
     def sync(self):
         """Only another schema than the origin's may stop a pull. A listed counter is recomputed."""
-        before, may_wait = call(self.db, "head"), self.version() != self.simulation.origin_version
+        before = call(self.db, "head")
+        may_wait = self.version() != self.simulation.origin_version
         try:
             call(self.db, "pull", self.policy)
         except sqlite3.Error as error:
@@ -202,6 +221,7 @@ class Device:
         self.check()
 
     def check(self):
+        """Checks the application's invariants, and that the local settings have stayed."""
         version = self.version()
         violations = [
             "PRAGMA foreign_key_check",
@@ -217,16 +237,20 @@ class Device:
             "INSERT INTO search(search, rank) VALUES ('integrity-check', 1)",
         ]
         for query in violations:
-            assert not (found := rows(self.db, query)), (query, found)
+            violating_rows = rows(self.db, query)
+            assert not violating_rows, (query, violating_rows)
         assert rows(self.db, "SELECT value FROM settings") == [(self.name,)]
 
 
 def create_devices(simulation):
+    """Creates the database on one device, and clones it to two others."""
     first = Device(simulation, "phone")
     first.db.executescript(simulation.sql(SCHEMA))
-    for table in TABLES[:4] if simulation.has_integer_keys else []:
-        call(first.db, "merge_rule", table, "renumber")
+    if simulation.has_integer_keys:
+        for table in TABLES[:4]:
+            call(first.db, "merge_rule", table, "renumber")
     call(first.db, "push", "origin")
+
     devices = [first]
     for name in "laptop", "tablet":
         call(first.db, "clone", "origin", f"{name}.maniac")
@@ -237,22 +261,29 @@ def create_devices(simulation):
 
 
 def check_result(simulation, devices):
-    db, content = devices[0].db, devices[0].content()
+    """Checks that the devices agree and no word is lost. Counts the conflicts by kind."""
+    db = devices[0].db
+    content = devices[0].content()
     conflicts = rows(
         db,
         "SELECT kind, iif(resolution = 'replaced', local, origin), * FROM maniac_resolved_conflicts",
     )
     lost = words([conflict[1] for conflict in conflicts])
-    assert not (missing := simulation.written - words(content) - simulation.deleted - lost), missing
+    missing = simulation.written - words(content) - simulation.deleted - lost
+    assert not missing, missing
     for device in devices:
-        assert device.content() == content and device.version() == len(UPGRADES)
+        assert device.content() == content
+        assert device.version() == len(UPGRADES)
         assert value(device.db, "PRAGMA integrity_check") == "ok"
         assert_sound(device.db)
+
     # Where SQLite reuses ids, two devices that keep a deleted note each keep their own copy.
     copies = words(rows(db, "SELECT name FROM notes GROUP BY name HAVING count(*) > 1"))
     assert copies <= (
         simulation.deleted & words(conflicts) if simulation.key == KEYS[2] else set()
     ), copies
+
+    # The views add up, and the search finds exactly the notes that have a word.
     index = collections.defaultdict(set)
     for rowid, name, text, views in rows(db, "SELECT rowid, name, title || body, views FROM notes"):
         # A note that was deleted and then restored by a policy lacks the views of the deleting device.
@@ -269,7 +300,9 @@ def check_result(simulation, devices):
 
 
 def simulate(simulation):
-    devices, rng = create_devices(simulation), simulation.rng
+    """Lets the devices edit and sync for `DAYS` days, and checks the final state."""
+    devices = create_devices(simulation)
+    rng = simulation.rng
     for day in range(DAYS):
         published = day * (len(UPGRADES) + 1) // DAYS
         for device in devices:
@@ -279,10 +312,12 @@ def simulate(simulation):
                 device.edit()
         for device in rng.sample(devices, rng.choice([1, 2, 3, 3])):
             device.sync()
+
     for device in devices:
         device.upgrade(len(UPGRADES))
     for device in devices * 3:
         device.sync()
+
     conflicts = check_result(simulation, devices)
     for device in devices:
         device.db.close()
@@ -300,6 +335,7 @@ def run_seeds(seeds):
 
 
 def simulation():
+    """The devices converge, and lose no edit silently."""
     run_seeds(range(SEED, SEED + int(os.environ.get("MANIAC_CASES", SCALE))))
 
 

@@ -38,16 +38,19 @@ def suggestion(output):
 
 
 def words(output):
+    """Undoes the line wrapping of a command's output."""
     return " ".join(output.split())
 
 
 def shop(name="s"):
+    """Creates a shop, and returns connections to main and to its branch `dev`."""
     main = open_store(name)
     main.executescript(SHOP + "SELECT maniac_branch_create('dev')")
     return main, open_store(name, "dev")
 
 
 def sign_up(db, name, table="customer"):
+    """Adds a customer with a note and an order."""
     customer = db.execute(f"INSERT INTO {table}(name, fax) VALUES (?, 0)", [name]).lastrowid
     db.execute("INSERT INTO notes VALUES (?, ?)", [name, customer])
     db.execute("INSERT INTO orders(customer_id, goods) VALUES (?, ?)", [customer, f"for {name}"])
@@ -67,9 +70,12 @@ def main_keeps_its_ids():
             table = "client" if renamed_on else "customer"
             rule = ["--rule", "notes.customer_id=references client"] if renamed_on else []
 
-            refusal = maniac("merge", f"{store}.maniac", source, "--into", target, *rule, code=3)
+            refusal = maniac(
+                "merge", f"{store}.maniac", source, "--into", target, *rule, code=CONFLICT
+            )
             command = suggestion(refusal)
             assert "--on-conflict" not in command
+
             maniac(*command)
 
             expected = [(2, "Ed", "for Ed"), (3, "Demo", "for Demo")]
@@ -78,6 +84,7 @@ def main_keeps_its_ids():
 
 
 def migrate_main_first():
+    """A branch that has migrated merges only after main has run the same migration."""
     main, dev = shop()
     migration = """BEGIN; ALTER TABLE customer DROP fax;
         INSERT INTO django_migrations VALUES (2, 'shop', '0002', random()); COMMIT"""
@@ -85,7 +92,8 @@ def migrate_main_first():
     sign_up(main, "Ed")
 
     refusal = maniac("merge", "s.maniac", "dev", code=CONFLICT)
-    assert "migrate main first" in words(refusal) and not suggestion(refusal)
+    assert "migrate main first" in words(refusal)
+    assert not suggestion(refusal)
     fails(lambda: call(main, "merge", "dev"), "migrate main first")
     fails(lambda: call(dev, "merge", "main"), "migrate main first")
     fails(lambda: call(main, "merge", "dev", "ours, renumber"), "omit one side's schema change")
@@ -113,6 +121,7 @@ def choices_without_a_command():
 
 
 def review():
+    """A preview shows only the branch's changes, and they are what the merge commits."""
     main, dev = shop()
     dev.executescript("UPDATE customer SET fax = 'platinum'; DROP TABLE notes")
     main.execute("INSERT INTO customer(name, fax) VALUES ('Ed', 0)")
@@ -124,23 +133,28 @@ def review():
         ["diff", "s.maniac", "main...dev", "--sql"],
     ):
         text = maniac(*command)
-        assert "platinum" in text and "notes" in text and "Ed" not in text, text
+        assert "platinum" in text, text
+        assert "notes" in text, text
+        assert "Ed" not in text, text
     previewed = maniac_json("merge", "s.maniac", "dev", "--dry-run")
     assert call(main, "head") == head
     fails(lambda: rows(main, "SELECT * FROM maniac_diff('main...dev', 'main')"), "must be omitted")
 
     call(main, "merge", "dev")
     assert maniac_json("diff", "s.maniac", head) == previewed
+
     dev.execute("UPDATE customer SET name = 'Ada L.'")
     assert rows(main, "SELECT new FROM maniac_diff('main...dev')") == [('{"name":"Ada L."}',)]
 
 
 def advice_takes_no_lock():
+    """Computing the advice for a refused merge writes nothing and needs no write lock."""
     main, dev = shop()
     sign_up(main, "Ed")
     sign_up(dev, "Demo")
     main.execute("BEGIN IMMEDIATE")
     assert suggestion(maniac("merge", "s.maniac", "dev", "--dry-run", code=CONFLICT))
+
     main.execute("ROLLBACK")
 
     # The connection itself applies the merge once. Drafts try the two policies.
@@ -177,8 +191,10 @@ def undo_beside_new_users():
 
         posts = "SELECT name, text FROM posts JOIN users ON users.id = user_id ORDER BY 2"
         assert rows(db, posts) == [(name, "new"), ("bo", "old"), ("bo", "older")]
+
         if name == "bo":
-            assert "would lose" in refusal and "created: ours 9, theirs 2" in words(refusal)
+            assert "would lose" in refusal
+            assert "created: ours 9, theirs 2" in words(refusal)
         else:
             assert "--on-conflict" not in refusal
         maniac(*suggestion(refusal), code=CONFLICT)
@@ -209,7 +225,8 @@ class Commit:
 
     @classmethod
     def read(cls, db, *parents):
-        found = rows(
+        """Reads the state of `db` as a new commit, and checks each row against its tag."""
+        all_rows = rows(
             db,
             """SELECT id, tag, a, b, NULL, NULL FROM users UNION ALL
                SELECT o.id, o.tag, o.a, o.b, owner, u.tag FROM orders o
@@ -217,15 +234,17 @@ class Commit:
         )
         commit = cls({}, {}, set().union(*(parent.ancestors for parent in parents)))
         commit.ancestors.add(commit)
-        for row_id, tag, a, b, owner, user in found:
+        for row_id, tag, a, b, owner, user in all_rows:
             assert tag not in commit.rows, f"{tag} exists twice"
             assert owner == user, f"{tag} has passed from {owner} to {user}"
             assert all(text.startswith(f"{tag} ") for text in (a, b) if text), (tag, a, b)
+
             commit.rows[tag] = Row(a, b, owner)
             commit.ids[tag] = row_id
         return commit
 
     def bases(self, other):
+        """Returns the newest commits that both this one and `other` include."""
         common = self.ancestors & other.ancestors
         return [one for one in common if not any(one in c.ancestors for c in common - {one})]
 
@@ -235,6 +254,7 @@ class Conflict(Exception):
 
 
 def choose(base, ours, theirs):
+    """Merges a value or a row in three ways, or raises `Conflict`."""
     if theirs in (base, ours):
         return ours
     if ours == base:
@@ -249,7 +269,8 @@ def three_way(base, ours, theirs):
     merged = {}
     try:
         for tag in base.rows | ours.rows | theirs.rows:
-            if row := choose(*(commit.rows.get(tag) for commit in (base, ours, theirs))):
+            row = choose(*(commit.rows.get(tag) for commit in (base, ours, theirs)))
+            if row:
                 merged[tag] = row
     except Conflict:
         return None
@@ -272,6 +293,7 @@ class Side:
         return self.history[-1][1]
 
     def record(self, *sources):
+        """Adds the current state to the history, if it is a new version or includes `sources`."""
         version = call(self.db, "head")
         if sources or version != self.history[-1][0]:
             self.history.append((version, Commit.read(self.db, self.head, *sources)))
@@ -306,11 +328,13 @@ class History:
     def play(self, steps):
         actions = [self.write] * 11 + [self.merge] * 5 + [self.undo] * 2 + [self.reset] * 2
         for step in range(steps):
-            self.dice.choice(actions)(self.dice.choice(self.sides), step)
+            action = self.dice.choice(actions)
+            action(self.dice.choice(self.sides), step)
         for side in self.sides:
             side.db.close()
 
     def note(self, side, text):
+        """Adds a step to the log that a failure prints."""
         self.log.append(f"{side.store} {side.branch} at {side.history[-1][0]}: {text}")
         self.log.append(f"      had {side.head.ids}")
 
@@ -336,7 +360,8 @@ class History:
         """Runs a command, and then the one that it suggests. Returns the last one and its result."""
         self.note(side, " ".join(map(str, arguments)))
         done = run(*arguments)
-        if done.returncode == CONFLICT and (suggested := suggestion(done.stdout)):
+        suggested = suggestion(done.stdout) if done.returncode == CONFLICT else None
+        if suggested:
             self.seen["suggestions"] += 1
             arguments = suggested
             self.log.append(f"      suggested {' '.join(suggested)}")
@@ -347,6 +372,7 @@ class History:
         return arguments, done.returncode == 0
 
     def merge(self, side, step):
+        """Merges another branch and sometimes undoes that, or pulls and pushes."""
         if self.has_devices:
             source = self.origin
             command = ["pull", side.store]
@@ -367,11 +393,13 @@ class History:
             self.undo(side, step, newest_only=True)
 
     def merge_and_check(self, side, source, command):
+        """Runs a merge, with a policy if it conflicts, and compares the result with the oracle."""
         before = side.head
         bases = before.bases(source)
         expected = three_way(bases[0], before, source)
         arguments, is_merged = self.follow_advice(side, *command)
         assert "--on-conflict" not in arguments
+
         if len(bases) == 1:
             assert is_merged == (expected is not None), f"expected {expected}"
         if not is_merged:
@@ -387,6 +415,8 @@ class History:
         if is_merged and len(bases) == 1:
             self.seen["merges"] += 1
             assert after.rows == expected, f"{after.rows} instead of {expected}"
+
+        # The rows of main, or of the origin, keep their ids.
         if self.has_devices or "main" in command[2:]:
             published = before if command[-1] == "main" and not self.has_devices else source
             kept = published.ids.keys() & after.ids.keys()
@@ -398,6 +428,7 @@ class History:
                 assert after.ids[tag] == published.ids[tag], f"{tag} has lost its id"
 
     def undo(self, side, _step, newest_only=False):
+        """Reverts a recent version, and compares the result with the oracle."""
         versions = [version for version, _ in side.history]
         candidates = [n for n in range(1, len(versions)) if versions[n] != versions[n - 1]]
         if not candidates:
@@ -406,11 +437,13 @@ class History:
         earlier, undone, latest = (side.history[n][1] for n in (index - 1, index, -1))
         if earlier.rows == undone.rows:
             return
+
         undone_range = f"{versions[index - 1]}..{versions[index]}"
         arguments, is_undone = self.follow_advice(
             side, "revert", side.store, undone_range, "--branch", side.branch
         )
         side.record()
+
         assert is_undone or undone is not latest, "the newest version cannot be undone"
         if is_undone and "--on-conflict" not in arguments:
             self.seen["undos"] += 1
@@ -418,6 +451,7 @@ class History:
             assert side.head.rows == expected, f"{side.head.rows} instead of {expected}"
 
     def reset(self, side, _step):
+        """Resets a side to one of its recent versions, or to another branch."""
         self.seen["resets"] += 1
         if self.has_devices or self.dice.random() < 0.7:
             version, _ = self.dice.choice(side.history[-6:])
@@ -446,10 +480,12 @@ def random_histories(has_devices):
 
 
 def random_branches():
+    """Random merges, undos and resets of branches agree with the oracle."""
     random_histories(has_devices=False)
 
 
 def random_devices():
+    """Random pulls, undos and resets of clones agree with the oracle."""
     random_histories(has_devices=True)
 
 

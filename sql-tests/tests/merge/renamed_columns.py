@@ -25,6 +25,7 @@ def connect(branch):
 
 
 def columns(db):
+    """Returns the default of each column of `t` except the key, by the column's name."""
     return {
         name: default
         for _, name, _, _, default, is_key in db.execute("PRAGMA table_info(t)")
@@ -33,51 +34,66 @@ def columns(db):
 
 
 def history(seed, log):
-    """Gives the number of merges that were made."""
-    dice, main = random.Random(seed), connect("main")
+    """Runs and checks one random history, and returns the number of its successful merges."""
+    dice = random.Random(seed)
+    main = connect("main")
     main.execute(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, a TEXT DEFAULT 101, b TEXT DEFAULT 102, c TEXT DEFAULT 103)"
     )
     main.execute("SELECT maniac_branch_create('dev')")
-    sides, written, merges = {"main": main, "dev": connect("dev")}, {}, 0
-    # A column that has the name of a dropped one counts as that one. So of those that have shared a name none is dropped.
-    owners, shared, dropped = {}, set(), set()
+    sides = {"main": main, "dev": connect("dev")}
+    written = {}
+    merges = 0
+
+    # A column with the name of a dropped one counts as that one, so the history never drops a
+    # column that has shared a name with another.
+    owners = {}
+    shared = set()
+    dropped = set()
     for step in range(STEPS):
         side, other = dice.sample(sorted(sides), 2)
-        db, has = sides[side], columns(sides[side])
-        owners |= has
-        free = [name for name, owner in owners.items() if name not in has and owner not in dropped]
+        db = sides[side]
+        defaults = columns(sides[side])
+        owners |= defaults
+        free = [
+            name for name, owner in owners.items() if name not in defaults and owner not in dropped
+        ]
         name = dice.choice(free) if free and dice.random() < 0.5 else f"n{step}"
-        column, action = dice.choice(sorted(has)), dice.randrange(10)
+        column = dice.choice(sorted(defaults))
+        action = dice.randrange(10)
         if action < 3 and name in owners:
-            shared |= {owners[name], has[column], str(step)}
-        if action < 2 and has[column] not in dropped:
+            shared |= {owners[name], defaults[column], str(step)}
+        if action < 2 and defaults[column] not in dropped:
             sql = f"ALTER TABLE t RENAME {column} TO {name}"
         elif action == 2:
             sql = f"ALTER TABLE t ADD {name} TEXT DEFAULT {step}"
-        elif action == 3 and len(set(has.values()) - dropped) > 1 and has[column] not in shared:
+        elif (
+            action == 3
+            and len(set(defaults.values()) - dropped) > 1
+            and defaults[column] not in shared
+        ):
             sql = f"ALTER TABLE t DROP {column}"
-            dropped.add(has[column])
+            dropped.add(defaults[column])
         elif action < 7:
-            sql = (
-                f"INSERT INTO t VALUES ({step}, "
-                + ", ".join(f"'v{default}'" for default in has.values())
-                + ")"
-            )
-            written[step] = set(has.values())
+            values = ", ".join(f"'v{default}'" for default in defaults.values())
+            sql = f"INSERT INTO t VALUES ({step}, {values})"
+            written[step] = set(defaults.values())
         else:
             sql = f"SELECT maniac_merge('{other}')"
+
         log.append(f"{side}: {sql}")
         try:
             db.execute(sql).fetchall()
-            merges += "merge" in sql
+            if "merge" in sql:
+                merges += 1
         except sqlite3.OperationalError as error:
             assert "conflict" in str(error), error
+
         for name, default in columns(db).items():
             for row, value in db.execute(f"SELECT id, {name} FROM t"):
-                assert value == (f"v{default}" if default in written[row] else default), (
-                    f"row {row} has {value} in {name}"
-                )
+                expected = f"v{default}" if default in written[row] else default
+                assert value == expected, f"row {row} has {value} in {name}"
+
     for db in sides.values():
         db.close()
     shutil.rmtree("shop.maniac")

@@ -40,6 +40,7 @@ const BASE: &str = "
     INSERT INTO docs VALUES ('some words'), ('other words');
     PRAGMA user_version = 1;";
 
+/// Returns the rows of a query as text.
 fn strings(session: &mut Session, sql: &str) -> Vec<Vec<String>> {
     let rows = session
         .run(sql)
@@ -49,6 +50,7 @@ fn strings(session: &mut Session, sql: &str) -> Vec<Vec<String>> {
         .collect()
 }
 
+/// Returns the first column of a query as text.
 fn column(session: &mut Session, sql: &str) -> Vec<String> {
     strings(session, sql)
         .into_iter()
@@ -56,15 +58,15 @@ fn column(session: &mut Session, sql: &str) -> Vec<String> {
         .collect()
 }
 
-/// Ordinary tables of the application's own.
+/// Returns the names of the application's ordinary tables.
 fn tables(session: &mut Session) -> Vec<String> {
-    let own = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
+    let query = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
                AND name NOT LIKE 'docs%' ORDER BY name";
-    column(session, own)
+    column(session, query)
 }
 
 fn columns(session: &mut Session, table: &str) -> Vec<String> {
-    // A view may be broken.
+    // A view may be broken, and then it counts as having no columns.
     let names = session.run(&format!(
         "SELECT name FROM pragma_table_xinfo({}) WHERE hidden = 0",
         literal(table)
@@ -77,8 +79,7 @@ fn columns(session: &mut Session, table: &str) -> Vec<String> {
         .collect()
 }
 
-/// A change of a schema that has some tables, as statements that are made together. SQLite may
-/// refuse it.
+/// Returns the statements of a random change to the schema or to rows. SQLite may refuse them.
 fn change(session: &mut Session, dice: &mut Dice) -> String {
     const NEW_COLUMNS: [&str; 3] = ["n1", "n2", "a"];
     const DEFINITIONS: [&str; 6] = [
@@ -94,23 +95,29 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
     if tables.is_empty() {
         return "CREATE TABLE t(id INTEGER PRIMARY KEY, a)".into();
     }
-    // Half of the changes meet in one table.
-    let hot = tables
-        .iter()
-        .find(|table| *table == "t")
-        .filter(|_| dice.chance(50));
-    let table = hot.unwrap_or_else(|| dice.pick(&tables)).clone();
-    let all = columns(session, &table);
-    let column = quote(dice.pick::<String>(&all));
+
+    // Half of the changes go to the table `t`, so that the branches often change the same one.
+    let table = if tables.iter().any(|table| table == "t") && dice.chance(50) {
+        "t".to_owned()
+    } else {
+        dice.pick(&tables).clone()
+    };
+    let column_names = columns(session, &table);
+    let column = quote(dice.pick::<String>(&column_names));
     let name = quote(&table);
     let fresh = *dice.pick(&NEW_TABLES);
-    let kind_and_name = |session: &mut Session, dice: &mut Dice| {
+    // An object is its type, its name and its SQL.
+    let pick_object = |session: &mut Session, dice: &mut Dice| {
         let objects = strings(
             session,
             "SELECT type, name, sql FROM sqlite_schema WHERE type IN ('index', 'view', 'trigger') AND sql IS NOT NULL",
         );
-        (!objects.is_empty()).then(|| dice.pick(&objects).clone())
+        if objects.is_empty() {
+            return None;
+        }
+        Some(dice.pick(&objects).clone())
     };
+
     match dice.below(26) {
         0..=3 => format!(
             "ALTER TABLE {name} ADD COLUMN {} {}",
@@ -138,8 +145,9 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
         // A migration that copies a table: into one with another key, with a column that no row may
         // lack, or as it was.
         11 | 12 => {
-            let list: Vec<String> = all.iter().map(|name| quote(name)).collect();
-            let (list, rest) = (list.join(", "), list[1..].join(", "));
+            let quoted: Vec<String> = column_names.iter().map(|name| quote(name)).collect();
+            let list = quoted.join(", ");
+            let rest = quoted[1..].join(", ");
             let rest = if rest.is_empty() {
                 String::new()
             } else {
@@ -151,15 +159,18 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
                     format!("row_number() OVER (), {list}"),
                 ),
                 1 => (
-                    format!("{}{rest}, must INT NOT NULL", quote(&all[0])),
+                    format!("{}{rest}, must INT NOT NULL", quote(&column_names[0])),
                     format!("{list}, 7"),
                 ),
                 2 => (
-                    format!("{} TEXT PRIMARY KEY{rest}", quote(&all[0])),
+                    format!("{} TEXT PRIMARY KEY{rest}", quote(&column_names[0])),
                     list.clone(),
                 ),
                 _ => (
-                    format!("{} INTEGER PRIMARY KEY{rest}, CHECK (1)", quote(&all[0])),
+                    format!(
+                        "{} INTEGER PRIMARY KEY{rest}, CHECK (1)",
+                        quote(&column_names[0])
+                    ),
                     list.clone(),
                 ),
             };
@@ -181,12 +192,12 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
             dice.pick(&["g1", "g2"]),
             dice.pick(&["INSERT", "UPDATE", "DELETE"])
         ),
-        16 => match kind_and_name(session, dice) {
+        16 => match pick_object(session, dice) {
             Some(object) => format!("DROP {} {}", object[0], quote(&object[1])),
             None => String::new(),
         },
         // The same object with other spaces, or with another text.
-        17 | 18 => match kind_and_name(session, dice) {
+        17 | 18 => match pick_object(session, dice) {
             Some(object) => {
                 let sql = object[2].replace(['\n', '\\'], " ");
                 let sql = match (object[0].as_str(), dice.chance(50)) {
@@ -221,8 +232,8 @@ fn change(session: &mut Session, dice: &mut Dice) -> String {
     }
 }
 
-/// What a branch holds, as far as it is the same whichever branch merged the other: columns without
-/// their order, rows without the rowids that nothing refers to.
+/// Returns the part of a branch's content that must not depend on the direction of a merge. That
+/// excludes the order of columns, and the rowids that nothing refers to.
 fn state(session: &mut Session) -> Vec<String> {
     let mut state = Vec::new();
     for table in tables(session) {
@@ -237,6 +248,7 @@ fn state(session: &mut Session) -> Vec<String> {
                 .into_iter()
                 .map(|row| format!("{table}: column {}", row.join(" "))),
         );
+
         let values: Vec<String> = names
             .iter()
             .map(|name| format!("quote({})", quote(name)))
@@ -251,6 +263,8 @@ fn state(session: &mut Session) -> Vec<String> {
                 .into_iter()
                 .map(|row| format!("{table}: {row}")),
         );
+
+        // The words of the definition are sorted, since the order of its columns may differ.
         let text = column(
             session,
             &format!(
@@ -267,6 +281,7 @@ fn state(session: &mut Session) -> Vec<String> {
         words.sort();
         state.push(format!("{table}: {}", words.join(" ").trim()));
     }
+
     let objects = "SELECT type || ' ' || name || ' ' || sql FROM sqlite_schema WHERE type <> 'table' AND sql IS NOT NULL";
     let spaceless = |text: String| {
         text.to_lowercase()
@@ -276,6 +291,7 @@ fn state(session: &mut Session) -> Vec<String> {
             .join(" ")
     };
     state.extend(column(session, objects).into_iter().map(spaceless));
+
     if !column(session, "SELECT 1 FROM sqlite_schema WHERE name = 'docs'").is_empty() {
         state.extend(column(session, "SELECT 'docs: ' || body FROM docs"));
     }
@@ -295,6 +311,7 @@ fn state(session: &mut Session) -> Vec<String> {
     state
 }
 
+/// Returns the AUTOINCREMENT counter of each table that has one.
 fn counters(session: &mut Session) -> BTreeMap<String, i64> {
     if column(
         session,
@@ -310,19 +327,20 @@ fn counters(session: &mut Session) -> BTreeMap<String, i64> {
         .collect()
 }
 
-/// What doesn't compile: views, statements that fire triggers, and ALTER TABLE.
+/// Returns what does not compile among the views, the statements that fire triggers, and ALTER
+/// TABLE.
 fn faults(session: &mut Session) -> BTreeSet<String> {
     let mut faults = BTreeSet::new();
     let mut check = |session: &mut Session, what: String, sql: String| {
         if let Err(error) = session.run(&sql) {
-            let words = error.to_string();
+            let message = error.to_string();
             // The reason stands after the line's number. Tables may have other names before the
             // merge.
-            let reason = words
+            let reason = message
                 .split_once("line ")
                 .and_then(|(_, rest)| rest.split_once(": "))
-                .map_or("", |found| found.1);
-            if !words.contains("cannot modify") {
+                .map_or("", |(_, reason)| reason);
+            if !message.contains("cannot modify") {
                 faults.insert(format!(
                     "{what}: {}",
                     reason.lines().next().unwrap_or_default()
@@ -330,6 +348,7 @@ fn faults(session: &mut Session) -> BTreeSet<String> {
             }
         }
     };
+
     let views = column(
         session,
         "SELECT name FROM sqlite_schema WHERE type = 'view'",
@@ -341,6 +360,7 @@ fn faults(session: &mut Session) -> BTreeSet<String> {
             format!("SELECT * FROM {} LIMIT 0", quote(view)),
         );
     }
+
     for table in tables(session).into_iter().chain(views) {
         let names = columns(session, &table);
         let sets: Vec<String> = names
@@ -361,6 +381,7 @@ fn faults(session: &mut Session) -> BTreeSet<String> {
             check(session, sql[..6].to_owned(), sql);
         }
     }
+
     let alter = "SAVEPOINT probe; CREATE TABLE probe(x); ALTER TABLE probe RENAME TO probed;";
     check(session, "ALTER TABLE".into(), alter.into());
     // The command line continues after a failure; without the savepoint there is nothing to undo.
@@ -368,6 +389,7 @@ fn faults(session: &mut Session) -> BTreeSet<String> {
     faults
 }
 
+/// Checks the integrity of a branch, and that it has no faults beyond those in `before`.
 fn assert_sound(session: &mut Session, before: &BTreeSet<String>, what: &str) {
     assert_eq!(column(session, "PRAGMA integrity_check"), ["ok"], "{what}");
     let broken: Vec<_> = faults(session).difference(before).cloned().collect();
@@ -390,8 +412,9 @@ enum Outcome {
 
 struct Case {
     session: Session,
-    /// What was done, for a failure.
+    /// The changes so far, which a failure prints.
     log: Vec<String>,
+    /// The number of copies so far, which gives the next one its name.
     branches: u32,
     /// One of the branches has something that doesn't compile.
     broken: bool,
@@ -399,11 +422,17 @@ struct Case {
     advised: Vec<&'static str>,
 }
 
+/// Returns whether the message of a conflict advises `policy`.
 fn advises(message: &str, policy: &str) -> bool {
     message
         .split("on_conflict")
         .nth(1)
         .is_some_and(|advice| advice.contains(&format!("'{policy}'")))
+}
+
+/// Returns the policy that picks the same side in the other direction of a merge.
+fn opposite(policy: &str) -> &'static str {
+    if policy == "ours" { "theirs" } else { "ours" }
 }
 
 impl Case {
@@ -417,21 +446,25 @@ impl Case {
     fn merge(&mut self, into: &str, from: &str, policy: &str) -> Outcome {
         self.branches += 1;
         let copy = format!("copy{}", self.branches);
+
+        // No counter may end below its value on either branch.
         self.open(into);
         let before = faults(&mut self.session);
         let mut least = counters(&mut self.session);
         self.open(from);
         for (table, counter) in counters(&mut self.session) {
-            let known = least.entry(table).or_insert(counter);
-            *known = counter.max(*known);
+            let highest = least.entry(table).or_insert(counter);
+            *highest = counter.max(*highest);
         }
+
         self.open(into);
         self.session
             .run(&format!("SELECT maniac_branch_create('{copy}', '{into}')"))
             .unwrap();
         self.open(&copy);
         let what = format!("{from} into {into}, {policy}");
-        let held = state(&mut self.session);
+        let state_before = state(&mut self.session);
+
         match self
             .session
             .run(&format!("SELECT maniac_merge('{from}', '{policy}')"))
@@ -461,13 +494,13 @@ impl Case {
                 assert!(!conflicts.is_empty(), "{what}: no conflict is listed");
                 let reasons = "SELECT count(*) FROM maniac_conflicts WHERE kind = 'schema' AND ifnull(reason, '') = ''";
                 assert_eq!(column(&mut self.session, reasons), ["0"], "{what}");
-                assert_eq!(state(&mut self.session), held, "{what}: {message}");
+                assert_eq!(state(&mut self.session), state_before, "{what}: {message}");
                 Outcome::Refused { conflicts, message }
             }
         }
     }
 
-    /// What both directions have to agree in; says how it went.
+    /// Merges in both directions, checks that they agree, and returns the kind of their outcome.
     fn both_ways(&mut self, ours: &str, theirs: &str) -> &'static str {
         match (
             self.merge("left", "right", ours),
@@ -500,14 +533,16 @@ impl Case {
                     "{ours} and {theirs}:\n{message}\n{other_message}"
                 );
                 for policy in ["ours", "theirs"] {
-                    let other = if policy == "ours" { "theirs" } else { "ours" };
+                    let other = opposite(policy);
                     let advised = advises(&message, policy);
                     assert_eq!(
                         advised,
                         advises(&other_message, other),
                         "{policy}: {message}\n{other_message}"
                     );
-                    self.advised.extend(advised.then_some(policy));
+                    if advised {
+                        self.advised.push(policy);
+                    }
                 }
                 if self.advised.is_empty() {
                     "refused"
@@ -522,12 +557,14 @@ impl Case {
         }
     }
 
+    /// Changes both branches at random, checks their merges, and returns the kind of the outcome.
     fn run(&mut self, dice: &mut Dice) -> &'static str {
         self.session.open(STORE).unwrap();
         self.session.run(BASE).unwrap();
         self.session
             .run("SELECT maniac_branch_create('left'); SELECT maniac_branch_create('right')")
             .unwrap();
+
         let alone = dice.chance(10);
         for branch in ["left", "right"] {
             self.open(branch);
@@ -556,12 +593,14 @@ impl Case {
                     .unwrap();
             }
         }
+
         if self.broken {
             // What was broken before stays so; nothing else may break.
             self.merge("left", "right", "abort");
             self.merge("right", "left", "abort");
             return "broken before";
         }
+
         let how = self.both_ways("abort", "abort");
         if alone {
             self.open("left");
@@ -572,8 +611,10 @@ impl Case {
             };
             assert_eq!(left, right, "one branch alone changed something");
         }
+
+        // Each advised policy resolves the conflicts.
         for policy in std::mem::take(&mut self.advised) {
-            let other = if policy == "ours" { "theirs" } else { "ours" };
+            let other = opposite(policy);
             assert_eq!(
                 self.both_ways(policy, other),
                 "merged",
@@ -594,6 +635,7 @@ fn both_directions_of_a_merge_agree_and_leave_a_sound_schema() {
     let first = number("MANIAC_SEED").unwrap_or(1);
     let cases = number("MANIAC_CASES").unwrap_or(30);
     println!("schema_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
+
     let tools = Tools::find();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in first..first + cases {
@@ -615,6 +657,7 @@ fn both_directions_of_a_merge_agree_and_leave_a_sound_schema() {
         };
         *counts.entry(how).or_default() += 1;
     }
+
     println!("{counts:?}");
     let seen = ["merged", "advised"]
         .iter()

@@ -32,11 +32,13 @@ HOME = os.getcwd()
 
 
 def clone(name):
+    """Clones the origin into a new store, and opens it."""
     call(sqlite3.connect(":memory:"), "clone", "origin", f"{name}.maniac")
     return open_store(name)
 
 
 def devices(setup=SETUP):
+    """Moves to a new folder, and returns connections to a pushed store and to its clone."""
     os.chdir(tempfile.mkdtemp(dir=HOME))
     first = open_store("a")
     first.executescript(f"{setup}; SELECT maniac_push('origin')")
@@ -44,23 +46,27 @@ def devices(setup=SETUP):
 
 
 def stamped(number, sql):
+    """Returns a transaction that runs `sql`, and sets the schema's version to `number`."""
     return f"BEGIN; {sql}; PRAGMA user_version = {number}; COMMIT;"
 
 
 def sync(*clones):
+    """Lets each clone in turn pull without a conflict, and push."""
     for db in clones:
         assert call(db, "pull")["conflicts"] == 0
         call(db, "push")
 
 
 def assert_as_plain(db, script, query="* FROM item"):
+    """Checks that `query` returns the same rows as on plain SQLite after `script`."""
     plain = sqlite3.connect(":memory:")
     plain.executescript(script)
-    found, expected = (sorted(map(repr, rows(one, f"SELECT {query}"))) for one in (db, plain))
-    assert found == expected, (script, found, expected)
+    actual, expected = (sorted(map(repr, rows(one, f"SELECT {query}"))) for one in (db, plain))
+    assert actual == expected, (script, actual, expected)
 
 
 def assert_refused(db, message):
+    """Checks that a pull fails with `message` under every policy, and changes nothing."""
     before = dump(db)
     for policy in "abort", "ours", "theirs":
         fails(lambda policy=policy: call(db, "pull", policy), message)
@@ -68,18 +74,21 @@ def assert_refused(db, message):
 
 
 def same_upgrade():
+    """A pull waits until both clones have run an upgrade, and then keeps the edits of both."""
     scripts = [(stamped(2, sql), *rest) for sql, *rest in UPGRADES]
     scripts += [(f"{sql}; PRAGMA user_version = 2;", *rest) for sql, *rest in UPGRADES[1:3]]
     scripts += [(f"{sql};", *rest) for sql, *rest in UPGRADES[1:3]]
+
     for (upgrade, column, query), edits in itertools.product(scripts, [EDITS, EDITS[::-1]]):
         print(upgrade, edits)
-        (a, b), later = (
-            devices(),
-            [f"UPDATE {column} = {new} WHERE id = '{key}';" for key, new in [("e", 5), ("f", 77)]],
-        )
+        a, b = devices()
+        later = [
+            f"UPDATE {column} = {new} WHERE id = '{key}';" for key, new in [("e", 5), ("f", 77)]
+        ]
         a.executescript(edits[0] + upgrade + later[0] + "SELECT maniac_push()")
         b.executescript(edits[1])
         assert_refused(b, "upgrade first")
+
         b.executescript(upgrade + later[1])
         sync(b, a)
         assert_as_plain(b, "".join([SETUP, *edits, upgrade, *later]), query)
@@ -105,7 +114,9 @@ def undecided_upgrades():
         a, b = devices()
         a.executescript(EDITS[0] + upgrade + "SELECT maniac_push()")
         b.executescript(EDITS[1] + upgrade)
+
         fails(lambda b=b: call(b, "pull"), reason)
+
         call(b, "pull", *options)
         b.executescript(correction)
         sync(b, a)
@@ -113,24 +124,31 @@ def undecided_upgrades():
 
 
 def orders_of_upgrades():
-    two, three, between = (
-        stamped(2, CONVERT),
-        stamped(3, UPGRADES[1][0]),
-        "UPDATE item SET price = 42 WHERE id = 'e';",
-    )
+    """Clones converge whichever of them upgrades or syncs first."""
+    two = stamped(2, CONVERT)
+    three = stamped(3, UPGRADES[1][0])
+    between = "UPDATE item SET price = 42 WHERE id = 'e';"
+
+    # One clone is two upgrades ahead. The other one, or a new clone in its place, must catch up.
     for is_lost in False, True:
         a, b = devices()
         a.executescript(EDITS[0] + two + between + three)
         b.executescript(EDITS[1] + "SELECT maniac_push()")
         assert_refused(a, "on the clone that pushed last, or on a new clone")
-        b = clone("spare") if is_lost else b
+
+        if is_lost:
+            b = clone("spare")
         b.executescript(two + "SELECT maniac_push()")
         assert_refused(a, "user_version is 3 here and 2 in the origin")
+
         b.executescript(three)
         sync(b, a, b)
         assert_as_plain(b, "".join([SETUP, *EDITS, two, between, three]))
+
+    # Three clones that have each upgraded sync in every order.
     for order in itertools.permutations(range(3)):
-        clones, edits = [*devices(), clone("c")], [*EDITS, between]
+        clones = [*devices(), clone("c")]
+        edits = [*EDITS, between]
         for db, edit in zip(clones, edits, strict=True):
             db.executescript(edit + two)
         sync(*[clones[n] for n in order * 2])
@@ -139,21 +157,28 @@ def orders_of_upgrades():
 
 
 def unexplained_differences():
+    """A difference between two runs of an upgrade is a conflict, unless the edits explain it."""
+    # The upgrade computes a value from two columns, and each clone has edited one of them.
     joined = stamped(2, "ALTER TABLE item ADD label; UPDATE item SET label = length(name) + price")
     for policy, label in ("ours", 8), ("theirs", 14):
         a, b = devices()
         a.executescript(EDITS[0] + joined + "SELECT maniac_push()")
         b.executescript(EDITS[1] + joined)
         fails(lambda b=b: call(b, "pull"), "1 conflict")
+
         call(b, "pull", policy)
         assert rows(b, "SELECT * FROM item WHERE id = 'a'") == [("a", "apricot", 9, label)]
         assert rows(b, "SELECT origin, local FROM maniac_resolved_conflicts") == [
             ('{"label":14}', '{"label":8}')
         ]
+
+    # One clone's upgrade has inserted a row that the other's has not.
     a, b = devices()
     a.executescript(EDITS[0] + stamped(2, CONVERT) + "SELECT maniac_push()")
     b.executescript(stamped(2, CONVERT + "; INSERT INTO item VALUES ('hidden', 'honey', 1)"))
     fails(lambda: call(b, "pull"), "1 conflict")
+
+    # The upgrade computes equal values from different rows of another table.
     a, b = devices(SETUP + "CREATE TABLE sale(id TEXT PRIMARY KEY, item REFERENCES item)")
     count = stamped(
         2,
@@ -165,12 +190,14 @@ def unexplained_differences():
 
 
 def pruned_history():
+    """Edits before an upgrade merge after the log is pruned, and their conflicts are found."""
     prune = "SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc();"
     a, b = devices()
     a.executescript(EDITS[0] + prune + stamped(2, CONVERT) + "SELECT maniac_push()")
     b.executescript(EDITS[1] + prune + stamped(2, CONVERT))
     sync(b)
     assert_as_plain(b, "".join([SETUP, *EDITS, CONVERT]))
+
     a, b = devices()
     a.executescript(
         "UPDATE item SET price = 9 WHERE id = 'a';"
@@ -183,6 +210,7 @@ def pruned_history():
 
 
 def rules_across_an_upgrade():
+    """The rules local, renumber and sum apply to the edits before and after an upgrade."""
     a, b = (
         devices("""CREATE TABLE note(id INTEGER PRIMARY KEY, text, views); INSERT INTO note VALUES (1, 'first', 10), (2, 'second', 0);
         CREATE TABLE device(name); SELECT maniac_merge_rule('device', 'local');
@@ -195,7 +223,9 @@ def rules_across_an_upgrade():
         db.executescript(
             f"{view} INSERT INTO note VALUES (NULL, '{text}', 0); {stamped(2, upgrade)} {view}"
         )
+
     sync(a, b)
+
     assert [rows(db, "SELECT * FROM device") for db in (b, clone("c"))] == [[("on the other",)], []]
     assert rows(b, "SELECT id, views, n FROM note JOIN size ON note = id") == [
         (1, 14, 5),
@@ -206,6 +236,7 @@ def rules_across_an_upgrade():
 
 
 def automatic_ids():
+    """Rows with automatic ids are renumbered across an upgrade, or are listed as conflicts."""
     setup = """CREATE TABLE note(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE search USING fts5(text);
         CREATE TRIGGER i AFTER INSERT ON note BEGIN INSERT INTO search(rowid, text) VALUES (new.id, new.text); END;
         CREATE TRIGGER u AFTER UPDATE ON note BEGIN UPDATE search SET text = new.text WHERE rowid = new.id; END;
@@ -222,15 +253,18 @@ def automatic_ids():
         "INSERT INTO note(text) VALUES ('welcome')",
         "CREATE TABLE body(id INTEGER PRIMARY KEY, note REFERENCES note, text); INSERT INTO body SELECT NULL, * FROM note",
     ]
+
     for upgrade, order in itertools.product(upgrades, [edits, edits[::-1]]):
         print(upgrade, order)
         a, b = devices(setup)
         a.executescript(order[0] + stamped(2, upgrade) + "SELECT maniac_push()")
         b.executescript(order[1] + stamped(2, upgrade))
+
         if "INSERT" in upgrade:
             # The upgrade's rows have other ids on each side.
             fails(lambda b=b: call(b, "pull", "renumber"), "the upgrade")
         call(b, "pull", "renumber, theirs" if "INSERT" in upgrade else "renumber")
+
         if "body" in upgrade:
             wrong = rows(
                 b,
@@ -247,6 +281,7 @@ def automatic_ids():
 
 
 def lookup_tables():
+    """A lookup table that each side has numbered differently merges by its unique column."""
     extract = """CREATE TABLE kind(id INTEGER PRIMARY KEY, name UNIQUE); INSERT INTO kind(name) SELECT DISTINCT kind FROM pet;
         ALTER TABLE pet ADD kind_id REFERENCES kind; UPDATE pet SET kind_id = (SELECT id FROM kind WHERE name = kind);
         ALTER TABLE pet DROP kind"""
@@ -259,6 +294,7 @@ def lookup_tables():
     later = (
         "INSERT INTO kind(name) VALUES ('fox'); INSERT INTO pet VALUES (20, last_insert_rowid());"
     )
+
     for (first, second), way in itertools.product(
         itertools.permutations(edits, 2), ["ours", "theirs", "branch"]
     ):
@@ -269,6 +305,7 @@ def lookup_tables():
             a = open_store("b", "dev")
         a.executescript(first + stamped(2, extract))
         b.executescript(second + stamped(2, extract) + later)
+
         if way == "branch":
             call(b, "merge_rule", "kind", "identified by (name)")
             call(b, "merge", "dev")
@@ -279,6 +316,7 @@ def lookup_tables():
             assert call(b, "pull", "kind=identified by (name)")["conflicts"] == 0, rows(
                 b, "SELECT * FROM maniac_conflicts"
             )
+
         assert_as_plain(
             b,
             f"{setup}{first}{second}{extract};{later}",
@@ -287,6 +325,7 @@ def lookup_tables():
 
 
 def bookkeeping():
+    """Each migration tool's own table tells a merge which upgrades a side has run."""
     for table, columns, row in [
         (
             "django_migrations",
@@ -313,10 +352,13 @@ def bookkeeping():
         a.executescript(EDITS[0] + upgrade + "SELECT maniac_push()")
         b.executescript(EDITS[1])
         assert_refused(b, "2 is recorded only in the origin")
+
         b.executescript(upgrade)
         call(b, "pull", "renumber")
         assert dump(b)[table] == dump(a)[table]
         assert_as_plain(b, "".join([SETUP, *EDITS, CONVERT]))
+
+        # Different migrations on two branches are a conflict.
         call(b, "branch_create", "dev")
         dev = open_store("b", "dev")
         b.execute(record.format(3))
@@ -324,21 +366,25 @@ def bookkeeping():
         fails(
             lambda b=b: call(b, "merge", "dev", "renumber"), "both branches have applied migrations"
         )
+
         call(b, "merge", "dev", "theirs, renumber")
         assert dump(b)[table] == dump(dev)[table]
 
 
 def branches():
+    """Branches wait for each other's upgrades as clones do."""
     main = open_store()
     main.executescript(SETUP + "SELECT maniac_branch_create('dev');" + EDITS[0])
     dev = open_store(branch="dev")
     dev.executescript(EDITS[1] + stamped(2, CONVERT))
     fails(lambda: call(main, "merge", "dev"), "upgrade first")
     fails(lambda: call(dev, "merge", "main"), "upgrade first")
+
     main.executescript(stamped(2, CONVERT))
     call(main, "merge", "dev")
     assert_as_plain(main, "".join([SETUP, *EDITS, CONVERT]))
 
+    # No policy drops a row that lacks a value for a new NOT NULL column.
     dev.executescript(f"SELECT maniac_merge('main'); {REBUILD}")
     main.execute("INSERT INTO item VALUES ('new', 'nut', 1)")
     for db, source, policy in (main, "dev", "theirs"), (dev, "main", "ours"):

@@ -9,6 +9,7 @@ from following import fails, run_case, value
 
 
 def triggers(name, add, remove, table="notes"):
+    """Returns the triggers that keep the index `name` with the statements `add` and `remove`."""
     events = {"INSERT": add, "DELETE": remove, "UPDATE": f"{remove}; {add}"}
     return "".join(
         f"CREATE TRIGGER {name}_{table}_{event} AFTER {event} ON {table} BEGIN {body}; END;"
@@ -17,6 +18,7 @@ def triggers(name, add, remove, table="notes"):
 
 
 def unstored(name, options, where="1"):
+    """Returns an index that does not store its texts, with triggers for the notes in `where`."""
     add = f"INSERT INTO {name}(rowid, title, body) SELECT new.rowid, new.title, new.body WHERE {where.format('new')}"
     remove = f"INSERT INTO {name}({name}, rowid, title, body) SELECT 'delete', old.rowid, old.title, old.body WHERE {where.format('old')}"
     return f"CREATE VIRTUAL TABLE {name} USING fts5(title, body, {options});" + triggers(
@@ -53,24 +55,25 @@ APPLICATION = (
     )
     + unstored("manual_outside", "").split(";", 1)[1]
 ).replace("CREATE", "CREATE TEMP")
-BY_ROWID, BY_COLUMN = (
-    ["outside", "bare", "visible", "joined", "manual", "manual_outside"],
-    ["named", "shared", "manual_named"],
-)
+BY_ROWID = ["outside", "bare", "visible", "joined", "manual", "manual_outside"]
+BY_COLUMN = ["named", "shared", "manual_named"]
 
 
 def clone(name):
+    """Clones the origin into a new store, and opens it."""
     call(sqlite3.connect(":memory:"), "clone", "origin", f"{name}.maniac")
     return open_store(name)
 
 
 def assert_indexed(db):
+    """Checks that each index has exactly the words of the notes, and that none has a conflict."""
     for index in BY_ROWID + BY_COLUMN:
-        key, link = (
-            ("rowid", "doc")
-            if index in BY_ROWID
-            else ("id", f"(SELECT id FROM {index} WHERE rowid = doc)")
-        )
+        if index in BY_ROWID:
+            key = "rowid"
+            link = "doc"
+        else:
+            key = "id"
+            link = f"(SELECT id FROM {index} WHERE rowid = doc)"
         where = "NOT hidden" if index == "visible" else "1"
         expected = rows(
             db,
@@ -79,21 +82,25 @@ def assert_indexed(db):
         db.execute(
             f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{index}_terms USING fts5vocab(main, {index}, instance)"
         )
-        found = rows(db, f"SELECT {link}, term FROM {index}_terms ORDER BY 1, 2")
-        assert found == expected, (index, set(found) ^ set(expected))
+        actual = rows(db, f"SELECT {link}, term FROM {index}_terms ORDER BY 1, 2")
+        assert actual == expected, (index, set(actual) ^ set(expected))
     assert rows(db, "SELECT id FROM shared WHERE kind = 'folder' ORDER BY 1") == rows(
         db, "SELECT id FROM folders ORDER BY 1"
     )
-    assert not set(BY_ROWID + BY_COLUMN) & {
-        table for (table,) in rows(db, "SELECT table_name FROM maniac_conflicts")
-    }
+
+    conflicting_tables = {table for (table,) in rows(db, "SELECT table_name FROM maniac_conflicts")}
+    assert not set(BY_ROWID + BY_COLUMN) & conflicting_tables
 
 
 def write(db, rng, key):
+    """Makes one random change to the notes or the folders. `key` is the type of a note's id."""
+
     def pick(table):
         return rng.choice(rows(db, f"SELECT quote(id) FROM {table} ORDER BY 1") or [("NULL",)])[0]
 
-    word, note, folder = rng.getrandbits(40), pick("notes"), pick("folders")
+    word = rng.getrandbits(40)
+    note = pick("notes")
+    folder = pick("folders")
     new_id = "NULL" if key == "INTEGER" else f"'n{word}'"
     changes = [
         f"title = 't{word}'",
@@ -103,34 +110,33 @@ def write(db, rng, key):
         f"hidden = 1 - hidden, title = 't{word}'",
         f"pinned = 1 - pinned, body = 'b{word}'",
     ]
-    db.execute(
-        rng.choice(
-            [
-                *[
-                    f"INSERT OR IGNORE INTO notes(id, title, body, slug, folder) VALUES ({new_id}, 't{word}', 'b{word}', {word % 12}, {folder})"
-                ]
-                * 3,
-                *[f"UPDATE OR IGNORE notes SET {change} WHERE id = {note}" for change in changes],
-                f"DELETE FROM notes WHERE id = {note}",
-                f"INSERT INTO folders VALUES ('f{word}', NULL)",
-                f"INSERT INTO folders VALUES ('f{word}', {folder})",
-                f"UPDATE folders SET parent = {pick('folders')} WHERE id = {folder}",
-                f"DELETE FROM folders WHERE id = {folder}",
-            ]
-        )
-    )
+    insert = f"INSERT OR IGNORE INTO notes(id, title, body, slug, folder) VALUES ({new_id}, 't{word}', 'b{word}', {word % 12}, {folder})"
+    statements = [
+        *[insert] * 3,
+        *[f"UPDATE OR IGNORE notes SET {change} WHERE id = {note}" for change in changes],
+        f"DELETE FROM notes WHERE id = {note}",
+        f"INSERT INTO folders VALUES ('f{word}', NULL)",
+        f"INSERT INTO folders VALUES ('f{word}', {folder})",
+        f"UPDATE folders SET parent = {pick('folders')} WHERE id = {folder}",
+        f"DELETE FROM folders WHERE id = {folder}",
+    ]
+    db.execute(rng.choice(statements))
 
 
 def devices():
+    """Three devices write at random, and every index is right after each pull."""
     for seed in range(SEED * 100, SEED * 100 + 2 * SCALE):
         os.mkdir(str(seed))
         os.chdir(str(seed))
-        rng, key, hub = random.Random(seed), ["INTEGER", "TEXT"][seed % 2], open_store("hub")
+        rng = random.Random(seed)
+        key = ["INTEGER", "TEXT"][seed % 2]
+        hub = open_store("hub")
         hub.executescript(SCHEMA.replace("TYPE", key) + "SELECT maniac_push('origin')")
         stores = [hub, clone("laptop"), clone("phone")]
         call(hub, "retain", 0)
         for db in stores:
             db.executescript("PRAGMA foreign_keys = ON;" + APPLICATION)
+
         for _ in range(8):
             for db in stores * 4:
                 write(db, rng, key)
@@ -143,6 +149,7 @@ def devices():
 
 
 def diverge(name, setup, ours, theirs):
+    """Returns main of a new store, after it and the branch `dev` have run their scripts."""
     db = open_store(name)
     db.executescript(
         f"CREATE TABLE notes(id INTEGER PRIMARY KEY, title, body); {setup}; SELECT maniac_branch_create('dev'); {ours}"
@@ -152,13 +159,16 @@ def diverge(name, setup, ours, theirs):
 
 
 def computed_by_the_application():
+    """Documents that the application computes follow a rule, and conflict if both sides wrote."""
     index = "REPLACE INTO s(rowid, text) SELECT id, upper(title || ' ' || body) FROM notes"
     add = "INSERT INTO notes VALUES (NULL, 'a', '{}');"
     setup = f"CREATE VIRTUAL TABLE s USING fts5(text); {add.format('fig')} {index}; {add.format('late')}"
     db = diverge(
         "new", setup, f"{add.format('apple')} {index} WHERE id = 3", add.format("pear") + index
     )
+
     fails(lambda: call(db, "merge", "dev", "renumber"), "no trigger or rule 'indexed by'")
+
     call(db, "merge", "dev", "renumber, notes=indexed by s")
     assert rows(db, "SELECT rowid, text FROM s") == [
         (1, "A FIG"),
@@ -166,6 +176,7 @@ def computed_by_the_application():
         (3, "A APPLE"),
         (4, "A PEAR"),
     ]
+
     db = diverge(
         "both",
         setup,
@@ -173,6 +184,7 @@ def computed_by_the_application():
         f"UPDATE notes SET body = 'nut' WHERE id = 1; {index}",
     )
     fails(lambda: call(db, "merge", "dev"), "1 conflict")
+
     call(db, "merge", "dev", "theirs")
     assert rows(db, "SELECT table_name, current, new FROM maniac_conflicts") == [
         ("s", '{"text":"THE FIG"}', '{"text":"A NUT"}')
@@ -180,14 +192,13 @@ def computed_by_the_application():
 
 
 def unusual_triggers():
-    create, add = (
-        "CREATE VIRTUAL TABLE s USING fts5(text);",
-        "INSERT INTO notes VALUES ({}, 'a', '{}');",
-    )
-    fill, remove = (
-        "INSERT INTO s(rowid, text) VALUES (new.id, {})",
-        "DELETE FROM s WHERE rowid = old.id",
-    )
+    """A merge copes with triggers that are new, read other tables, or cannot be understood."""
+    create = "CREATE VIRTUAL TABLE s USING fts5(text);"
+    add = "INSERT INTO notes VALUES ({}, 'a', '{}');"
+    fill = "INSERT INTO s(rowid, text) VALUES (new.id, {})"
+    remove = "DELETE FROM s WHERE rowid = old.id"
+
+    # Only one side has created the index.
     sides = [
         create + triggers("s", fill.format("new.body"), remove) + add.format(1, "apple"),
         add.format(2, "pear"),
@@ -196,6 +207,7 @@ def unusual_triggers():
         call(db, "merge", "dev")
         assert rows(db, "SELECT rowid, text FROM s") == [(1, "apple"), (2, "pear")]
 
+    # The trigger reads another table, which both sides have changed.
     tags = "CREATE TABLE tags(name PRIMARY KEY, note) WITHOUT ROWID;" + triggers(
         "s", fill.format("(SELECT group_concat(name) FROM tags WHERE note = new.id)"), remove
     )
@@ -207,28 +219,30 @@ def unusual_triggers():
         value(db, "SELECT maniac_merge(name, ?) FROM maniac_branches WHERE name = 'dev'", options)
     assert rows(db, "SELECT * FROM s") == [("red,ripe",)]
 
+    # The trigger computes the rowids, so the documents cannot follow a renumbered row.
     doubled = triggers(
         "s", "INSERT INTO s(rowid, text) VALUES (new.id * 2, new.body)", remove + " * 2"
     )
     db = diverge("unknown", create + doubled, add.format(1, "apple"), add.format(1, "pear"))
     fails(lambda: call(db, "merge", "dev", "theirs, renumber"), "unknown which documents")
 
-    db, calls = (
-        diverge(
-            "untrusted",
-            "",
-            create + triggers("s", fill.format("spy()"), remove),
-            add.format(1, "fig"),
-        ),
-        [],
+    # A merge does not call a function of a schema that the connection distrusts.
+    db = diverge(
+        "untrusted",
+        "",
+        create + triggers("s", fill.format("spy()"), remove),
+        add.format(1, "fig"),
     )
+    calls = []
     db.create_function("spy", 0, lambda: calls.append(1))
     db.execute("PRAGMA trusted_schema = OFF")
     call(db, "merge", "dev", "ours")
-    assert not calls and value(db, "SELECT table_name FROM maniac_conflicts") == "s"
+    assert not calls
+    assert value(db, "SELECT table_name FROM maniac_conflicts") == "s"
 
 
 def cost():
+    """A merge of two edits changes only a small part of a large index."""
     by_column = triggers(
         "s", "INSERT INTO s VALUES (new.id, new.body)", "DELETE FROM s WHERE id = old.id"
     )
@@ -245,10 +259,12 @@ def cost():
             INSERT INTO notes SELECT i, i, printf('w%x w%x w%x', i * i, i * 7919, i % 97) FROM {numbers(30000)};
             INSERT INTO s(s) VALUES ('optimize'); SELECT maniac_push('origin')""")
         laptop = clone("laptop")
+
         hub.executescript("UPDATE notes SET body = 'edited' WHERE id = 1; SELECT maniac_push()")
         laptop.executescript(
             "UPDATE notes SET body = 'edited' WHERE id = 20000; SELECT maniac_pull()"
         )
+
         assert value(laptop, "SELECT count(*) FROM s('edited')") == 2
         assert call(laptop, "push")["bytes"] < 30_000
         os.chdir("..")

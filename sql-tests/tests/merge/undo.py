@@ -41,21 +41,27 @@ INDEXES = {
     "rebuilt": ", content=issue, content_rowid=id",
     "bare": ", content=''",
 }
+# The command's exit code for a conflict.
+CONFLICT = 3
 COUNTER = "--rule", "project.issues=sum"
 
 
 def fill(db):
+    """Creates the issue tracker with its four full-text indexes, and returns `db`."""
     db.executescript("PRAGMA foreign_keys = ON; BEGIN;" + SCHEMA)
     script = ""
     for name, options in INDEXES.items():
-        add = f"INSERT INTO {name}(rowid, title) " + (
-            "SELECT new.id, new.title;" if name == "rebuilt" else "VALUES (new.id, new.title);"
-        )
-        remove = (
-            f"INSERT INTO {name}({name}, rowid, title) VALUES ('delete', old.id, old.title);"
-            if options
-            else "DELETE FROM own WHERE rowid = old.id;"
-        )
+        if name == "rebuilt":
+            values = "SELECT new.id, new.title;"
+        else:
+            values = "VALUES (new.id, new.title);"
+        add = f"INSERT INTO {name}(rowid, title) {values}"
+        if options:
+            remove = (
+                f"INSERT INTO {name}({name}, rowid, title) VALUES ('delete', old.id, old.title);"
+            )
+        else:
+            remove = "DELETE FROM own WHERE rowid = old.id;"
         script += f"""CREATE VIRTUAL TABLE {name} USING fts5(title{options});
             CREATE VIRTUAL TABLE temp.{name}_terms USING fts5vocab(main, {name}, instance);
             CREATE TRIGGER {name}_i AFTER INSERT ON issue BEGIN {add} END;
@@ -69,6 +75,7 @@ def fill(db):
 
 
 def state(db):
+    """Returns the rows, the indexed terms and the triggers of the issue tracker."""
     tables = ["project", "issue", "label", "audit", "own", *(f"{name}_terms" for name in INDEXES)]
     tables.append("(SELECT sql FROM sqlite_schema WHERE type = 'trigger')")
     # A vocabulary table does not notice by itself that another connection has changed its index.
@@ -78,12 +85,14 @@ def state(db):
 
 
 def replay(*statements):
+    """Returns the state of a new issue tracker after `statements`."""
     db = fill(connect(":memory:"))
     db.executescript(";".join(statements))
     return state(db)
 
 
 def commit(db, sql):
+    """Commits `sql` to the followed file, and returns the version that has captured it."""
     db.executescript(f"BEGIN IMMEDIATE; {sql}; COMMIT")
     return catch_up()
 
@@ -93,18 +102,21 @@ def revert(*arguments, code=0):
 
 
 def shell(script):
+    """Runs a script in SQLite's shell, and returns its errors."""
     return subprocess.run(
         ["sqlite3", "-init", "/dev/null", "app.db"], input=script, text=True, capture_output=True
     ).stderr
 
 
 def undo(flag, *arguments):
+    """Undoes a change in the file, through `--apply` or by running the output of `--sql`."""
     output = revert(*arguments, flag)
     errors = shell(output) if flag == "--sql" else ""
     assert not errors, (errors, output)
 
 
 def preview_and_apply():
+    """A preview changes nothing, and both ways to apply it equal a replay without the mistake."""
     db = fill(create())
     with Service():
         later = []
@@ -112,23 +124,28 @@ def preview_and_apply():
             bad = commit(db, "DELETE FROM issue WHERE id = 1")
             later.append(f"INSERT INTO issue VALUES ({20 + number}, 1, 'later', x'00ff')")
             head = commit(db, later[-1])
-            assert "project.issues changed again" in revert(bad, code=3), (
+            assert "project.issues changed again" in revert(bad, code=CONFLICT), (
                 "the count is as before the mistake, and must not stay so"
             )
-            assert (
-                f"issues: {4 + number} -> {5 + number}"
-                in revert(bad, *COUNTER)
-                == revert(bad, *COUNTER, "--apply", "--dry-run")
-            )
+
+            preview = revert(bad, *COUNTER)
+            assert f"issues: {4 + number} -> {5 + number}" in preview
+            assert preview == revert(bad, *COUNTER, "--apply", "--dry-run")
             assert catch_up() == head
+
             undo(flag, bad, *COUNTER)
-            assert state(db) == replay(*later) and catch_up() == head + 1
-            revert(bad, *COUNTER, flag, code=3)
+            assert state(db) == replay(*later)
+            assert catch_up() == head + 1
+
+            # The same mistake cannot be undone twice, and a cascading deletion can be undone.
+            revert(bad, *COUNTER, flag, code=CONFLICT)
             undo(flag, commit(db, "DELETE FROM project"))
             assert state(db) == replay(*later)
         assert_equal_to_file()
         bad = commit(db, "INSERT INTO t VALUES (1, 1)")
     db.close()
+
+    # A copy of the store writes only to the file beside it.
     shutil.copytree(
         STORE,
         f"copy/{STORE}",
@@ -137,6 +154,7 @@ def preview_and_apply():
         ],
     )
     assert "may be a copy" in maniac("revert", f"copy/{STORE}", bad, "--apply", code=1)
+
     shutil.copy("app.db", "copy")
     assert "copy/app.db" in maniac("revert", f"copy/{STORE}", bad, "--apply")
     assert [
@@ -146,6 +164,7 @@ def preview_and_apply():
 
 
 def selection():
+    """An undo can be limited to one row or one table of a range of versions."""
     db = fill(create("encoding = 'UTF-16le'"))
     with Service():
         start = catch_up()
@@ -154,22 +173,25 @@ def selection():
             "UPDATE issue SET title = 'oops'; UPDATE project SET name = id; PRAGMA user_version = 7",
         )
         end = commit(db, "UPDATE issue SET score = 1")
+
         undo("--apply", f"{start}..{end}", "--table", "issue", "--key", 3)
         assert state(db) == replay(
             "UPDATE issue SET title = 'oops', score = 1 WHERE id <> 3; UPDATE project SET name = id"
         )
+
         undo("--sql", f"{start}..", "--table", "ISSUE")
-        assert (
-            state(db) == replay("UPDATE project SET name = id")
-            and value(db, "PRAGMA user_version") == 7
-        )
+        assert state(db) == replay("UPDATE project SET name = id")
+        assert value(db, "PRAGMA user_version") == 7
+
         maniac("revert", STORE, f"{start}..", "--apply")
-        assert state(db) == replay() and value(db, "PRAGMA user_version") == 0
+        assert state(db) == replay()
+        assert value(db, "PRAGMA user_version") == 0
         assert "no such table" in revert(end, "--table", "typo", code=1)
         assert "virtual table own" in revert(end, "--table", "own_data", code=1)
 
 
 def conflicts():
+    """A later write that the undo would lose or invalidate is a conflict of the expected kind."""
     db = fill(create())
     with Service():
         for mistake, later, kind in [
@@ -203,13 +225,16 @@ def conflicts():
         ]:
             bad = commit(db, mistake)
             script = revert(bad, "--sql")
-            head = [commit(db, sql) for sql in later][-1]
+            for sql in later:
+                head = commit(db, sql)
+
             for flags in [], ["--apply"]:
-                assert [
-                    row["kind"] for row in maniac_json("revert", "app.db", bad, *flags, code=3)
-                ] == [kind], mistake
+                listed = maniac_json("revert", "app.db", bad, *flags, code=CONFLICT)
+                assert [row["kind"] for row in listed] == [kind], mistake
             assert len(later) > 1 or "constraint failed" in shell(script), mistake
             assert catch_up() == head, "nothing is half done"
+
+        # Options override a foreign key, and decide for one of two values.
         undo("--apply", bad, "--ignore-foreign-keys")
         for policy, expected in ("ours", "a b"), ("theirs", "a a"):
             commit(db, "REPLACE INTO t VALUES (1, 'a'), (2, 'a')")
@@ -220,12 +245,14 @@ def conflicts():
 
 
 def reused_keys():
+    """An undo does not mistake a new row for the deleted one whose key it has."""
     db = create()
     db.executescript(
         "INSERT INTO t VALUES (1, 'a'), (2, 'b'); CREATE TABLE card(owner REFERENCES t); INSERT INTO card VALUES (2)"
     )
     with Service():
-        cards, values = commit(db, "DELETE FROM card"), commit(db, "UPDATE t SET v = NULL")
+        cards = commit(db, "DELETE FROM card")
+        values = commit(db, "UPDATE t SET v = NULL")
         for sql in (
             "ALTER TABLE t RENAME TO u",
             "ALTER TABLE u ADD name",
@@ -234,45 +261,55 @@ def reused_keys():
         ):
             head = commit(db, sql)
         maniac("branch", "app.db", "fix")
+
         for flags in ["--apply"], ["--branch", "fix"]:
-            assert "its key was used again" in revert(values, *flags, code=3)
-            assert "its parent's id in t was used again" in revert(cards, *flags, code=3)
+            assert "its key was used again" in revert(values, *flags, code=CONFLICT)
+            assert "its parent's id in t was used again" in revert(cards, *flags, code=CONFLICT)
+
+        # Undoing the reuse first makes the older undos possible.
         for version in head, head - 1, values, cards:
             revert(version, "--branch", "fix")
         assert maniac_json(
             "sql", "app.db", "--branch", "fix", "SELECT v FROM card JOIN u ON id = owner"
         ) == [{"v": "b"}]
+
+        # A child alone does not come back under a new parent with the id of its old one.
         commit(db, "INSERT INTO card VALUES (2)")
         both = commit(db, "DELETE FROM card; DELETE FROM u WHERE id = 2")
         commit(db, "INSERT INTO u(name) VALUES ('mallory')")
-        assert "its parent's id" in revert(both, "--table", "card", code=3)
+        assert "its parent's id" in revert(both, "--table", "card", code=CONFLICT)
 
 
 def counters_change_once():
+    """Of two concurrent undos of a counter only one applies, and only --force repeats it."""
     db = create()
     db.execute("INSERT INTO t VALUES (1, 100)")
     with Service():
         arguments = [str(commit(db, "UPDATE t SET v = v - 10")), "--rule", "t.v=sum", "--apply"]
         commit(db, "UPDATE t SET v = v + 3")
+
         commands = [
             subprocess.Popen([MANIAC, "revert", "app.db", *arguments], stdout=subprocess.DEVNULL)
             for _ in range(2)
         ]
-        assert (
-            sorted(command.wait() for command in commands) == [0, 3]
-            and value(db, "SELECT v FROM t") == 103
-        )
-        revert(*arguments, "--yes", code=3)
+        assert sorted(command.wait() for command in commands) == [0, CONFLICT]
+        assert value(db, "SELECT v FROM t") == 103
+
+        revert(*arguments, "--yes", code=CONFLICT)
         revert(*arguments, "--force")
         assert value(db, "SELECT v FROM t") == 113
 
 
 def rowids_come_back():
+    """A restored row gets its hidden rowid back, unless another row has taken it."""
     db = create()
     db.executescript(
         "CREATE TABLE u(a, b, PRIMARY KEY (b COLLATE NOCASE, a)); INSERT INTO u(rowid, a, b) VALUES (3, 1, 'x'), (4, 2, 'y')"
     )
-    rows = lambda: db.execute("SELECT rowid, a FROM u ORDER BY a").fetchall()
+
+    def rows():
+        return db.execute("SELECT rowid, a FROM u ORDER BY a").fetchall()
+
     with Service():
         for flag, mistake in itertools.product(
             ["--apply", "--sql"], ["DROP TABLE u", "DELETE FROM u WHERE a = 1"]
@@ -283,10 +320,10 @@ def rowids_come_back():
         commit(db, "INSERT INTO u VALUES (3, 'z')")
         undo("--apply", bad)
         assert rows() == [(3, 1), (5, 2), (4, 3)]
-        add, remove = (
-            "INSERT INTO f(rowid, c) VALUES (new.rowid, new.c);",
-            "DELETE FROM f WHERE rowid = old.rowid;",
-        )
+
+        # A full-text index by rowid still finds the restored row.
+        add = "INSERT INTO f(rowid, c) VALUES (new.rowid, new.c);"
+        remove = "DELETE FROM f WHERE rowid = old.rowid;"
         triggers = [
             f"CREATE TRIGGER on_{op} AFTER {op} ON u BEGIN {body} END;"
             for op, body in [("insert", add), ("delete", remove), ("update", remove + add)]
@@ -303,7 +340,12 @@ def rowids_come_back():
 
 
 def dropped_objects():
+    """A dropped table or column comes back with its rows, indexes and triggers."""
     db = create()
+
+    def schema():
+        return sorted(db.execute("SELECT sql FROM sqlite_schema"))
+
     with Service():
         for flag, column in ("--apply", "b"), ("--sql", "b"), ("--apply", "b NOT NULL"):
             commit(
@@ -312,12 +354,16 @@ def dropped_objects():
                 INSERT INTO u VALUES (1, 1, 0.1), (2, 2, 'it''s'), (3, 3, 3); CREATE INDEX by_a ON u(a);
                 CREATE TRIGGER copy AFTER INSERT ON u BEGIN INSERT INTO t(v) VALUES (new.a); END; DELETE FROM t""",
             )
-            schema = lambda: sorted(db.execute("SELECT sql FROM sqlite_schema"))
             expected = [row for row in schema() if "w(x)" not in row[0]]
+
             bad = commit(db, "DROP TABLE u; DROP TABLE w")
             assert "+ CREATE TABLE u" in revert(bad)
+
             undo(flag, bad, "--table", "u")
-            assert schema() == expected and value(db, "SELECT count(*) FROM t") == 0
+            assert schema() == expected
+            assert value(db, "SELECT count(*) FROM t") == 0
+
+            # The column comes back too, and later changes of the table stay.
             bad = commit(db, "ALTER TABLE u DROP b")
             commit(
                 db,
@@ -325,59 +371,71 @@ def dropped_objects():
                 + "; INSERT INTO u(a) VALUES (4)" * (column == "b"),
             )
             undo(flag, bad)
-            assert db.execute("SELECT * FROM u").fetchall() == [(1, 5, 0.1), (2, 2, "it's")] + [
-                (4, 4, None)
-            ] * (column == "b")
+            expected_rows = [(1, 5, 0.1), (2, 2, "it's")]
+            if column == "b":
+                expected_rows.append((4, 4, None))
+            assert db.execute("SELECT * FROM u").fetchall() == expected_rows
             assert schema() == expected
         assert "as a whole" in revert(commit(db, "CREATE TABLE new(x)"), "--sql", code=1)
         assert_equal_to_file()
 
 
 def resync_and_branch():
+    """A version of several transactions needs --yes, and a fix on a branch merges into the file."""
     db = create(journal_mode="delete")
     maniac("follow", "app.db", "--once")
     db.executescript("INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, 2)")
     maniac("branch", "app.db", "fix")
+
     for flags in ["--apply", "--assume-locks"], ["--sql"], ["--branch", "fix"]:
         assert "several transactions" in revert(2, *flags, code=1)
+
     advice = subprocess.run(
         [MANIAC, "revert", "app.db", "2"], check=True, capture_output=True, text=True
     ).stderr
-    assert "--yes" in advice and "--assume-locks" in advice
+    assert "--yes" in advice
+    assert "--assume-locks" in advice
+
     revert(2, "--branch", "fix", "--yes", "--table", "t", "--key", 1)
     db.execute("INSERT INTO t VALUES (3, 3)")
     assert [row["op"] for row in maniac_json("merge", "app.db", "fix")] == ["DELETE"]
     assert maniac_json("merge", "app.db", "fix", "--apply", "--assume-locks")["rows"] == 1
-    assert (
-        value(db, "SELECT group_concat(id) FROM t") == "2,3"
-        and value(db, "PRAGMA journal_mode") == "delete"
-    )
-    maniac("merge", "app.db", "fix", "--apply", "--assume-locks", code=3)
+    assert value(db, "SELECT group_concat(id) FROM t") == "2,3"
+    assert value(db, "PRAGMA journal_mode") == "delete"
+    maniac("merge", "app.db", "fix", "--apply", "--assume-locks", code=CONFLICT)
 
 
 def foreign_files():
-    def refused(text, *flags):
-        files = lambda: [
+    """The command refuses to write to a file that another SQLite library may be using."""
+
+    def files():
+        return [
             path.read_bytes() for path in sorted(pathlib.Path().glob("app.db*")) if path.is_file()
         ]
+
+    def refused(text, *flags):
         before = files()
         message = revert(2, "--apply", "--yes", *flags, code=1)
-        assert text in message and files() == before, message
+        assert text in message, message
+        assert files() == before, message
 
     def start(setup):
         shutil.rmtree(STORE, ignore_errors=True)
         pathlib.Path("app.db").unlink(missing_ok=True)
         assert not shell(f"{setup}\nCREATE TABLE IF NOT EXISTS t(v); CREATE TABLE u(x);")
+
         maniac("follow", "app.db", "--once")
         assert not shell("INSERT INTO u VALUES (1);")
         catch_up()
 
     start(".filectrl reserve_bytes 8")
     refused("reserved bytes")
+
     start("PRAGMA journal_mode = WAL;")
     pathlib.Path("app.db-tshm").touch()
     refused("-tshm")
     os.remove("app.db-tshm")
+
     for mode in "DELETE", "WAL":
         start(f"PRAGMA journal_mode = {mode};")
         with contextlib.closing(connect("app.db?vfs=unix-none")) as unlocked:
@@ -385,20 +443,23 @@ def foreign_files():
                 "PRAGMA locking_mode = EXCLUSIVE; BEGIN; INSERT INTO u VALUES (2)"
             )
             refused("--assume-locks")
+
     start("""CREATE TABLE t(v, body TEXT); INSERT INTO t VALUES (1, 'a'); CREATE INDEX near ON t(v) WHERE 0; PRAGMA writable_schema = ON;
         UPDATE sqlite_schema SET sql = 'CREATE INDEX near ON t(libsql_vector_idx(v))' WHERE name = 'near';""")
     refused("index near", "--assume-locks")
     for prefix in "", "SELECT 1 WHERE 0; ; /* comment */":
-        failed = subprocess.run(
+        process = subprocess.run(
             [MANIAC, "sql", "app.db", f"{prefix} SELECT count(*) FROM t"],
             capture_output=True,
             text=True,
         )
-        assert failed.returncode == 1 and 'index "near"' in failed.stderr, failed
+        assert process.returncode == 1, process
+        assert 'index "near"' in process.stderr, process
     assert maniac_json("sql", "app.db", "SELECT count(*) AS n FROM t NOT INDEXED") == [{"n": 1}]
 
 
 def loaded_extension():
+    """With --load, an undo keeps an index that needs the application's collation."""
     # The entry point needs only sqlite3_create_collation, the 44th function of SQLite's table.
     source = """static int compare(void *p, int m, const char *a, int n, const char *b) { return m - n; }
         int sqlite3_extension_init(void *db, char **error, int (**api)(void *, const char *, int, void *, void *)) {
@@ -416,8 +477,11 @@ def loaded_extension():
     )
     with Service():
         bad = commit(db, "DELETE FROM t")
+
         assert "--load" in revert(bad, "--apply", code=1)
-        assert "--load" in revert(bad, code=1) and "aaa" in revert(bad, "--load", "length.so")
+        assert "--load" in revert(bad, code=1)
+        assert "aaa" in revert(bad, "--load", "length.so")
+
         undo("--apply", bad, "--load", "length.so")
         assert value(db, "PRAGMA integrity_check") == "ok"
         assert maniac(
@@ -439,27 +503,29 @@ def commit_after_the_plan():
             ("UPDATE t SET v = 5", "ALTER TABLE t RENAME TO renamed", 0, "v) FROM renamed", "0,9"),
         ]:
             bad = commit(db, mistake)
+
             db.executescript(f"BEGIN IMMEDIATE; {later}")
             command = subprocess.Popen(
                 [MANIAC, "revert", "app.db", str(bad), "--apply"], stdout=subprocess.DEVNULL
             )
             status = pathlib.Path(f"/proc/{command.pid}/status")
-            eventually(
-                lambda: (
-                    int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0]) > 200
-                )
-            )
+
+            def voluntary_switches():
+                return int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0])
+
+            # The command sleeps between its attempts to get the lock.
+            eventually(lambda: voluntary_switches() > 200)
             db.execute("COMMIT")
-            assert (command.wait(), value(db, f"SELECT group_concat({query}")) == (
-                code,
-                expected,
-            ), mistake
+
+            assert command.wait() == code, mistake
+            assert value(db, f"SELECT group_concat({query}") == expected, mistake
 
 
 @contextlib.contextmanager
 def writer():
     """Commits to the table t throughout a block, and then checks that no commit is lost."""
-    stop, outcome = threading.Event(), []
+    stop = threading.Event()
+    outcome = []
 
     def write():
         db = connect()
@@ -479,9 +545,15 @@ def writer():
 
 
 def random_histories(journal_mode="wal", capture=Service):
+    """An undo equals a replay without the mistakes, or is refused if a later write overlaps."""
     seed = int(os.environ.get("MANIAC_SEED", 1))
-    rng, ids = random.Random(seed), itertools.count(100)
-    db, history = fill(create(journal_mode=journal_mode)), []
+    rng = random.Random(seed)
+    ids = itertools.count(100)
+    db = fill(create(journal_mode=journal_mode))
+    history = []
+
+    def whole(issue):
+        return {(issue, column) for column in ("title", "score", "label")}
 
     def transaction(skipped):
         """Returns SQL, and the values that it writes, as pairs of an issue and a column."""
@@ -490,8 +562,8 @@ def random_histories(journal_mode="wal", capture=Service):
             for row in db.execute("SELECT id, project FROM issue ORDER BY id")
             if row[0] not in skipped
         ]
-        (issue, project), new = rng.choice(free[:4]), next(ids)
-        whole = lambda issue: {(issue, column) for column in ("title", "score", "label")}
+        issue, project = rng.choice(free[:4])
+        new = next(ids)
         return rng.choice([
             (f"UPDATE issue SET title = 'w{new} {rng.choice('abc')}' WHERE id = {issue}", {(issue, "title")}),
             (f"UPDATE issue SET score = {new}.1 WHERE id = {issue}", {(issue, "score")}),
@@ -502,30 +574,42 @@ def random_histories(journal_mode="wal", capture=Service):
     maniac("follow", "app.db", "--once")
     with capture():
         for case in range(int(os.environ.get("MANIAC_CASES", 15))):
-            start, written, mistakes = catch_up(), set(), []
+            start = catch_up()
+            written = set()
+            mistakes = []
             for _ in range(rng.randint(1, 2)):
                 sql, values = transaction({issue for issue, _ in written})
-                end, written, mistakes = commit(db, sql), written | values, [*mistakes, sql]
+                end = commit(db, sql)
+                written |= values
+                mistakes.append(sql)
+
             with writer():
-                later, is_independent = [], True
+                later = []
+                is_independent = True
                 for _ in range(rng.randint(0, 3)):
                     sql, values = transaction(())
                     commit(db, sql)
-                    later, is_independent = [*later, sql], is_independent and not values & written
-                flag, arguments = (
-                    rng.choice(["--apply", "--apply", "--sql"]),
-                    (f"{start}..{end}", *COUNTER, "--yes"),
-                )
+                    later.append(sql)
+                    if values & written:
+                        is_independent = False
+
+                flag = rng.choice(["--apply", "--apply", "--sql"])
+                arguments = (f"{start}..{end}", *COUNTER, "--yes")
                 if flag == "--apply" and journal_mode != "wal":
                     arguments += ("--assume-locks",)
                 print(seed, case, flag, mistakes, later)
-                undo(flag, *arguments) if is_independent else revert(*arguments, flag, code=3)
+                if is_independent:
+                    undo(flag, *arguments)
+                else:
+                    revert(*arguments, flag, code=CONFLICT)
+
             history += later if is_independent else mistakes + later
             assert state(db) == replay(*history)
         assert_equal_to_file()
 
 
 def random_histories_with_a_journal():
+    """The random histories also hold for a file with a rollback journal."""
     random_histories("delete")
 
 

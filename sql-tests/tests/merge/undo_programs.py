@@ -25,7 +25,13 @@ ENVIRONMENT = {
     "PATH": f"{MANIAC.parent}:{os.environ['PATH']}",
 }
 SUGGESTION = re.compile(r"^  (maniac revert(?:.*\\\n)*.*)\s*\Z", re.MULTILINE)
-OUTCOMES = AT_ONCE, SUGGESTED, REFUSED, WRONG = "at once", "by the suggestion", "refused", "WRONG"
+AT_ONCE = "at once"
+SUGGESTED = "by the suggestion"
+REFUSED = "refused"
+WRONG = "WRONG"
+OUTCOMES = AT_ONCE, SUGGESTED, REFUSED, WRONG
+# The command's exit code for a conflict.
+CONFLICT = 3
 
 
 class Undo:
@@ -38,6 +44,7 @@ class Undo:
         self.faults = []
 
     def version(self):
+        """Captures the file's latest commits, and returns the resulting version."""
         with contextlib.closing(connect(f"{self.file}.maniac?vfs=maniac&mode=rw")) as db:
             return value(db, "SELECT maniac_follow(?)", self.file)
 
@@ -46,22 +53,26 @@ class Undo:
             return self.version(), contents(db)
 
     def record(self, mistake):
+        """Makes the mistake, and remembers the range of its versions."""
         start = self.version()
         mistake()
         self.range = f"{start}..{self.version()}"
 
     def shell(self, command):
+        """Runs a command, and records the promises that it breaks."""
         before = self.snapshot()
         done = subprocess.run(command, shell=True, env=ENVIRONMENT, capture_output=True, text=True)
+
         if (done.returncode or "--apply" not in command) and self.snapshot() != before:
             self.faults.append("a preview or a refusal has changed the file or its history")
         if done.returncode and any(len(line) > COLUMNS for line in done.stdout.splitlines()):
             self.faults.append(f"a refusal is wider than {COLUMNS} columns")
-        if done.returncode not in (0, 3):
+        if done.returncode not in (0, CONFLICT):
             self.faults.append(f"exit code {done.returncode}: {done.stderr.strip()}")
         return done
 
     def preview_and_apply(self, command):
+        """Runs a command without and with --apply, which must have the same exit code."""
         preview = self.shell(re.sub(r" --(apply|assume-locks)\b", "", command))
         done = self.shell(command)
         self.transcript += f"$ {command}\n{done.stdout}{done.stderr}"
@@ -79,8 +90,10 @@ class Undo:
         done = self.preview_and_apply(first)
         if done.returncode == 0:
             return AT_ONCE
-        if done.returncode != 3 or not (suggestion := SUGGESTION.search(done.stdout)):
+        suggestion = SUGGESTION.search(done.stdout)
+        if done.returncode != CONFLICT or not suggestion:
             return REFUSED
+
         command = suggestion[1]
         for column, literal in defaults.items():
             command = re.sub(
@@ -89,20 +102,23 @@ class Undo:
         self.options = " ".join(
             word for word in shlex.split(command.replace("\\\n", "")) if word not in first.split()
         )
-        return REFUSED if self.preview_and_apply(command).returncode else SUGGESTED
+        done = self.preview_and_apply(command)
+        return REFUSED if done.returncode else SUGGESTED
 
 
 @contextlib.contextmanager
 def started(program, directory):
+    """Runs a program in a new directory for the length of a block."""
     pathlib.Path(directory).mkdir(parents=True)
     with contextlib.chdir(directory), program().running() as app:
         yield app
 
 
 def difference(actual, expected):
-    return [f"missing: {row}" for row in expected - actual] + [
-        f"surplus: {row}" for row in actual - expected
-    ]
+    """Returns a line for each row that only one of two multisets has."""
+    missing = [f"missing: {row}" for row in expected - actual]
+    surplus = [f"surplus: {row}" for row in actual - expected]
+    return missing + surplus
 
 
 def judge(program, scenario):
@@ -116,6 +132,7 @@ def judge(program, scenario):
         undo = Undo(app.file)
         app.play(scenario, undo.record)
         assert app.content() != expected, f"the oracle does not see {scenario.__name__}"
+
         outcome = undo.run(app.defaults)
         differences = difference(app.content(), expected)
         if outcome != REFUSED and not differences:
@@ -147,9 +164,9 @@ def main(case):
     results = {scenario.__name__: judge(module.App, scenario) for scenario in scenarios}
     counts = collections.Counter(outcome for outcome, _ in results.values())
     report(f"{name}: " + ", ".join(f"{counts[outcome]} {outcome}" for outcome in OUTCOMES))
-    if failed := [
-        scenario for scenario, (_, is_acceptable) in results.items() if not is_acceptable
-    ]:
+
+    failed = [scenario for scenario, (_, is_acceptable) in results.items() if not is_acceptable]
+    if failed:
         sys.exit(f"failed: {', '.join(failed)}")
 
 

@@ -25,6 +25,7 @@ TRANSACTION = re.compile(
 
 
 def tables(db, kinds=("table",)):
+    """Returns the names of the application's own tables of the given kinds."""
     return sorted(
         row[1]
         for row in rows(db, "PRAGMA main.table_list")
@@ -33,6 +34,7 @@ def tables(db, kinds=("table",)):
 
 
 def copy(db):
+    """Returns a copy of `db` in a plain SQLite database in memory."""
     other = sqlite3.connect(":memory:", isolation_level=None)
     db.backup(other)
     return other
@@ -42,7 +44,9 @@ class Editor:
     """Generates statements that keep the constraints of a table."""
 
     def __init__(self, db, table, rng):
-        self.db, self.table, self.rng = db, table, rng
+        self.db = db
+        self.table = table
+        self.rng = rng
         self.columns = rows(db, "SELECT name, lower(type), pk FROM pragma_table_info(?)", table)
         self.parents = {
             row[3].lower(): (row[2], row[4])
@@ -51,19 +55,19 @@ class Editor:
         self.sql = rows(db, "SELECT sql FROM sqlite_schema WHERE name = ?", table)[0][0]
 
     def value(self, name, kind, is_key):
-        rng, (parent, key) = self.rng, self.parents.get(name.lower(), (None, None))
+        """Returns a random value that suits a column's foreign key, CHECK constraint or type."""
+        rng = self.rng
+        parent, key = self.parents.get(name.lower(), (None, None))
         if parent:
-            key = (
-                key
-                or rows(
-                    self.db,
-                    "SELECT ifnull(min(name), 'rowid') FROM pragma_table_info(?) WHERE pk",
-                    parent,
-                )[0][0]
-            )
+            if not key:
+                query = "SELECT ifnull(min(name), 'rowid') FROM pragma_table_info(?) WHERE pk"
+                key = rows(self.db, query, parent)[0][0]
             return rng.choice(rows(self.db, f'SELECT "{key}" FROM "{parent}"') or [(None,)])[0]
-        if listed := re.search(rf"\b{name}\W* IN\s*(\([^)]*\))", self.sql, re.I):
-            return rng.choice(rows(self.db, f"VALUES {listed[1]}")[0])
+
+        allowed = re.search(rf"\b{name}\W* IN\s*(\([^)]*\))", self.sql, re.I)
+        if allowed:
+            return rng.choice(rows(self.db, f"VALUES {allowed[1]}")[0])
+
         if (
             "json" in kind
             or name in ("data", "value", "config")
@@ -81,28 +85,23 @@ class Editor:
         return rng.choice("wW") + f"{rng.getrandbits(40):010x}"
 
     def insert(self):
-        return f'INSERT INTO "{self.table}" VALUES ({", ".join("?" * len(self.columns))})', [
-            self.value(*column) for column in self.columns
-        ]
+        sql = f'INSERT INTO "{self.table}" VALUES ({", ".join("?" * len(self.columns))})'
+        return sql, [self.value(*column) for column in self.columns]
 
     def target(self):
-        names = [name for name, _, is_key in self.columns if is_key] or [
-            name for name, *_ in self.columns
-        ]
+        """Returns a condition that selects a random row, and the parameters of that condition."""
+        names = [name for name, _, is_key in self.columns if is_key]
+        if not names:
+            names = [name for name, *_ in self.columns]
         listed = ", ".join(f'"{name}"' for name in names)
-        return " AND ".join(f'"{name}" IS ?' for name in names), self.rng.choice(
-            rows(self.db, f'SELECT {listed} FROM "{self.table}"')
-        )
+        where = " AND ".join(f'"{name}" IS ?' for name in names)
+        return where, self.rng.choice(rows(self.db, f'SELECT {listed} FROM "{self.table}"'))
 
     def update(self):
-        column, (where, key) = (
-            self.rng.choice([column for column in self.columns if not column[2]]),
-            self.target(),
-        )
-        return f'UPDATE "{self.table}" SET "{column[0]}" = ? WHERE {where}', [
-            self.value(*column),
-            *key,
-        ]
+        column = self.rng.choice([column for column in self.columns if not column[2]])
+        where, key = self.target()
+        sql = f'UPDATE "{self.table}" SET "{column[0]}" = ? WHERE {where}'
+        return sql, [self.value(*column), *key]
 
     def delete(self):
         where, key = self.target()
@@ -110,6 +109,7 @@ class Editor:
 
 
 def count_orphans(db, sql):
+    """Counts the orphans in the table that `sql` writes, or in all tables if it is a deletion."""
     table = "" if sql.startswith("DELETE") else "({})".format(re.search('"[^"]*"', sql)[0])
     return len(rows(db, f"PRAGMA foreign_key_check{table}"))
 
@@ -122,10 +122,15 @@ def attempt(databases, sql, parameters):
         with contextlib.suppress(sqlite3.Error):
             orphans = count_orphans(db, sql)
             changed = rows(db, f"{sql} RETURNING *", *parameters)
-            effects += changed * (len(changed) == 1 and count_orphans(db, sql) <= orphans)
+            if len(changed) == 1 and count_orphans(db, sql) <= orphans:
+                effects += changed
+
     is_alike = len(effects) == len(databases) and len(set(effects)) == 1
     for db in databases:
-        db.commit() if is_alike else db.rollback()
+        if is_alike:
+            db.commit()
+        else:
+            db.rollback()
     return is_alike
 
 
@@ -136,10 +141,11 @@ def edit(databases, names, actions, rng, taken):
         for action in actions:
             with contextlib.suppress(sqlite3.Error, IndexError):
                 sql, parameters = action(Editor(databases[0], table, rng))
-                key = tuple(parameters[action == Editor.update :])
-                count += taken.setdefault(frozenset(key), databases[0]) is databases[0] and attempt(
-                    databases, sql, parameters
-                )
+                # The first parameter of an update is the new value.
+                key = parameters[1:] if action == Editor.update else parameters
+                owner = taken.setdefault(frozenset(key), databases[0])
+                if owner is databases[0] and attempt(databases, sql, parameters):
+                    count += 1
     return count
 
 
@@ -147,16 +153,14 @@ def content(db, known):
     """Returns the rows, without the current time and without random values, which are not `known`."""
 
     def stable(value):
+        if isinstance(value, str) and value.startswith(time.strftime("%Y-%m-%d", time.gmtime())):
+            return "now"
         if isinstance(value, str | bytes):
-            is_now = isinstance(value, str) and value.startswith(
-                time.strftime("%Y-%m-%d", time.gmtime())
-            )
-            return "now" if is_now else value if value in known else "random"
-        return (
-            "now"
-            if value and any(abs(value / unit - time.time()) < 3600 for unit in (1, 1000))
-            else value
-        )
+            return value if value in known else "random"
+        # A number within an hour of now, in seconds or milliseconds, is taken for the time.
+        if value and any(abs(value / unit - time.time()) < 3600 for unit in (1, 1000)):
+            return "now"
+        return value
 
     names = tables(db, ("table", "virtual"))
     return collections.Counter(
@@ -165,6 +169,7 @@ def content(db, known):
 
 
 def values(db):
+    """Returns all values in all tables."""
     return {
         value
         for name in tables(db, ("table", "virtual"))
@@ -175,7 +180,8 @@ def values(db):
 
 def step(empty, upgrade, rng, counts):
     """Returns the outcome of one upgrade, with its details."""
-    plain, taken = copy(empty), {}
+    plain = copy(empty)
+    taken = {}
     edit([plain], tables(plain) * 8, [Editor.insert], rng, {})
     a = open_store("a")
     plain.backup(a)
@@ -197,6 +203,8 @@ def step(empty, upgrade, rng, counts):
             )
 
     with contextlib.closing(a), contextlib.closing(b):
+        # Both clones edit, upgrade and edit again. Two plain copies do the same, and the values in
+        # which those differ are random.
         edit_both(plain)
         again = copy(plain)
         for db in plain, again, a, b:
@@ -208,6 +216,9 @@ def step(empty, upgrade, rng, counts):
         for db in again, a, b:
             db.executescript(upgrade)
         edit_both(plain, again)
+
+        # A pull may stop at conflicts, if it lists them and changes nothing. A policy must then
+        # resolve them.
         call(a, "push")
         known = values(plain) & values(again)
         before = content(b, known)
@@ -220,23 +231,27 @@ def step(empty, upgrade, rng, counts):
             if not listed or content(b, known) != before:
                 return "wrong", error
             try:
-                call(b, "pull", "ours, dry run"), call(b, "pull", "theirs")
+                call(b, "pull", "ours, dry run")
+                call(b, "pull", "theirs")
             except sqlite3.Error as error:
                 return "wrong", f"no policy resolves it: {error}"
             return "stopped", listed
-        call(b, "push") and call(a, "pull")
-        found, expected = content(a, known), content(plain, known)
-        return (
-            ("equal", None)
-            if found == expected == content(b, known)
-            else ("wrong", (found - expected, expected - found))
-        )
+
+        call(b, "push")
+        call(a, "pull")
+        actual = content(a, known)
+        expected = content(plain, known)
+        if actual == expected == content(b, known):
+            return "equal", None
+        return "wrong", (actual - expected, expected - actual)
 
 
 def histories():
+    """Each upgrade of each project gives plain SQLite's result, or stops at listed conflicts."""
     total = collections.Counter()
     for project in sorted(pathlib.Path(os.environ["MANIAC_HISTORIES"]).glob("*/")):
-        empty, counts = sqlite3.connect(":memory:", isolation_level=None), collections.Counter()
+        empty = sqlite3.connect(":memory:", isolation_level=None)
+        counts = collections.Counter()
         empty.execute("PRAGMA user_version = 1")
         for number, file in enumerate(sorted(project.glob("*.sql")), 2):
             script = TRANSACTION.sub(
@@ -244,6 +259,7 @@ def histories():
             )
             script = re.sub(r"\$\{[^}]*\}", "1", script)  # Flyway's placeholders
             upgrade = f"BEGIN; {script}\n; PRAGMA user_version = {number}; COMMIT"
+
             if re.search(os.environ.get("MANIAC_ONLY", ""), str(file)):
                 with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
                     outcome, details = step(
@@ -252,12 +268,15 @@ def histories():
                 counts[outcome] += 1
                 if details:
                     print(f"{outcome}: {project.name}/{file.name}: {details}", flush=True)
+
             with contextlib.suppress(sqlite3.Error), empty:
                 empty.executescript(upgrade)
         print(project.name, dict(counts), flush=True)
         total += counts
+
     print("total", dict(total))
-    assert total["equal"] and not total["wrong"]
+    assert total["equal"]
+    assert not total["wrong"]
 
 
 run_case(globals())

@@ -32,11 +32,11 @@ struct Table {
     name: &'static str,
     id: &'static str,
     columns: &'static [&'static str],
-    /// The index to search, and what it calls the id.
+    /// The full-text index to search, and its name for the id.
     index: Option<(&'static str, &'static str)>,
     /// Rows that both sides add under one id are different rows.
     appends: bool,
-    /// Its ids, so that those of different tables don't meet.
+    /// The lowest id that is written. It keeps the ids of `texts` apart from the others.
     first_id: i64,
 }
 
@@ -74,12 +74,15 @@ const TABLES: [Table; 4] = [
         first_id: 1_000_000,
     },
 ];
+/// The position of the R-Tree in `TABLES`.
+const BOXES: usize = 2;
+/// The number of ids from which a change picks one.
 const IDS: u64 = 14;
 
 /// Rows by id, each as SQL literals.
 type Rows = BTreeMap<i64, Vec<String>>;
 
-/// What a branch holds.
+/// The expected content of a branch.
 #[derive(Clone, Default, PartialEq)]
 struct Model {
     tables: [Rows; 4],
@@ -95,6 +98,7 @@ struct Branch {
     model: Model,
 }
 
+/// Runs `sql`, and returns its rows with spaces between the values and `|` between the rows.
 fn text(session: &mut Session, sql: &str) -> String {
     let rows = session
         .run(sql)
@@ -110,6 +114,7 @@ fn text(session: &mut Session, sql: &str) -> String {
         .join("|")
 }
 
+/// Returns the literal of a random text, or NULL.
 fn words(dice: &mut Dice) -> String {
     if dice.chance(8) {
         return "NULL".into();
@@ -118,6 +123,7 @@ fn words(dice: &mut Dice) -> String {
     format!("'{}'", words.join(" "))
 }
 
+/// Returns the literals of a random row of `table`.
 fn row(table: &Table, dice: &mut Dice) -> Vec<String> {
     if table.name == "boxes" {
         let a = dice.below(100);
@@ -135,7 +141,7 @@ fn row(table: &Table, dice: &mut Dice) -> Vec<String> {
     row
 }
 
-/// One statement on one table, and the same in the model.
+/// Applies a random change to the branch's model, and returns the statement that does the same.
 fn change(branch: &mut Branch, dice: &mut Dice) -> String {
     let n = dice.below(4) as usize;
     let table = &TABLES[n];
@@ -207,10 +213,8 @@ fn change(branch: &mut Branch, dice: &mut Dice) -> String {
                 "INSERT INTO bare(rowid, body) VALUES ({}, {body})",
                 branch.model.bare.len() + 1
             );
-            branch
-                .model
-                .bare
-                .insert(branch.model.bare.len() as i64 + 1, vec![body]);
+            let bare = &mut branch.model.bare;
+            bare.insert(bare.len() as i64 + 1, vec![body]);
             sql
         }
         _ => format!("DELETE FROM {name} WHERE {id} = -1"),
@@ -238,10 +242,12 @@ fn by_column(
     )
 }
 
-/// What a merge has to give: the state and the number of conflicts, or nothing where it is refused.
+/// Returns the state that a merge must give, or `None` if it must be refused, and the number of its
+/// conflicts.
 fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option<Model>, u64) {
     let mut result = ours.clone();
     let mut conflicts = 0;
+
     // Documents under the ids of rows that both sides added to another table belong to these.
     let added_twice = |id: i64| {
         let added = |side: &Model, n: usize| {
@@ -249,6 +255,7 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
         };
         (0..4).any(|n| !TABLES[n].appends && added(ours, n) && added(theirs, n))
     };
+
     for (n, table) in TABLES.iter().enumerate() {
         let before = &base.tables[n];
         let there = &theirs.tables[n];
@@ -262,33 +269,41 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
                 continue;
             }
             if here != old {
-                if let (true, None, Some(_), Some(new)) =
-                    (table.appends && !added_twice(id), old, here, new)
+                // Two new documents under one id are both kept, and theirs gets a new id.
+                if table.appends
+                    && !added_twice(id)
+                    && old.is_none()
+                    && here.is_some()
+                    && let Some(new) = new
                 {
                     appended.push(new.clone());
                     continue;
                 }
-                let rows = by_column(old, new, here).zip(by_column(old, here, new));
-                if let Some((kept, taken)) = rows.filter(|_| table.name != "boxes") {
-                    conflicts += u64::from(kept != taken);
-                    result.tables[n].insert(
-                        id,
-                        if policy == Policy::Theirs {
-                            taken
-                        } else {
-                            kept
-                        },
-                    );
+
+                // Two updates are combined by column, except in the R-Tree.
+                if table.name != "boxes"
+                    && let Some(ours_wins) = by_column(old, new, here)
+                    && let Some(theirs_wins) = by_column(old, here, new)
+                {
+                    conflicts += u64::from(ours_wins != theirs_wins);
+                    let row = if policy == Policy::Theirs {
+                        theirs_wins
+                    } else {
+                        ours_wins
+                    };
+                    result.tables[n].insert(id, row);
                     continue;
                 }
+
                 conflicts += 1;
                 if policy != Policy::Theirs {
                     continue;
                 }
             }
-            match new {
-                Some(row) => drop(result.tables[n].insert(id, row.clone())),
-                None => drop(result.tables[n].remove(&id)),
+            if let Some(row) = new {
+                result.tables[n].insert(id, row.clone());
+            } else {
+                result.tables[n].remove(&id);
             }
         }
         for row in appended {
@@ -296,6 +311,7 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
             result.tables[n].insert(id, row);
         }
     }
+
     for (setting, value) in &theirs.settings {
         let old = base.settings.get(setting);
         let here = ours.settings.get(setting);
@@ -310,17 +326,19 @@ fn merged(base: &Model, ours: &Model, theirs: &Model, policy: Policy) -> (Option
         }
         result.settings.insert(setting, *value);
     }
+
+    // No policy resolves different changes of the contentless index.
     let contradict = theirs.bare != base.bare && ours.bare != base.bare && theirs.bare != ours.bare;
     if theirs.bare != base.bare {
         result.bare = theirs.bare.clone();
     }
+
     let refused = contradict || (policy == Policy::Abort && conflicts > 0);
-    (
-        (!refused).then_some(result),
-        conflicts + u64::from(contradict),
-    )
+    let state = if refused { None } else { Some(result) };
+    (state, conflicts + u64::from(contradict))
 }
 
+/// Returns whether a document has different ids on the two branches.
 fn has_renumbered(ours: &Model, theirs: &Model) -> bool {
     (0..TABLES.len()).filter(|n| TABLES[*n].appends).any(|n| {
         let is_moved = |(id, row)| {
@@ -332,12 +350,13 @@ fn has_renumbered(ours: &Model, theirs: &Model) -> bool {
     })
 }
 
+/// Formats rows as `text` does.
 fn expected(rows: &Rows) -> String {
     let line = |(id, row): (&i64, &Vec<String>)| format!("{id} {}", row.join(" "));
     rows.iter().map(line).collect::<Vec<_>>().join("|")
 }
 
-/// Everything that can be asked of a branch's state.
+/// Compares a branch's rows, searches and settings with its model, and runs SQLite's own checks.
 fn check(session: &mut Session, model: &Model) {
     for (n, table) in TABLES.iter().enumerate() {
         let Table {
@@ -356,6 +375,7 @@ fn check(session: &mut Session, model: &Model) {
             quoted.join(", ")
         );
         assert_eq!(text(session, &sql), expected(&model.tables[n]), "{name}");
+
         let Some((index, id)) = index else { continue };
         for word in WORDS {
             let sql =
@@ -372,6 +392,8 @@ fn check(session: &mut Session, model: &Model) {
             );
         }
     }
+
+    // Range queries of the R-Tree find the right boxes.
     for low in [0, 30, 70] {
         let sql = format!("SELECT count(*) FROM boxes WHERE a >= {low} AND b <= {low} + 40");
         let inside = |row: &&Vec<String>| {
@@ -380,10 +402,16 @@ fn check(session: &mut Session, model: &Model) {
         };
         assert_eq!(
             text(session, &sql),
-            model.tables[2].values().filter(inside).count().to_string(),
+            model.tables[BOXES]
+                .values()
+                .filter(inside)
+                .count()
+                .to_string(),
             "{sql}"
         );
     }
+
+    // The contentless index can only be checked through searches.
     for word in WORDS {
         let ids = model
             .bare
@@ -397,6 +425,7 @@ fn check(session: &mut Session, model: &Model) {
             "bare MATCH {word}"
         );
     }
+
     let settings = model
         .settings
         .iter()
@@ -407,6 +436,7 @@ fn check(session: &mut Session, model: &Model) {
         settings.collect::<Vec<_>>().join("|"),
         "settings"
     );
+
     for index in ["docs", "tags", "bare"] {
         text(
             session,
@@ -438,6 +468,7 @@ fn open(tools: &Tools, directory: &Path, branch: &str) -> Session {
     session
 }
 
+/// Runs one random history of four merges, and counts their outcomes.
 fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
     let directory = tempfile::tempdir().unwrap();
     let mut dice = Dice::seeded(seed);
@@ -459,13 +490,12 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
         let many = "INSERT INTO boxes WITH RECURSIVE n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 400) \
              SELECT i, i, i + 1, NULL FROM n";
         first.session.run(many).unwrap();
-        first.model.tables[2].extend((100..=400).map(|i| {
-            (
-                i,
-                vec![format!("{i}.0"), format!("{}.0", i + 1), "NULL".into()],
-            )
-        }));
+        for id in 100..=400 {
+            let row = vec![format!("{id}.0"), format!("{}.0", id + 1), "NULL".into()];
+            first.model.tables[BOXES].insert(id, row);
+        }
     }
+
     text(&mut first.session, "SELECT maniac_branch_create('dev')");
     let mut base = first.model.clone();
     let dev = Branch {
@@ -477,7 +507,9 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
     for branch in &mut branches {
         check(&mut branch.session, &branch.model);
     }
+
     for _ in 0..4 {
+        // Both branches change.
         for branch in &mut branches {
             for _ in 0..dice.below(20) {
                 let sql = change(branch, &mut dice);
@@ -487,15 +519,17 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
                     .unwrap_or_else(|error| panic!("{sql}: {error}"));
             }
         }
+
+        // One of them merges the other, with the outcome that the model predicts.
         if dice.chance(50) {
             branches.reverse();
         }
         let [ours, theirs] = &mut branches;
         let policy = *dice.pick(&[Policy::Abort, Policy::Ours, Policy::Theirs]);
-        let way = format!("{policy:?}").to_lowercase();
+        let policy_name = format!("{policy:?}").to_lowercase();
         let (state, conflicts) = merged(&base, &ours.model, &theirs.model, policy);
         let sql = format!(
-            "SELECT maniac_merge('{}', '{way}') ->> '$.conflicts'",
+            "SELECT maniac_merge('{}', '{policy_name}') ->> '$.conflicts'",
             theirs.name
         );
         let result = ours.session.run(&sql);
@@ -503,11 +537,12 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
         match state {
             Some(state) => {
                 let listed = text(&mut ours.session, "SELECT * FROM maniac_conflicts");
-                let rows = result.unwrap_or_else(|error| panic!("{way}: {error}, {listed}"));
+                let rows =
+                    result.unwrap_or_else(|error| panic!("{policy_name}: {error}, {listed}"));
                 assert_eq!(
                     rows[0][0].to_string(),
                     conflicts.to_string(),
-                    "conflicts with {way}: {listed}"
+                    "conflicts with {policy_name}: {listed}"
                 );
                 ours.model = state;
                 base = theirs.model.clone();
@@ -515,10 +550,11 @@ fn history(tools: &Tools, seed: u64, counts: &mut Counts) {
                 counts.with_conflicts += u32::from(conflicts > 0);
             }
             None => {
-                assert!(result.is_err(), "{way}: {conflicts} conflicts");
+                assert!(result.is_err(), "{policy_name}: {conflicts} conflicts");
                 counts.refused += 1;
             }
         }
+
         check(&mut ours.session, &ours.model);
         check(&mut open(tools, directory.path(), ours.name), &ours.model);
         // The model identifies documents by id, so the other branch takes over the new ids.
@@ -545,6 +581,7 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
     let first = number("MANIAC_SEED").unwrap_or(1);
     let cases = number("MANIAC_CASES").unwrap_or(20);
     println!("virtual_merges: MANIAC_SEED={first} MANIAC_CASES={cases}");
+
     let tools = Tools::find();
     let mut counts = Counts::default();
     for seed in first..first + cases {
@@ -553,14 +590,15 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
             history(&tools, seed, &mut counted);
             counted
         }));
-        let Ok(one) = outcome else {
+        let Ok(counted) = outcome else {
             panic!("MANIAC_SEED={seed} MANIAC_CASES=1 runs this one alone")
         };
-        counts.merges += one.merges;
-        counts.without_conflicts += one.without_conflicts;
-        counts.with_conflicts += one.with_conflicts;
-        counts.refused += one.refused;
+        counts.merges += counted.merges;
+        counts.without_conflicts += counted.without_conflicts;
+        counts.with_conflicts += counted.with_conflicts;
+        counts.refused += counted.refused;
     }
+
     println!("{counts:?}");
     let least = counts
         .without_conflicts

@@ -54,6 +54,7 @@ class Program:
 
     @contextlib.contextmanager
     def running(self):
+        """Runs the program for the length of a block, with its clocks set to `now`."""
         with contextlib.ExitStack() as patches:
             patches.enter_context(unittest.mock.patch("time.time", lambda: self.now.timestamp()))
             for clock in self.clocks:
@@ -66,6 +67,8 @@ class Program:
         self.now += datetime.timedelta(days=1)
 
     def play(self, scenario, on_mistake):
+        """Runs a scenario, and passes its mistake to `on_mistake` on a day of its own."""
+
         def mistake(action):
             self.next_day()
             on_mistake(action)
@@ -83,17 +86,20 @@ class Program:
         return collections.Counter(lines)
 
     def content_in_use(self):
+        """Uses the program, and returns what it shows together with the resulting content."""
         self.next_day()
         shown = collections.Counter(f"shown {result}" for result in self.use())
         assert shown, "the program shows nothing"
         return shown + self.content()
 
     def rows(self, db, table):
+        """Yields the rows of a table without their ids, and with labels for their references."""
+
         def label(parent, key):
-            found = db.execute(
+            parent_label = db.execute(
                 f'SELECT {self.labels[parent]} FROM "{parent}" WHERE rowid = ?', [key]
             ).fetchone()
-            return found or f"no {parent} {key}"
+            return parent_label or f"no {parent} {key}"
 
         parents = dict(
             db.execute('SELECT "from", "table" FROM pragma_foreign_key_list(?)', [table])
@@ -105,7 +111,8 @@ class Program:
         for values in cursor:
             row = {}
             for (column, *_), value in sorted(zip(cursor.description, values)):
-                if parent := self.references.get(f"{table}.{column}", parents.get(column)):
+                parent = self.references.get(f"{table}.{column}", parents.get(column))
+                if parent:
                     row[column] = None if value is None else label(parent, value)
                 elif (
                     primary_key != [(column, "INTEGER")] and f"{table}.{column}" not in self.ignored

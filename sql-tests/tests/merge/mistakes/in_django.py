@@ -17,6 +17,7 @@ django.setup()
 
 
 def model(title, **fields):
+    """Returns the operation that creates a model with an id, `fields` and a time of update."""
     fields = {
         "id": models.AutoField(primary_key=True),
         **fields,
@@ -49,7 +50,8 @@ class App(Program):
     ignored = ("django_migrations.applied",)
 
     def start(self):
-        self.state, self.migrations = ProjectState(), {}
+        self.state = ProjectState()
+        self.migrations = {}
         self.migrate("initial", *MODELS)
         for name, price in ("tea", 4), ("coffee", 7), ("cocoa", 5):
             self.objects("Product").create(name=name, price=price, stock=100)

@@ -26,11 +26,9 @@ class App(Program):
     def use(self):
         self.post("/soup", "zoe")
         for uri in "/bread", "/soup", "/cake":
-            yield (
-                uri,
-                self.comments.count(uri),
-                sorted(comment["text"] for comment in self.comments.fetch(uri)),
-            )
+            count = self.comments.count(uri)
+            texts = sorted(comment["text"] for comment in self.comments.fetch(uri))
+            yield uri, count, texts
 
     def resolve(self, table, row, label):
         if "voters" in row:
@@ -64,14 +62,23 @@ def deleted_comment_with_replies(app, mistake):
 
 
 def approved_all(app, mistake):
-    mistake(lambda: [app.comments.activate(key) for key in app.pending])
+    @mistake
+    def approve_all():
+        for key in app.pending:
+            app.comments.activate(key)
+
     app.comments.update(app.pending[0], {"text": "Buy pills", "modified": app.now.timestamp()})
 
 
 def stuffed_votes(app, mistake):
     # No undo can remove an address from this Bloom filter and keep a later one.
     app.ignored += ("comments.voters",)
-    mistake(lambda: [app.comments.vote(True, app.question, f"10.6.6.{host}") for host in range(5)])
+
+    @mistake
+    def stuff_votes():
+        for host in range(5):
+            app.comments.vote(True, app.question, f"10.6.6.{host}")
+
     app.comments.vote(True, app.question, "10.0.0.1")
 
 

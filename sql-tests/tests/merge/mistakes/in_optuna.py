@@ -73,11 +73,11 @@ def failed_a_running_trial(app, mistake):
 
 
 def overwrote_attributes(app, mistake):
-    mistake(
-        lambda: [
-            app.study(name).set_user_attr("data", "test.csv") for name in ("forest", "network")
-        ]
-    )
+    @mistake
+    def overwrite():
+        for name in "forest", "network":
+            app.study(name).set_user_attr("data", "test.csv")
+
     app.optimize("forest").set_user_attr("owner", "ann")
 
 

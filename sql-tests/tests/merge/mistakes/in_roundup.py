@@ -51,13 +51,8 @@ class App(Program):
         for title in "Login is slow", "Backup fails", "Scanner jams":
             self.report(title)
         for word in "login slow printer mail offer report".split():
-            yield (
-                word,
-                sorted(
-                    self.db.issue.get(key, "title")
-                    for key in self.db.indexer.search([word], self.db.issue)
-                ),
-            )
+            matches = self.db.indexer.search([word], self.db.issue)
+            yield word, sorted(self.db.issue.get(key, "title") for key in matches)
 
     def stop(self):
         self.db.close()
@@ -88,7 +83,11 @@ def destroyed_newest_issue(app, mistake):
 
 
 def resolved_all(app, mistake):
-    mistake(lambda: [app.edit(key, status=app.db.status.lookup("resolved")) for key in app.issues])
+    @mistake
+    def resolve_all():
+        for key in app.issues:
+            app.edit(key, status=app.db.status.lookup("resolved"))
+
     app.edit(app.issues[1], title="Report is slow")
 
 
@@ -98,7 +97,11 @@ def overwrote_a_title(app, mistake):
 
 
 def imported_spam(app, mistake):
-    mistake(lambda: [app.report(f"Special offer {n}") for n in range(2)])
+    @mistake
+    def import_spam():
+        for n in range(2):
+            app.report(f"Special offer {n}")
+
     app.report("Mail bounces")
 
 

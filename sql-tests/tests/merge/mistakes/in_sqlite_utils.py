@@ -24,13 +24,8 @@ class App(Program):
         self.db.execute("INSERT INTO notes_fts(notes_fts, rank) VALUES ('integrity-check', 1)")
         self.db.conn.commit()
         for word in "flour water salt sugar eggs leek rice rye invoice".split():
-            yield (
-                word,
-                sorted(
-                    (note["title"], note["rank"])
-                    for note in self.notes.search(word, include_rank=True)
-                ),
-            )
+            matches = self.notes.search(word, include_rank=True)
+            yield word, sorted((note["title"], note["rank"]) for note in matches)
 
     def stop(self):
         self.db.close()
@@ -54,7 +49,11 @@ def deleted_newest_note(app, mistake):
 
 
 def bulk_edit(app, mistake):
-    mistake(lambda: [app.edit(note["id"], body="") for note in list(app.notes.rows)])
+    @mistake
+    def clear_bodies():
+        for note in list(app.notes.rows):
+            app.edit(note["id"], body="")
+
     app.edit(app.oldest, title="Rye bread")
 
 

@@ -57,8 +57,8 @@ class App(Program):
         ticket.insert()
 
     def ticket(self, summary):
-        (found,) = Query.from_string(self.env, f"summary={summary}").execute()
-        return Ticket(self.env, found["id"])
+        (row,) = Query.from_string(self.env, f"summary={summary}").execute()
+        return Ticket(self.env, row["id"])
 
     def edit(self, summary, comment, **fields):
         ticket = self.ticket(summary)
