@@ -33,21 +33,27 @@ MARKER = "made-up-person-made-up-person"
 os.environ["MANIAC_CACHE_DIR"] = f"{os.getcwd()}/cache"
 ZSTD = ctypes.CDLL("libzstd.so.1")
 ZSTD.ZSTD_createDCtx.restype = ctypes.c_void_p
-DECODER, BUFFER = ctypes.c_void_p(ZSTD.ZSTD_createDCtx()), ctypes.create_string_buffer(8 << 20)
+DECODER = ctypes.c_void_p(ZSTD.ZSTD_createDCtx())
+BUFFER = ctypes.create_string_buffer(8 << 20)
 DICTIONARIES = {b""}
 
 
 def contains_marker(data):
     """Searches bytes, and every Zstandard frame in them with every dictionary that was ever seen."""
-    for found in re.finditer(b"DICT(....)....\0\0\0\0(?=\x37\xa4\x30\xec)", data, re.DOTALL):
-        DICTIONARIES.add(data[found.end() :][: int.from_bytes(found[1], "little")])
+    for match in re.finditer(b"DICT(....)....\0\0\0\0(?=\x37\xa4\x30\xec)", data, re.DOTALL):
+        DICTIONARIES.add(data[match.end() :][: int.from_bytes(match[1], "little")])
+
     if MARKER.encode() in data:
         return True
-    size, start = ctypes.c_size_t, ctypes.cast(data, ctypes.c_void_p).value
-    for found in re.finditer(b"\\\x28\xb5\x2f\xfd", data):
-        frame = ctypes.c_void_p(start + found.start())
-        length = ZSTD.ZSTD_findFrameCompressedSize(frame, size(len(data) - found.start()))
-        for words in list(DICTIONARIES) if length > 0 else []:
+
+    size = ctypes.c_size_t
+    start = ctypes.cast(data, ctypes.c_void_p).value
+    for match in re.finditer(b"\\\x28\xb5\x2f\xfd", data):
+        frame = ctypes.c_void_p(start + match.start())
+        length = ZSTD.ZSTD_findFrameCompressedSize(frame, size(len(data) - match.start()))
+        if length <= 0:
+            continue
+        for words in list(DICTIONARIES):
             plain = ZSTD.ZSTD_decompress_usingDict(
                 DECODER, BUFFER, size(len(BUFFER)), frame, size(length), words, size(len(words))
             )
@@ -67,6 +73,7 @@ def marked():
 
 
 def fill(rows, expression):
+    """Returns SQL that inserts `rows` values of `expression`, in which `n` is the row's number."""
     return f"WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s LIMIT {rows}) INSERT INTO t(v) SELECT {expression} FROM s"
 
 
@@ -75,6 +82,7 @@ def sql(script, *options, path=STORE):
 
 
 def state(version, path=STORE):
+    """Returns a hash of a version's pages, without SQLite's header."""
     with contextlib.closing(connect(f"{path}?vfs=maniac&mode=ro&at={version}")) as db:
         return hash(db.serialize()[100:])
 
@@ -94,6 +102,7 @@ def assert_kept(first, expected):
     maniac("fsck", STORE)
     shutil.copytree(STORE, "copy")
     assert history(first, expected[0], "copy") == expected
+
     shutil.rmtree("copy")
     for version, pages in [(first, expected[1][0]), (expected[0], expected[1][-1])]:
         value(connect(":memory:"), "SELECT maniac_restore(?, 'copy', ?)", URL, version)
@@ -102,13 +111,16 @@ def assert_kept(first, expected):
 
 
 def remaining(*options, path=STORE):
+    """Runs `maniac erase`, and returns the kind and name of each remaining holder of history."""
     return {
         (item["kind"], item["name"]) for item in maniac_json("erase", path, *options)["remaining"]
     }
 
 
 def beside_a_service():
-    db, done = create("secure_delete = ON"), threading.Event()
+    """An erasure beside a writer removes a value from the store, its bucket and their caches."""
+    db = create("secure_delete = ON")
+    done = threading.Event()
     db.execute(fill(3000, f"iif(n < 400, '{MARKER}', '') || hex(randomblob(200))"))
 
     def write():
@@ -117,6 +129,7 @@ def beside_a_service():
             writer.execute("INSERT INTO t(v) VALUES ('later')")
 
     with Service("follow", "app.db", "--remote", URL):
+        # Spread the marker over the log, the packs, the bucket, the cache and a mirror.
         sql("SELECT maniac_gc()", path="app.db")
         db.execute("DELETE FROM t WHERE id < 400")
         first = catch_up()
@@ -125,6 +138,8 @@ def beside_a_service():
             sql("SELECT maniac_checkpoint(), maniac_wait_remote()", path="app.db")
         sql("SELECT count(*) FROM t", path=URL)
         maniac("query", "app.db", "SELECT count(*) FROM t")
+
+        # Interrupted operations leave files like these.
         identity = next(pathlib.Path(STORE).glob("log/*.wals")).read_bytes()[8:24].hex()
         for name in [
             f"{STORE}/verify-{identity}/a",
@@ -135,20 +150,31 @@ def beside_a_service():
         ]:
             pathlib.Path(name).parent.mkdir(exist_ok=True)
             pathlib.Path(name).write_text(MARKER)
-        before, expected = marked(), history(first)
+
+        before = marked()
+        expected = history(first)
         assert all(
             any(name.startswith(part) for name in before)
             for part in [f"{STORE}/log/0", f"{STORE}/chunks", "bucket/log", "cache"]
         ), before
         assert any(b"made-up" in words for words in DICTIONARIES)
-        assert "--yes" in maniac("erase", "app.db") and state(first - 1)
-        (writer := threading.Thread(target=write, daemon=True)).start()
+
+        # Without --yes, nothing is erased.
+        assert "--yes" in maniac("erase", "app.db")
+        assert state(first - 1)
+
+        writer = threading.Thread(target=write, daemon=True)
+        writer.start()
         assert "journal" in dict(remaining("--before", first, "--yes", path="app.db"))
+
         done.set()
         writer.join()
+
+        # The service continues to upload, and the marker is nowhere.
         db.execute("INSERT INTO t(v) VALUES ('last')")
         eventually(lambda: "last" in sql("SELECT v FROM t ORDER BY id DESC LIMIT 1", path=URL))
-        assert not marked() and not list(pathlib.Path().glob("*-mirrors/*.duckdb*")), marked()
+        assert not marked(), marked()
+        assert not list(pathlib.Path().glob("*-mirrors/*.duckdb*")), marked()
         fails(lambda: state(first - 1))
         maniac("verify", "app.db")
     assert_kept(first, expected)
@@ -166,6 +192,7 @@ def small_history():
 
 
 def killed_at_each_step():
+    """An erasure that is killed keeps the later versions, and another one completes it."""
     subprocess.run(
         [
             "cc",
@@ -178,20 +205,25 @@ def killed_at_each_step():
         ],
         check=True,
     )
+
     stride = int(os.environ.get("MANIAC_STRIDE", 5))
     for step in itertools.count(stride, stride):
         first = small_history()
-        expected, killer = history(first), {"LD_PRELOAD": "./kill.so", "KILL_AT": str(step)}
+        expected = history(first)
+        killer = {"LD_PRELOAD": "./kill.so", "KILL_AT": str(step)}
         code = subprocess.run(
             [MANIAC, "erase", STORE, "--before", str(first), "--yes"],
             env=os.environ | killer,
             capture_output=True,
         ).returncode
+
         assert_kept(first, expected)
+
         sql("INSERT INTO t VALUES (3); SELECT maniac_wait_remote(), maniac_gc()")
         remaining("--before", first, "--yes")
         assert not marked(), (step, marked())
         assert_kept(first, expected)
+
         if code == 0:
             break
         assert code == -9
@@ -201,6 +233,7 @@ def killed_at_each_step():
 
 
 def holders_are_named():
+    """An erasure keeps what a tag, a branch or a diverged history holds, and names each holder."""
     first = small_history()
     maniac("tag", STORE, "old", 2)
     maniac("branch", STORE, "dev", "--at", 2)
@@ -208,14 +241,18 @@ def holders_are_named():
         "sql", STORE, f"SELECT _maniac_remote_upload_diverged('{URL}') ->> 'url' AS url"
     )[0]["url"]
     holders = {("tag", "old"), ("branch", "dev"), ("diverged history", diverged)}
+
     assert holders < remaining("--before", first, "--yes")
-    assert MARKER in sql("SELECT v FROM t", "--at", "old") and MARKER in sql(
-        "SELECT v FROM t", "--branch", "dev", path=URL
-    )
+    assert MARKER in sql("SELECT v FROM t", "--at", "old")
+    assert MARKER in sql("SELECT v FROM t", "--branch", "dev", path=URL)
+
+    # The diverged history has its own copies of the tag and the branch.
     sql("SELECT maniac_untag('old'), maniac_branch_drop('dev')")
     assert holders < remaining("--before", first, "--yes")
+
     shutil.rmtree("bucket/aside")
-    assert not holders & remaining("--yes") and not marked()
+    assert not holders & remaining("--yes")
+    assert not marked()
     for argument, reason in [
         ("NULL", "needs a version"),
         (999, "newest version"),
@@ -227,7 +264,8 @@ def holders_are_named():
 def branches_and_a_key():
     """Every version of main survives, also those that were merged from forks of erased versions."""
     os.environ["MANIAC_KEY"] = "ab" * 32
-    first, choice = small_history(), random.Random(1)
+    first = small_history()
+    choice = random.Random(1)
     for turn in range(6):
         for name in (f"a{turn}", f"b{turn}"):
             maniac("branch", STORE, name, *choice.choice([[], ["--at", first]]))
@@ -253,18 +291,23 @@ def branches_and_a_key():
 
 
 def a_bulk_transaction_is_kept():
+    """An erasure keeps a later transaction of 70 MB."""
     first = small_history()
     sql(
         f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}; DELETE FROM t WHERE rowid > 3; VACUUM"
     )
     expected = history(first)
+
     remaining("--before", first, "--yes")
+
     assert_kept(first, expected)
     assert not marked()
 
 
 def no_retention_reaches_the_bucket():
+    """A retention of zero also removes the old versions from the bucket."""
     small_history()
+
     sql("SELECT maniac_retain(0), maniac_wait_remote(), maniac_gc()")
     maniac("gc", STORE, "--remote")
     # Only an erasure also removes the dead pages of packs.
@@ -274,6 +317,7 @@ def no_retention_reaches_the_bucket():
 
 
 def history_in_the_bucket(*key):
+    """The history commands read the versions that a restored store has only in its bucket."""
     sql(
         f"CREATE TABLE t(v); SELECT maniac_remote('{URL}'); {fill(400, 'hex(randomblob(1500))')}",
         "--create",
@@ -285,14 +329,14 @@ def history_in_the_bucket(*key):
             f"INSERT INTO t VALUES ('row {turn}'); INSERT INTO t VALUES (0); SELECT maniac_checkpoint()",
             *key,
         )
-        sql(
-            f"SELECT maniac_tag('t{turn}', {turn})"
-            if turn
-            else f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}",
-            *key,
-        )
+        if turn:
+            sql(f"SELECT maniac_tag('t{turn}', {turn})", *key)
+        else:
+            sql(f"SELECT maniac_compress('zstd'); {fill(70, 'zeroblob(1000000)')}", *key)
     maniac("restore", URL, "new.maniac", *key)
     sql(f"SELECT maniac_remote('{URL}')", *key, path="new.maniac")
+
+    # The bucket and the restored store answer as the original does.
     log = "SELECT version, time, rows FROM maniac_log"
     time = maniac_json("sql", STORE, log, *key)[2]["time"]
     for path in (URL, "new.maniac"):
@@ -306,42 +350,47 @@ def history_in_the_bucket(*key):
             ("diff", 6, 10),
             ("sql", "SELECT count(*) FROM t", "--at", time),
         ]:
-            found, expected = (maniac_json(command, store, *rest, *key) for store in (path, STORE))
-            assert found == expected, (command, path, rest, found, expected)
+            actual, expected = (maniac_json(command, store, *rest, *key) for store in (path, STORE))
+            assert actual == expected, (command, path, rest, actual, expected)
+
+    # Such a version cannot be erased here, but it can be reverted and branched from.
     assert "local history starts" in maniac(
         "erase", "new.maniac", "--before", 3, "--yes", *key, code=1
     )
+
     maniac("revert", "new.maniac", 3, *key)
     maniac("branch", "new.maniac", "then", "--at", 3, *key)
     assert "row 0" in sql("SELECT v FROM t WHERE rowid = 401", "--branch", "then", *key, path=URL)
+
+    # The branch no longer needs the bucket, whereas a diff of old versions does.
     shutil.rmtree("bucket/log")
     assert "row 0" in sql(
         "SELECT v FROM t WHERE rowid = 401", "--branch", "then", *key, path="new.maniac"
     )
+
     maniac("fsck", "new.maniac", *key)
-    assert (
-        b"bucket with the older one"
-        in subprocess.run(
-            [MANIAC, "diff", "new.maniac", "3", "4", *key], capture_output=True
-        ).stderr
-    )
+    diff = subprocess.run([MANIAC, "diff", "new.maniac", "3", "4", *key], capture_output=True)
+    assert b"bucket with the older one" in diff.stderr
     assert not list(pathlib.Path().glob("**/download"))
 
 
 def history_before_a_restore():
+    """A restored store reads its older versions from its source, as long as that exists."""
     sql("CREATE TABLE t AS SELECT 'old' AS v; DELETE FROM t", "--create")
     maniac("backup", STORE, URL)
     # A large transaction gives the bucket a checkpoint, at which a restored store begins.
     sql("SELECT maniac_compress('zstd'), maniac_gc(); CREATE TABLE large AS SELECT zeroblob(7e7)")
     maniac("restore", URL, "b.maniac")
-    assert "old" in maniac("show", "b.maniac", 2) and ("source of the restore", URL) in remaining(
-        path="b.maniac"
-    )
+
+    assert "old" in maniac("show", "b.maniac", 2)
+    assert ("source of the restore", URL) in remaining(path="b.maniac")
+
     shutil.rmtree("bucket")
     assert "has no version 2" in maniac("show", "b.maniac", 2, code=4)
 
 
 def encrypted_history_in_the_bucket():
+    """The history in an encrypted bucket is reachable too."""
     pathlib.Path("key").write_text("ab" * 32)
     history_in_the_bucket("--keyfile", "key")
 

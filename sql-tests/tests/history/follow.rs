@@ -12,6 +12,7 @@ use maniac_history::{HistoryError, Stream, StreamReader};
 use maniac_sql_tests::{Kind, Session, Tools};
 use maniac_store::{OpenOptions, Store, StoreError, Unreadable};
 
+/// Opens a branch in SQLite's shell.
 fn sqlite(directory: &Path, branch: &str) -> Session {
     let mut session = Session::new(Kind::Sqlite, &Tools::find(), directory);
     session
@@ -20,6 +21,7 @@ fn sqlite(directory: &Path, branch: &str) -> Session {
     session
 }
 
+/// Runs `sql`, and returns each row with `|` between its values.
 fn run(session: &mut Session, sql: &str) -> Vec<String> {
     let rows = session
         .run(sql)
@@ -33,6 +35,7 @@ fn run(session: &mut Session, sql: &str) -> Vec<String> {
     rows.into_iter().map(line).collect()
 }
 
+/// Opens the existing store in this process.
 fn open(directory: &Path) -> Arc<Store> {
     Store::open(
         &directory.join("shop.maniac"),
@@ -44,7 +47,8 @@ fn open(directory: &Path) -> Arc<Store> {
     .unwrap()
 }
 
-/// Everything that there is, as `maniac_changes` has it: version, op, table, key, old and new.
+/// Reads all available changes in the form of `maniac_changes`: version, op, table, key, old and
+/// new.
 fn all(reader: &mut StreamReader) -> Vec<String> {
     let mut lines = Vec::new();
     while let Some((entry, rows)) = reader.poll().unwrap() {
@@ -59,7 +63,8 @@ fn all(reader: &mut StreamReader) -> Vec<String> {
         for row in rows {
             let row = row.unwrap();
             let side = |side: Option<String>| side.unwrap_or_else(|| "NULL".into());
-            let [old, new] = [row.old, row.new].map(side);
+            let old = side(row.old);
+            let new = side(row.new);
             lines.push(format!(
                 "{}|{}|{}|{}|{old}|{new}",
                 entry.version,
@@ -100,6 +105,8 @@ fn a_stream_resumes_from_every_version() {
     let branch = store.refs().branch("main").unwrap().id;
     let stream = Stream::new(&store, branch);
     let mut live = stream.follow(Version(0)).unwrap();
+
+    // A live reader sees each step, and has the same changes as `maniac_changes`.
     let mut lines = Vec::new();
     let mut positions = vec![(Version(0), 0)];
     for step in STEPS {
@@ -126,8 +133,9 @@ fn a_stream_resumes_from_every_version() {
             .any(|line| line.contains("{\"name\":\"uno\"}|{\"name\":\"eins\"}")),
         "{lines:?}"
     );
+
     for (position, delivered) in positions {
-        // With the schemas that another reader has left, and without.
+        // Read once with the schemas that the live reader has cached, and once without them.
         for stream in [stream.clone(), Stream::new(&store, branch)] {
             assert_eq!(
                 all(&mut stream.follow(position).unwrap()),
@@ -139,7 +147,7 @@ fn a_stream_resumes_from_every_version() {
     writer.exit().unwrap();
 }
 
-/// Writes a page without a look at what it says; gives what it said before.
+/// Commits `bytes` as a page without validating them, and returns the page's previous content.
 fn put_page(store: &Arc<Store>, branch: BranchId, page: u64, bytes: &[u8]) -> Vec<u8> {
     let target = Target {
         branch,
@@ -156,30 +164,32 @@ fn put_page(store: &Arc<Store>, branch: BranchId, page: u64, bytes: &[u8]) -> Ve
     let mut before = vec![0; bytes.len()];
     database.read(&mut before, page * PAGE as u64).unwrap();
     database.write(bytes, page * PAGE as u64).unwrap();
-    // What every commit changes: the counter on the first page.
+
+    // SQLite increments the change counter on the first page in every commit, so do that too.
     let mut first = vec![0; bytes.len()];
     database.read(&mut first, 0).unwrap();
-    first[27] = first[27].wrapping_add(1);
+    first[CHANGE_COUNTER_LOW_BYTE] = first[CHANGE_COUNTER_LOW_BYTE].wrapping_add(1);
     database.write(&first, 0).unwrap();
     database.commit(None).unwrap();
     before
 }
 
 const PAGE: usize = 4096;
+const CHANGE_COUNTER_LOW_BYTE: usize = 27;
 
-/// The page, counted from 0, that has a text.
+/// Returns the first page that contains `text`, counted from 0.
 fn page_with(store: &Arc<Store>, branch: BranchId, text: &str) -> u64 {
     let snapshot = store
         .snapshot(branch, store.branch_head(branch).unwrap())
         .unwrap();
     let pages =
         (1..=snapshot.page_count()).map(|no| (no, snapshot.page(PageNo(no)).unwrap().into_owned()));
-    let mut found = pages.filter(|(_, bytes)| {
+    let mut matching = pages.filter(|(_, bytes)| {
         bytes
             .windows(text.len())
             .any(|part| part == text.as_bytes())
     });
-    u64::from(found.next().expect("a page with the text").0) - 1
+    u64::from(matching.next().expect("a page with the text").0) - 1
 }
 
 /// A leaf is corrupted, and repaired later, with commits of other leaves in between. Wherever a
@@ -200,21 +210,25 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
     let mut live = stream.follow(Version(0)).unwrap();
     let mut lines = Vec::new();
     let mut positions = Vec::new();
-    let mut look = |lines: &mut Vec<String>| {
+    let mut read_live = |lines: &mut Vec<String>| {
         lines.extend(all(&mut live));
         positions.push((live.last_version(), lines.len()));
     };
-    look(&mut lines);
+    read_live(&mut lines);
+
     run(
         &mut writer,
         "UPDATE t SET b = 'needle 200 before' WHERE a = 200",
     );
-    look(&mut lines);
+    read_live(&mut lines);
+
+    // The leaf is overwritten, and another table is written while it is corrupt.
     let page = page_with(&store, branch, "needle 200 before");
     let mut leaf = put_page(&store, branch, page, &[0xff; PAGE]);
-    look(&mut lines);
+    read_live(&mut lines);
     run(&mut writer, "INSERT INTO u VALUES (1, 'meanwhile')");
-    look(&mut lines);
+    read_live(&mut lines);
+
     // The leaf comes back with another value in a row.
     let at = leaf
         .windows(17)
@@ -222,12 +236,13 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
         .unwrap();
     leaf[at + 11..at + 17].copy_from_slice(b"BEHIND");
     put_page(&store, branch, page, &leaf);
-    look(&mut lines);
+    read_live(&mut lines);
+
     run(
         &mut writer,
         "UPDATE t SET b = 'end' WHERE a = 200; DELETE FROM t WHERE a = 1",
     );
-    look(&mut lines);
+    read_live(&mut lines);
 
     let reported = |what: &str| lines.iter().filter(|line| line.contains(what)).count();
     assert_eq!(reported("UNREADABLE|t|"), 2, "{:?}", &lines[400..]);
@@ -238,9 +253,10 @@ fn a_corrupted_leaf_is_skipped_from_everywhere() {
         &lines[400..]
     );
     assert_eq!(reported("meanwhile"), 1);
+
     for (position, delivered) in positions {
-        let found = all(&mut Stream::new(&store, branch).follow(position).unwrap());
-        assert_eq!(found, lines[delivered..], "after version {position}");
+        let resumed = all(&mut Stream::new(&store, branch).follow(position).unwrap());
+        assert_eq!(resumed, lines[delivered..], "after version {position}");
     }
     writer.exit().unwrap();
 }
@@ -255,6 +271,8 @@ fn only_transactions_count_as_pending() {
     let mut reader = stream.follow(Version(0)).unwrap();
     all(&mut reader);
     let start = reader.last_version();
+
+    // Two transactions on main lie between changes of the refs and of another branch.
     run(
         &mut writer,
         "SELECT maniac_branch_create('dev'); INSERT INTO t VALUES (1)",
@@ -265,6 +283,7 @@ fn only_transactions_count_as_pending() {
     );
     let mut dev = sqlite(directory.path(), "old");
     run(&mut dev, "INSERT INTO t VALUES (3)");
+
     let (pending, since) = stream.pending(start, 100).unwrap();
     assert_eq!((pending, since.is_some()), (2, true));
     assert!(reader.wait(Some(Duration::ZERO)).unwrap());
@@ -274,9 +293,11 @@ fn only_transactions_count_as_pending() {
         (0, None)
     );
     assert_eq!(reader.last_version(), stream.head().unwrap());
-    // Another branch's commit is none of this one's.
+
+    // A commit on another branch does not wake the reader.
     run(&mut dev, "INSERT INTO t VALUES (4)");
     assert!(!reader.wait(Some(Duration::ZERO)).unwrap());
+
     for session in [writer, dev].iter_mut() {
         session.exit().unwrap();
     }
@@ -292,10 +313,13 @@ fn coalesced_transactions_have_their_net_changes() {
     );
     let store = open(directory.path());
     let stream = Stream::new(&store, store.refs().branch("main").unwrap().id);
+
+    // A backlog needs more than one transaction.
     let start = stream.head().unwrap();
     assert!(stream.backlog(start).unwrap().is_none());
     run(&mut writer, "UPDATE t SET b = 'uno' WHERE a = 1");
     assert!(stream.backlog(start).unwrap().is_none(), "a single one");
+
     run(
         &mut writer,
         "CREATE TABLE other(x); INSERT INTO t VALUES (3, 'three'); DELETE FROM t WHERE a > 1",
@@ -304,14 +328,19 @@ fn coalesced_transactions_have_their_net_changes() {
         &mut writer,
         "UPDATE t SET b = 'eins' WHERE a = 1; INSERT INTO other VALUES (5)",
     );
-    let ahead = stream.backlog(start).unwrap().unwrap();
-    assert_eq!((ahead.first, ahead.transactions), (Version(start.0 + 1), 6));
+    let backlog = stream.backlog(start).unwrap().unwrap();
+    assert_eq!(
+        (backlog.first, backlog.transactions),
+        (Version(start.0 + 1), 6)
+    );
+
+    // The callback is asked about each table, and leaves out `other`.
     let mut asked = Vec::new();
-    let joined = ahead.coalesce(&mut |at, table, extent| {
+    let coalesced = backlog.coalesce(&mut |at, table, extent| {
         asked.push((at, table.name.clone(), extent.rows));
         ControlFlow::Continue(table.name == "t")
     });
-    let entry = joined.unwrap().unwrap();
+    let entry = coalesced.unwrap().unwrap();
     let head = stream.head().unwrap();
     assert_eq!(
         asked,
@@ -330,6 +359,8 @@ fn coalesced_transactions_have_their_net_changes() {
             .table("other")
             .is_some()
     );
+
+    // The row that was inserted and deleted is absent, and the two updates are one.
     let rows = stream
         .rows(entry.version, entry.changeset, None)
         .unwrap()
@@ -344,6 +375,8 @@ fn coalesced_transactions_have_their_net_changes() {
         reported,
         [("DELETE", "{\"a\":2}".to_string(), None), update]
     );
+
+    // The callback can also cancel the coalescing.
     let refused = stream
         .backlog(start)
         .unwrap()
@@ -384,6 +417,8 @@ fn a_failed_read_is_retried() {
     let mut reader = stream.follow(Version(0)).unwrap();
     reader.poll().unwrap().expect("the table");
     let position = reader.last_version();
+
+    // While a byte of the log is wrong, each poll fails and the reader keeps its position.
     corrupt(b'N');
     for _ in 0..2 {
         let error = reader
@@ -394,6 +429,7 @@ fn a_failed_read_is_retried() {
         assert!(error.contains("corrupt"), "{error}");
         assert_eq!(reader.last_version(), position);
     }
+
     corrupt(b'n');
     let lines = all(&mut reader);
     assert_eq!(lines.len(), 2, "{lines:?}");
@@ -411,8 +447,8 @@ fn a_tagged_version_is_caught_up_from() {
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b); INSERT INTO t VALUES (1, 'one'), (2, 'two'), (3, 'three')",
     );
     // An open store can still read pruned files, so each check opens the store again.
-    let come = || Stream::new(&open(directory.path()), BranchId::MAIN);
-    let place = come().head().unwrap();
+    let open_stream = || Stream::new(&open(directory.path()), BranchId::MAIN);
+    let position = open_stream().head().unwrap();
     run(&mut writer, "SELECT maniac_tag('mine')");
     run(
         &mut writer,
@@ -422,17 +458,21 @@ fn a_tagged_version_is_caught_up_from() {
         &mut writer,
         "INSERT INTO t VALUES (4, 'four'); SELECT maniac_retain(0); SELECT maniac_gc()",
     );
-    let stream = come();
+
+    // The log after the position is pruned, so the stream cannot be followed from there.
+    let stream = open_stream();
     assert!(matches!(
-        stream.follow(place).unwrap().next(),
+        stream.follow(position).unwrap().next(),
         Some(Err(HistoryError::Store(StoreError::HistoryPruned { .. })))
     ));
-    assert_eq!(stream.pending(place, 10).unwrap().0, 1);
+    assert_eq!(stream.pending(position, 10).unwrap().0, 1);
     assert!(
-        stream.backlog(place).unwrap().is_none(),
+        stream.backlog(position).unwrap().is_none(),
         "there is one transaction, and nothing to join"
     );
-    let mut reader = stream.catch_up(place).unwrap();
+
+    // Catching up gives the net difference, and then the later commits.
+    let mut reader = stream.catch_up(position).unwrap();
     let head = stream.head().unwrap();
     let difference = [
         format!("{head}|DELETE|t|{{\"a\":2}}|{{\"a\":2,\"b\":\"two\"}}|NULL"),
@@ -442,10 +482,19 @@ fn a_tagged_version_is_caught_up_from() {
     assert_eq!(all(&mut reader), difference);
     run(&mut writer, "DELETE FROM t WHERE a = 3");
     assert_eq!(all(&mut reader).len(), 1);
+
+    // Without the tag, the position is lost.
     run(
         &mut writer,
         "SELECT maniac_untag('mine'); SELECT maniac_gc()",
     );
     drop((reader, stream));
-    assert!(come().catch_up(place).unwrap().next().unwrap().is_err());
+    assert!(
+        open_stream()
+            .catch_up(position)
+            .unwrap()
+            .next()
+            .unwrap()
+            .is_err()
+    );
 }

@@ -7,16 +7,19 @@ from following import STORE, connect, duckdb, maniac, maniac_json, run_case, val
 
 
 def new_store(script):
+    """Creates the store with `script`, and returns its connection."""
     db = connect(f"{STORE}?vfs=maniac")
     db.executescript(f"PRAGMA synchronous = OFF; {script}")
     return db
 
 
 def numbers(count):
+    """Returns a WITH clause for a table `s` with the numbers `n` from 1 to `count`."""
     return f"WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < {count})"
 
 
 def last_entry(db):
+    """Returns the kind, the tables and the number of rows of the newest entry in the log."""
     return db.execute(
         "SELECT kind, tables, rows FROM maniac_log WHERE version = maniac_head()"
     ).fetchall()[0]
@@ -34,7 +37,9 @@ def pieces_have_every_change_in_order():
         db.executescript(
             f"CREATE TABLE {name}{definition}; {numbers(6000)} INSERT INTO {name} SELECT 2 * n, hex(randomblob(450)) FROM s"
         )
-    start, expected = value(db, "SELECT maniac_head()"), []
+    start = value(db, "SELECT maniac_head()")
+    expected = []
+
     db.execute("BEGIN")
     for name in tables:
         old = dict(db.execute(f"SELECT k, v FROM {name}"))
@@ -52,10 +57,12 @@ def pieces_have_every_change_in_order():
             db.execute("INSERT INTO b VALUES (NULL, 'no key')")
             expected.append((name, None, None, "no key"))
     db.execute("COMMIT")
+
     assert value(db, "SELECT pages FROM maniac_log WHERE version > ?", start) > 4096, (
         "the log has the changeset"
     )
     assert last_entry(db) == ("transaction", '{"a":5400,"b":5401,"c":5400}', len(expected))
+
     for function in ("maniac_changes", "maniac_diff"):
         sql = f"SELECT table_name, key ->> 'k', old ->> 'v', new ->> 'v' FROM {function}({start})"
         assert db.execute(sql).fetchall() == expected, function
@@ -65,32 +72,32 @@ def pieces_have_every_change_in_order():
     columns = (
         "value ->> '$.source.table', key ->> 'k', value ->> '$.before.v', value ->> '$.after.v'"
     )
-    assert (
-        db.execute(
-            f"SELECT {columns} FROM maniac_events({start}) WHERE op IN ('c', 'u', 'd') AND format = 'stored'"
-        ).fetchall()
-        == expected
-    )
+    events = db.execute(
+        f"SELECT {columns} FROM maniac_events({start}) WHERE op IN ('c', 'u', 'd') AND format = 'stored'"
+    ).fetchall()
+    assert events == expected
 
 
 def anonymous_bytes():
+    """Returns this process's anonymous resident memory, after releasing what malloc has freed."""
     ctypes.CDLL(None).malloc_trim(0)
     with open("/proc/self/status") as status:
         return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon"))
 
 
 def memory_is_less_than_a_transaction():
+    """Reading the changes of a large transaction holds only a part of them in memory."""
     fill = f"{numbers(20_000)} INSERT INTO t(v) SELECT printf('%.2000c', 'x') FROM s"
     db = new_store(f"BEGIN; CREATE TABLE t(id INTEGER PRIMARY KEY, v); {fill}; COMMIT")
     assert last_entry(db) == ("schema", None, None)
+
     start = value(db, "SELECT maniac_head()")
     db.execute("UPDATE t SET v = upper(v)")
     assert last_entry(db) == ("transaction", None, None)
+
     for function in ("maniac_changes", "maniac_diff", "maniac_events"):
-        before, rows = (
-            anonymous_bytes(),
-            db.execute(f"SELECT 1 FROM {function}({start}) WHERE op IN ('UPDATE', 'u')"),
-        )
+        before = anonymous_bytes()
+        rows = db.execute(f"SELECT 1 FROM {function}({start}) WHERE op IN ('UPDATE', 'u')")
         assert len(rows.fetchmany(10_000)) == 10_000
         assert anonymous_bytes() - before < 30e6, f"{function} holds much of a changeset of 80 MB"
         assert len(rows.fetchall()) == 10_000
@@ -100,10 +107,14 @@ def memory_is_less_than_a_transaction():
 
 def peak_growth(db, sql):
     """Runs a statement, and returns how much the process had grown when it began to write rows."""
-    before, peaks = anonymous_bytes(), []
-    db.set_trace_callback(
-        lambda text: not peaks and "UPDATE" in text and peaks.append(anonymous_bytes())
-    )
+    before = anonymous_bytes()
+    peaks = []
+
+    def trace(statement):
+        if not peaks and "UPDATE" in statement:
+            peaks.append(anonymous_bytes())
+
+    db.set_trace_callback(trace)
     db.execute(sql).fetchall()
     db.set_trace_callback(None)
     return peaks[0] - before
@@ -122,14 +133,17 @@ def merges_spill_their_changes(options=""):
         "UPDATE t SET w = 1 WHERE id % 1000 = 5; UPDATE t SET v = 'ours' WHERE id = 7000"
     )
     before = db.execute("SELECT * FROM t").fetchall()
+
     assert peak_growth(db, "SELECT maniac_merge('side', 'theirs')") < 40e6, (
         "the merge holds a changeset of 60 MB"
     )
     assert db.execute("SELECT key FROM maniac_conflicts").fetchall() == [('{"id":7000}',)]
+
     swapped = {1: 10_000, 10_000: 1}
     assert db.execute("SELECT * FROM t").fetchall() == [
         (n, swapped.get(u, u), w, "X" * 3000 + str(n)) for n, u, w, _ in before
     ]
+
     assert peak_growth(db, "SELECT maniac_revert(maniac_head())") < 40e6, (
         "the revert holds a changeset of 60 MB"
     )
@@ -146,12 +160,17 @@ def a_chain_of_unique_values_is_linear():
     db = new_store(
         f"CREATE TABLE t(id INTEGER PRIMARY KEY, u UNIQUE); {numbers(500)} INSERT INTO t SELECT n, n FROM s; UPDATE t SET u = u - 1"
     )
-    db.set_trace_callback((statements := []).append)
+    statements = []
+    db.set_trace_callback(statements.append)
+
     db.execute("SELECT maniac_revert(maniac_head())").fetchall()
-    assert 500 < len(statements) < 20 * 500 and value(db, "SELECT sum(u = id) FROM t") == 500
+
+    assert 500 < len(statements) < 20 * 500
+    assert value(db, "SELECT sum(u = id) FROM t") == 500
 
 
 def write_vector(db, offset):
+    """Changes one byte of the first chunk through incremental blob I/O."""
     with db.blobopen("chunks", "vectors", 1) as blob:
         blob.seek(offset)
         blob.write(b"\1")
@@ -162,19 +181,26 @@ def blobs_are_counted_and_abbreviated():
         "CREATE TABLE chunks(k PRIMARY KEY, vectors); INSERT INTO chunks VALUES (1, zeroblob(100000)), (2, zeroblob(100000))"
     )
     assert last_entry(db)[2] == 2
+
     for offset in (0, 50_000, 99_999):
         write_vector(db, offset)
         assert last_entry(db) == ("transaction", '{"chunks":1}', 1)
+
+    # The text of a diff shows only a part of a blob, and its JSON has the whole.
     before = value(db, "SELECT maniac_head()") - 1
     text = maniac("diff", STORE, before)
-    assert len(text) < 1000 and text.count("' (100000 bytes)") == 2 and "01' (" in text, text
+    assert len(text) < 1000, text
+    assert text.count("' (100000 bytes)") == 2, text
+    assert "01' (" in text, text
     assert len(maniac_json("diff", STORE, before)[0]["new"]["vectors"]) == 200_003
+
+    # Rewriting equal blobs changes no row.
     db.execute("REPLACE INTO chunks SELECT * FROM chunks")
     assert last_entry(db) == ("transaction", "{}", 0)
+
     db.execute("INSERT INTO chunks VALUES (3, ?)", ['é"' * 150])
-    assert json.dumps('é"' * 19 + "é", ensure_ascii=False) + "... (300 characters)" in maniac(
-        "diff", STORE, before
-    )
+    abbreviated = json.dumps('é"' * 19 + "é", ensure_ascii=False) + "... (300 characters)"
+    assert abbreviated in maniac("diff", STORE, before)
 
 
 def a_mirror_skips_omitted_values():
@@ -186,19 +212,17 @@ def a_mirror_skips_omitted_values():
         db.executescript("BEGIN; INSERT INTO notes(v) VALUES (hex(zeroblob(50000)))")
         write_vector(db, n * 10_000)
         db.execute("COMMIT")
-    assert (
-        mirror("CALL maniac_wait('m'); SELECT count(*), sum(length(v)) FROM m.notes")[-1]
-        == "5,500000"
-    )
+    lines = mirror("CALL maniac_wait('m'); SELECT count(*), sum(length(v)) FROM m.notes")
+    assert lines[-1] == "5,500000"
+
+    # A rename brings the omitted table into the mirror, with all of its rows.
     mirror("CALL maniac_pause('m')")
     write_vector(db, 0)
     db.executescript(
         "ALTER TABLE chunks RENAME TO notes2; INSERT INTO notes2 VALUES (zeroblob(100000))"
     )
-    assert (
-        mirror("CALL maniac_resume('m'); CALL maniac_wait('m'); SELECT count(*) FROM m.notes2")[-1]
-        == "2"
-    )
+    lines = mirror("CALL maniac_resume('m'); CALL maniac_wait('m'); SELECT count(*) FROM m.notes2")
+    assert lines[-1] == "2"
 
 
 run_case(globals())

@@ -76,7 +76,7 @@ const CALLS: &[(&str, &str, &str)] = &[
     ("maniac_remote", "", ""),
 ];
 
-/// Calls that both refuse, and a part of the reason.
+/// Calls that both hosts refuse, in the form of `CALLS`, each with a part of the reason.
 const REFUSED: &[(&str, &str, &str, &str)] = &[
     (
         "maniac_log",
@@ -128,6 +128,7 @@ fn rows(session: &mut Session, sql: &str) -> Vec<Vec<Value>> {
         .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
+/// Returns the first two columns of each row as text.
 fn texts(session: &mut Session, sql: &str) -> Vec<(String, String)> {
     let text = |value: &Value| value.to_string();
     rows(session, sql)
@@ -136,6 +137,7 @@ fn texts(session: &mut Session, sql: &str) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Starts SQLite with the store open, and DuckDB.
 fn sessions(directory: &Path) -> (Session, Session) {
     let tools = Tools::find();
     let mut sqlite = Session::new(Kind::Sqlite, &tools, directory);
@@ -147,23 +149,29 @@ fn sessions(directory: &Path) -> (Session, Session) {
 fn both_hosts_return_the_same_rows() {
     let directory = tempfile::tempdir().unwrap();
     let (mut sqlite, mut duckdb) = sessions(directory.path());
-    for sql in HISTORY.iter() {
-        drop(rows(&mut sqlite, sql));
+    for sql in HISTORY {
+        rows(&mut sqlite, sql);
     }
+
     for (relation, in_sqlite, in_duckdb) in CALLS {
         let call = format!("{relation}{in_sqlite}");
         let from = format!("{relation}('shop.maniac'{in_duckdb})");
-        let shared = texts(
+
+        // The columns have the same names and order, and corresponding types.
+        let sqlite_columns = texts(
             &mut sqlite,
             &format!("SELECT name, type FROM pragma_table_xinfo('{relation}') WHERE hidden = 0"),
         );
-        let all = texts(
+        let duckdb_columns = texts(
             &mut duckdb,
             &format!("SELECT column_name, column_type FROM (DESCRIBE SELECT * FROM {from})"),
         );
         let mut columns = Vec::new();
-        for ((name, kind), (other, duckdb_kind)) in shared.iter().zip(&all) {
-            assert_eq!(name, other, "{relation}: {shared:?} {all:?}");
+        for ((name, kind), (other, duckdb_kind)) in sqlite_columns.iter().zip(&duckdb_columns) {
+            assert_eq!(
+                name, other,
+                "{relation}: {sqlite_columns:?} {duckdb_columns:?}"
+            );
             columns.push(match (kind.as_str(), duckdb_kind.as_str()) {
                 ("INTEGER", "BIGINT") | ("TEXT", "VARCHAR") => format!("\"{name}\""),
                 ("TEXT", "TIMESTAMP") => format!("strftime(\"{name}\", '%Y-%m-%dT%H:%M:%S.%gZ')"),
@@ -171,37 +179,43 @@ fn both_hosts_return_the_same_rows() {
             });
         }
         // The columns that only DuckDB has come last.
-        let own = if *relation == "maniac_tables" {
-            all.len() - 4
+        let shared_count = if *relation == "maniac_tables" {
+            duckdb_columns.len() - 4
         } else {
-            all.len()
+            duckdb_columns.len()
         };
-        assert_eq!(shared.len(), own, "{relation}: {shared:?} {all:?}");
-        let queries = [
-            format!("SELECT * FROM {call}"),
-            format!("SELECT {} FROM {from}", columns.join(", ")),
-        ];
-        let mut read = || {
-            (
-                rows(&mut sqlite, &queries[0]),
-                rows(&mut duckdb, &queries[1]),
-            )
-        };
-        // Other processes change the disk's free space between two reads of maniac_store.
+        assert_eq!(
+            sqlite_columns.len(),
+            shared_count,
+            "{relation}: {sqlite_columns:?} {duckdb_columns:?}"
+        );
+
+        // The rows are equal.
+        let sqlite_query = format!("SELECT * FROM {call}");
+        let duckdb_query = format!("SELECT {} FROM {from}", columns.join(", "));
+        let mut sqlite_rows = rows(&mut sqlite, &sqlite_query);
+        let mut duckdb_rows = rows(&mut duckdb, &duckdb_query);
+        // Other processes change the disk's free space between two reads of maniac_store, so read
+        // that relation until both hosts agree.
         let rereads = if *relation == "maniac_store" { 1000 } else { 0 };
-        let (reported, mirrored) = (0..rereads)
-            .map(|_| read())
-            .find(|(one, other)| one == other)
-            .unwrap_or_else(read);
+        for _ in 0..rereads {
+            if sqlite_rows == duckdb_rows {
+                break;
+            }
+            sqlite_rows = rows(&mut sqlite, &sqlite_query);
+            duckdb_rows = rows(&mut duckdb, &duckdb_query);
+        }
         // An intact store without a bucket has no rows in these relations.
         assert_eq!(
-            reported.is_empty(),
+            sqlite_rows.is_empty(),
             ["maniac_fsck", "maniac_remote"].contains(relation),
             "{call}"
         );
-        assert_eq!(reported, mirrored, "{call}");
+        assert_eq!(sqlite_rows, duckdb_rows, "{call}");
     }
-    let all = format!("{:?}", rows(&mut sqlite, "SELECT * FROM maniac_changes"));
+
+    // The history has the unusual values and the kinds of entries that the comparison should cover.
+    let changes = format!("{:?}", rows(&mut sqlite, "SELECT * FROM maniac_changes"));
     for seen in [
         "UNREADABLE",
         "x'00FF10'",
@@ -211,7 +225,7 @@ fn both_hosts_return_the_same_rows() {
         "docs_content",
         "1e300",
     ] {
-        assert!(all.contains(seen), "{seen} is not in the history");
+        assert!(changes.contains(seen), "{seen} is not in the history");
     }
     let kinds = "SELECT group_concat(DISTINCT kind) FROM (SELECT kind FROM maniac_log UNION SELECT kind FROM maniac_log('dev'))";
     let kinds = rows(&mut sqlite, kinds);
@@ -219,6 +233,7 @@ fn both_hosts_return_the_same_rows() {
         kinds[0][0].to_string(),
         "branch created,branch renamed,schema,transaction,unreadable"
     );
+
     for session in [sqlite, duckdb].iter_mut() {
         session.exit().unwrap();
     }
@@ -229,6 +244,7 @@ fn both_hosts_refuse_the_same() {
     let directory = tempfile::tempdir().unwrap();
     let (mut sqlite, mut duckdb) = sessions(directory.path());
     rows(&mut sqlite, "CREATE TABLE t(a)");
+
     for (relation, in_sqlite, in_duckdb, reason) in REFUSED {
         let calls = [
             format!("{relation}{in_sqlite}"),
@@ -242,6 +258,7 @@ fn both_hosts_refuse_the_same() {
             assert!(refused.contains(reason), "{call}: {refused}");
         }
     }
+
     for session in [sqlite, duckdb].iter_mut() {
         session.exit().unwrap();
     }

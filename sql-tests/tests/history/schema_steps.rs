@@ -1,14 +1,16 @@
-//! Transactions of every kind beside many tables, changes of the schema above all. `maniac_diff`
-//! has the difference that one of them made from the log, and compares the tables that the log
-//! names where there are several, on one branch or on two. Either way it says what a comparison of
-//! all tables finds, row by row and in the same order. `maniac_log` of some versions is that part
-//! of the whole.
+//! Transactions of every kind, above all changes of the schema, run beside many tables.
+//!
+//! `maniac_diff` reads the difference of one transaction from the log. For several transactions, on
+//! one branch or on two, it compares the tables that the log names. Either way it must return the
+//! same rows, in the same order, as a comparison of all tables. `maniac_log` of a range of versions
+//! must equal that part of the whole log.
 
 use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::{Kind, Session, Tools, number};
 
 const TABLES: u64 = 120;
 
+/// Runs `sql`, and returns a line for each row.
 fn text(session: &mut Session, sql: &str) -> String {
     let rows = session
         .run(sql)
@@ -23,6 +25,7 @@ fn text(session: &mut Session, sql: &str) -> String {
         .join("\n")
 }
 
+/// Returns SQL that creates table number `n` with two rows. The number decides its kind of key.
 fn create(n: u64) -> String {
     let columns = match n % 4 {
         0 => "(id INTEGER PRIMARY KEY, a TEXT, b)",
@@ -35,8 +38,8 @@ fn create(n: u64) -> String {
     )
 }
 
-/// A step that every other one may follow: tables that it renames, drops or gives other columns are
-/// its own.
+/// Returns the SQL of step `n`. Any step may follow it, because it renames or drops only the tables
+/// and columns that it has created itself.
 fn change(dice: &mut Dice, n: u64) -> String {
     let table = dice.below(TABLES);
     let own = TABLES + n;
@@ -83,6 +86,7 @@ fn change(dice: &mut Dice, n: u64) -> String {
     }
 }
 
+/// Returns the definitions of `count` columns whose default is `n`.
 fn columns(n: u64, count: u64) -> String {
     (0..count)
         .map(|column| format!("c{column} INTEGER DEFAULT {n}"))
@@ -90,8 +94,8 @@ fn columns(n: u64, count: u64) -> String {
         .join(", ")
 }
 
-/// A point, and another one of the same content with so many changes in the log that all tables are
-/// compared.
+/// A version or a branch, and a twin branch with the same content. The twin's log has so many
+/// changes that a diff with it compares all tables.
 struct Point {
     name: String,
     twin: String,
@@ -111,7 +115,8 @@ impl Point {
         Point { name, twin }
     }
 
-    /// What leads from here to another point, or back.
+    /// Checks that this point and its twin have the same difference to `other`, in both directions.
+    /// Returns the difference from here to `other`.
     fn check(&self, session: &mut Session, other: &str, only: &str, context: &str) -> String {
         let mut difference = String::new();
         for back in [true, false] {
@@ -134,6 +139,7 @@ impl Point {
     }
 }
 
+/// Runs `change` in a transaction.
 fn run(session: &mut Session, change: &str) {
     session
         .run(&format!("BEGIN; {change} COMMIT"))
@@ -154,6 +160,7 @@ fn logged_changes_match_a_full_comparison() {
             (0..TABLES).map(create).collect::<String>()
         ),
     );
+
     let mut points = Vec::new();
     for n in 0..number("MANIAC_STEPS", 30) {
         let change = change(&mut dice, n);
@@ -163,12 +170,16 @@ fn logged_changes_match_a_full_comparison() {
         points.push(Point::new(&mut session, "main", before));
         run(&mut session, change);
         let after = text(&mut session, "SELECT maniac_head()").trim().to_owned();
+
+        // Compare the new version with the previous one, and with a random earlier point.
         for only in ["", ", 'sqlite_schema'", ", 'sqlite_sequence'", ", 'T_7'"] {
             let difference = points[points.len() - 1].check(&mut session, &after, only, change);
             assert!(!only.is_empty() || !difference.is_empty(), "{change}");
         }
         let earlier = dice.below(points.len() as u64) as usize;
         points[earlier].check(&mut session, &after, "", change);
+
+        // Sometimes add a branch that has a step of each kind.
         if n % 20 == 10 {
             let side = format!("side {n}");
             text(
@@ -186,11 +197,15 @@ fn logged_changes_match_a_full_comparison() {
             points.push(Point::new(&mut session, &side, format!("'{side}'")));
         }
     }
+
+    // Compare each branch with a sample of the points.
     for side in points.iter().filter(|point| point.name.starts_with('\'')) {
         for point in points.iter().step_by(7) {
             _ = side.check(&mut session, &point.name, "", "");
         }
     }
+
+    // LIMIT and OFFSET keep SQLite from passing the range to `maniac_log`, which then reads it all.
     let head = text(&mut session, "SELECT maniac_head()")
         .trim()
         .parse::<u64>()

@@ -46,7 +46,8 @@ def check(schema, value):
     """Checks that Connect's converter would neither refuse nor coerce a value."""
     kind = schema["type"]
     if value is None:
-        assert schema["optional"] and "default" not in schema, schema
+        assert schema["optional"], schema
+        assert "default" not in schema, schema
     elif kind == "struct":
         assert [field["field"] for field in schema["fields"]] == [
             name for name in value if name != "defaultValue"
@@ -61,14 +62,14 @@ def check(schema, value):
     elif kind == "bytes":
         base64.b64decode(value, validate=True)
     else:
-        assert (
-            type(value)
-            is {"boolean": bool, "int32": int, "int64": int, "double": float, "string": str}[kind]
-        ), schema
+        types = {"boolean": bool, "int32": int, "int64": int, "double": float, "string": str}
+        assert type(value) is types[kind], schema
 
 
 def payload(message):
+    """Checks a message against its own schema, and returns its payload."""
     assert list(message) == ["schema", "payload"]
+
     check(message["schema"], message["payload"])
     return message["payload"]
 
@@ -77,7 +78,10 @@ def rebuild(events, rows):
     """Applies events to rows by table and key. Each `before` must be the last `after` of its key."""
     for topic, key, value, _ in events:
         payload(key)
-        if value and "op" in (change := payload(value)):
+        if not value:
+            continue
+        change = payload(value)
+        if "op" in change:
             assert value["schema"]["name"] == f"{topic}.Envelope"
             place = change["source"]["table"], json.dumps(key)
             assert rows.pop(place, "null") == json.dumps(change["before"]), (SEED, change)
@@ -101,24 +105,32 @@ def publish(*options):
 
 
 def declared_types():
+    """A value has the JSON and the schema that its column's declared type calls for."""
     db = shop()
     for number, (declared, literal, text, kind, name) in enumerate(NEEDS):
         db.executescript(
             f"CREATE TABLE t{number}(v {declared}); INSERT INTO t{number} VALUES ({literal})"
         )
+
         query = f"SELECT value FROM maniac_events({head(db) - 1}) WHERE op = 'c'"
-        [(bare,)], [(wrapped,)] = db.execute(query), db.execute(f"{query} AND format = 'connect'")
-        assert f'"v":{text}}}' in bare and payload(json.loads(wrapped)) == json.loads(bare), bare
+        [(bare,)] = db.execute(query)
+        [(wrapped,)] = db.execute(f"{query} AND format = 'connect'")
+
+        assert f'"v":{text}}}' in bare, bare
+        assert payload(json.loads(wrapped)) == json.loads(bare), bare
+
         field = json.loads(wrapped)["schema"]["fields"][1]["fields"][1]
         assert (field["type"], field.get("name")) == (kind, name), field
 
 
 def mismatches():
+    """A value of the wrong type stops the publisher, or becomes text or null on request."""
     db = shop()
     db.executescript(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, paid BOOLEAN NOT NULL, x REAL); INSERT INTO t VALUES (1, 1, 0)"
     )
     publish()
+
     db.execute("UPDATE t SET paid = 2, x = 9e999")
     assert "t.paid that does not fit the type BOOLEAN" in maniac("publish", SHOP, File.url, code=1)
     assert of_sql(db, format="payload", on_mismatch="text")[2].value["after"] == {
@@ -130,8 +142,12 @@ def mismatches():
     assert "another format or on_mismatch" in maniac(
         "publish", SHOP, File.url, "--on-mismatch", "text", code=4
     )
+
+    # The publisher continues with the choice that it has made.
     db.execute("UPDATE t SET paid = 0")
     assert publish() == [("t", "u", {"id": 1, "paid": False, "x": None})]
+
+    # Keys stay distinct even if their converted values would be equal.
     db.executescript("""CREATE TABLE k(a, b DATETIME, PRIMARY KEY (a, b));
         INSERT INTO k VALUES (1, '2024-01-01 00:00:00'), ('1', '2024-01-01 00:00:00'), (1, '2024-01-01'), (1, 'a'), (1, x'61')""")
     assert len(publish()) == 5
@@ -140,14 +156,19 @@ def mismatches():
 
 
 def milliseconds():
+    """Times may be stored in milliseconds, and an ambiguous column needs `time_unit`."""
     db = shop()
     db.executescript("""CREATE TABLE t(id INTEGER PRIMARY KEY, at DATETIME, day DATE);
         INSERT INTO t VALUES (1, 1709210096500, 1709164800000), (2, '2024-02-29 12:34:56.5', '2024-02-29'),
             (3, -315619200000, -315619200000), (4, 0, 0)""")
-    times = lambda changes: [(row["at"], row["day"]) for _, _, row in changes if row]
+
+    def times(changes):
+        return [(row["at"], row["day"]) for _, _, row in changes if row]
+
     expected = [(1709210096500000, 19782)] * 2 + [(-315619200000000, -3653), (0, 0)]
     assert times(publish()) == expected
     fails(lambda: of_sql(db, format="payload", time_unit="seconds"), "t.at that does not fit")
+
     # As seconds, this day of January 1970 would be in 2024.
     for statement in (
         "INSERT INTO t VALUES (5, 1728000000, NULL)",
@@ -158,15 +179,20 @@ def milliseconds():
             fails(
                 lambda: of_sql(db, start, format="payload"), "t.at seems to have both", "time_unit"
             )
+
+    # Another unit needs a new snapshot.
     assert "time_unit" in maniac("publish", SHOP, File.url, "--time-unit", "milliseconds", code=4)
     assert times(publish("--time-unit", "milliseconds", "--snapshot", "when_needed")) == [
         *expected,
         (1728000000000, 0),
     ]
+
     db.executescript(
         "CREATE TABLE u(id INTEGER PRIMARY KEY, opens TIME); INSERT INTO u VALUES (1, 45296000)"
     )
     assert publish() == [("u", "c", {"id": 1, "opens": 45296000000})]
+
+    # These numbers are no times or dates in milliseconds.
     for assignment in (
         "at = 1984",
         "at = 1709210096500000",
@@ -178,23 +204,35 @@ def milliseconds():
 
 
 def replacements():
-    db, operations = filled(2), lambda *options: "".join(op for _, op, _ in publish(*options))
+    """A new snapshot deletes the old rows one by one, and truncates only on request."""
+    db = filled(2)
+
+    def operations(*options):
+        return "".join(op for _, op, _ in publish(*options))
+
     assert operations("--snapshot", "always") == "rr"
+
+    # A snapshot gets past a value that does not fit, and can be resumed at any event.
     db.executescript(
         "CREATE TABLE bad(n INT); INSERT INTO bad VALUES ('x'); DELETE FROM bad; DELETE FROM t WHERE id = 1"
     )
     maniac("publish", SHOP, File.url, code=1)
     earlier = len(File().read("shop"))
     assert operations("--snapshot", "always") == "ddr"
+
     events = File().read("shop")
     for index in range(earlier, len(events)):
         assert of_sql(db, events[index].position, format="connect") == events[index + 1 :]
+
+    # After pruning, the old rows are unknown.
     db.execute("DELETE FROM t")
     prune(db)
     for mode in "initial", "when_needed", "always":
         assert "--replace-by" in maniac("publish", SHOP, File.url, "--snapshot", mode, code=4)
     assert File().read("shop") == events
     assert operations("--snapshot", "when_needed", "--replace-by", "truncate") == "ttt"
+
+    # A snapshot that has stopped halfway cannot be replaced row by row either.
     db.execute("INSERT INTO bad VALUES ('x')")
     maniac("publish", SHOP, "partial", code=1)
     db.execute("DELETE FROM bad")
@@ -202,11 +240,13 @@ def replacements():
 
 
 def other_tables_are_undisturbed():
+    """Selecting, altering or deselecting a table causes no events for the other tables."""
     db = filled(1)
     db.executescript("CREATE TABLE u(id TEXT PRIMARY KEY); INSERT INTO u VALUES ('a')")
     publish("--table", "t")
     assert publish("--table", "t", "--table", "U") == [("u", "r", {"id": "a"})]
     assert publish() == []
+
     db.execute("ALTER TABLE u ADD n INT DEFAULT 5")
     assert publish() == [("u", "u", {"id": "a", "n": 5})]
     assert 'no ordinary table "typo"' in maniac(
@@ -217,13 +257,17 @@ def other_tables_are_undisturbed():
 
 
 def stored_position():
-    db, path = filled(), pathlib.Path(File.url)
+    """A file keeps the format that it began with, until a snapshot replaces its rows."""
+    db = filled()
+    path = pathlib.Path(File.url)
     lines = maniac("publish", SHOP, "-", "--once", "--format", "stored").splitlines(keepends=True)
     path.write_text("".join(lines[:3]))
     db.executescript(
         "UPDATE t SET v = x'00'; ALTER TABLE t ADD paid BOOLEAN DEFAULT 1; DELETE FROM t WHERE id = 1"
     )
+
     assert "another format" in maniac("publish", SHOP, path, "--format", "connect", code=4)
+
     for mode in "initial", "when_needed", "always":
         maniac("publish", SHOP, path, "--once", "--snapshot", mode)
         assert assert_rebuilt(File().read("shop"), db).seen["snapshot"] == 1 + (mode == "always")
@@ -233,25 +277,35 @@ def stored_position():
 
 def random_topics():
     """The consumer stops at any event, and may come back with another selection or for a snapshot."""
-    history, rows, position, tables = History(SEED), {}, None, None
-    db, dice = history.db, history.random
-    read = lambda start, mode=None: of_sql(
-        db,
-        start,
-        tables=tables and json.dumps(tables),
-        snapshot=mode,
-        format="connect",
-        on_mismatch="text",
-    )
+    history = History(SEED)
+    rows = {}
+    position = None
+    tables = None
+    db = history.db
+    dice = history.random
+
+    def read(start, mode=None):
+        return of_sql(
+            db,
+            start,
+            tables=tables and json.dumps(tables),
+            snapshot=mode,
+            format="connect",
+            on_mismatch="text",
+        )
+
     for step in reversed(range(STEPS)):
         history.step()
         actual = tables_of(db)
         if dice.random() < 0.15 or not set(tables or []) <= set(actual):
             tables = dice.choice([None, dice.sample(sorted(actual), len(actual) // 2) or None])
         events = read(position, "always" if step % 7 == 0 else None)
-        events = events[: dice.randint(0, len(events))] if step % 4 else events
-        position = events[-1].position if events else position
+        if step % 4:
+            events = events[: dice.randint(0, len(events))]
+        if events:
+            position = events[-1].position
         rebuild(events, rows)
+
         if step % 8 == 0:
             assert rows == rebuild(read(None), {}), (
                 f"seed {SEED}: version {head(db)} differs from its snapshot"
@@ -263,17 +317,22 @@ def random_topics():
 
 
 def kafka_retries_first_request():
-    list_offsets, not_leader = 2, 6
+    """The publisher retries a first request for offsets that fails with "not leader"."""
+    list_offsets = 2
+    not_leader = 6
     library = ctypes.CDLL(next(ROOT.glob(".venv/hosts/events/confluent_kafka.libs/librdkafka*")))
     library.rd_kafka_new.restype = library.rd_kafka_mock_cluster_new.restype = ctypes.c_void_p
     library.rd_kafka_mock_cluster_bootstraps.restype = ctypes.c_char_p
     client = ctypes.c_void_p(library.rd_kafka_new(0, None, None, 0))
-    cluster, sink = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(client, 1)), Kafka()
+    cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(client, 1))
+    sink = Kafka()
     port = int(library.rd_kafka_mock_cluster_bootstraps(cluster).split(b":")[1])
-    sink.servers, sink.is_mock = f"127.0.0.1:{MockProxy(port).port}", True
+    sink.servers = f"127.0.0.1:{MockProxy(port).port}"
+    sink.is_mock = True
     library.rd_kafka_mock_push_request_errors_array(
         cluster, list_offsets, ctypes.c_size_t(1), (ctypes.c_int * 1)(not_leader)
     )
+
     with contextlib.closing(filled()):
         maniac("publish", SHOP, f"kafka://{sink.servers}", "--once")
         assert sink.read("shop") == of_lines(maniac("publish", SHOP, "-", "--once"))
