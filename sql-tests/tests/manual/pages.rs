@@ -18,6 +18,7 @@ use maniac_sql_tests::process::{Output, Process};
 use maniac_sql_tests::session::TIMEOUT;
 use maniac_sql_tests::tools::workspace_root;
 
+/// A fenced code block, with the text after its opening fence as its label.
 #[derive(Debug, PartialEq)]
 struct Block {
     label: String,
@@ -25,14 +26,15 @@ struct Block {
     line: usize,
 }
 
+/// Returns the fenced code blocks of a page.
 fn blocks(markdown: &str) -> Vec<Block> {
-    let mut found: Vec<Block> = Vec::new();
+    let mut blocks: Vec<Block> = Vec::new();
     let mut open = false;
     for (number, line) in markdown.lines().enumerate() {
         match (open, line.strip_prefix("```")) {
             (false, Some(label)) => {
                 open = true;
-                found.push(Block {
+                blocks.push(Block {
                     label: label.into(),
                     text: String::new(),
                     line: number + 1,
@@ -40,7 +42,7 @@ fn blocks(markdown: &str) -> Vec<Block> {
             }
             (true, Some(_)) => open = false,
             (true, None) => {
-                let block = found.last_mut().expect("a block is open");
+                let block = blocks.last_mut().expect("a block is open");
                 block.text += line;
                 block.text.push('\n');
             }
@@ -48,7 +50,7 @@ fn blocks(markdown: &str) -> Vec<Block> {
         }
     }
     assert!(!open, "a block is never closed");
-    found
+    blocks
 }
 
 /// Runs a block as a person pastes it, and returns what was printed.
@@ -60,17 +62,22 @@ fn paste(process: &mut Process, location: &str, block: &Block) -> Output {
         .unwrap_or_else(|error| panic!("{location}: {error}"))
 }
 
-/// The line that a script's errors name is not there when a person pastes the statement.
+/// Removes the line numbers from errors, since a person who pastes a statement sees none.
 fn without_lines(stderr: &str) -> String {
-    let one = |line: &str| match line.split_once(" near line ") {
+    let without_line = |line: &str| match line.split_once(" near line ") {
         Some((before, after)) => {
             before.to_owned() + after.trim_start_matches(|c: char| c.is_ascii_digit())
         }
         None => line.to_owned(),
     };
-    stderr.trim().lines().map(|line| one(line) + "\n").collect()
+    stderr
+        .trim()
+        .lines()
+        .map(|line| without_line(line) + "\n")
+        .collect()
 }
 
+/// Replaces each time of a commit with `TIME`.
 fn without_times(text: &str) -> String {
     let is_time =
         |word: &str| word.len() == "2026-05-01T12:00:00.000Z".len() && word.ends_with('Z');
@@ -86,11 +93,14 @@ fn link(directory: &Path, name: &str, target: &Path) {
 
 /// Replaces the ports that a page's nodes listen on with free ports of this machine.
 fn on_free_ports(page: &str, free: &[Port]) -> String {
-    (5001..)
-        .zip(free)
-        .fold(page.to_owned(), |page, (port, free)| {
-            page.replace(&format!("127.0.0.1:{port}"), &free.address.to_string())
-        })
+    let mut page = page.to_owned();
+    for (shown_port, free_port) in (5001..).zip(free) {
+        page = page.replace(
+            &format!("127.0.0.1:{shown_port}"),
+            &free_port.address.to_string(),
+        );
+    }
+    page
 }
 
 /// Stops the background services of a page that fails. The page names them in `.pid` files.
@@ -107,7 +117,17 @@ impl Drop for BackgroundServices<'_> {
     }
 }
 
-/// Runs a page, and returns how often it shows what is printed.
+/// Returns the last `count` lines of `text`, without trailing white space and each with a newline.
+fn last_lines(text: &str, count: usize) -> String {
+    let lines: Vec<&str> = text.trim_end().lines().collect();
+    let start = lines.len().saturating_sub(count);
+    lines[start..]
+        .iter()
+        .map(|line| format!("{line}\n"))
+        .collect()
+}
+
+/// Runs a page, and returns the number of outputs that it shows and that were compared.
 fn run(page: &str) -> usize {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
@@ -115,6 +135,7 @@ fn run(page: &str) -> usize {
     link(directory.path(), "dist", &tools.dist);
     link(directory.path(), ".venv", &workspace_root().join(".venv"));
 
+    // Adapt the page's ports and paths to this run.
     let ports = [(); 4].map(|()| Port::reserve().unwrap());
     let text = on_free_ports(
         &std::fs::read_to_string(workspace_root().join(page)).unwrap(),
@@ -138,6 +159,7 @@ fn run(page: &str) -> usize {
         r#""election_timeout": "20 seconds", "listen":"#,
     );
     let blocks = blocks(&text);
+
     let start = |program: &Path, arguments: &[&str]| {
         Process::spawn(program, arguments, directory.path(), &[]).unwrap()
     };
@@ -175,6 +197,8 @@ fn run(page: &str) -> usize {
         } else {
             continue;
         };
+
+        // The next block may show this one's errors or output.
         let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
         let error = shown("text error").map_or("", |error| &error.text);
         assert_eq!(
@@ -183,20 +207,8 @@ fn run(page: &str) -> usize {
             "{location}: errors (left), and what is shown of them"
         );
         if let Some(shown) = shown("text") {
-            // Only the end: a CALL before the query prints a table of its own.
-            let end = printed
-                .stdout
-                .trim_end()
-                .lines()
-                .rev()
-                .take(shown.text.lines().count())
-                .collect::<Vec<_>>();
-            let end: String = end
-                .into_iter()
-                .rev()
-                .map(|line| format!("{line}\n"))
-                .collect();
-            let end = without_times(&end);
+            // A CALL before the query prints a table of its own, so compare only the end.
+            let end = without_times(&last_lines(&printed.stdout, shown.text.lines().count()));
             let expected = without_times(&shown.text);
             assert_eq!(
                 end, expected,
@@ -206,12 +218,13 @@ fn run(page: &str) -> usize {
             compared += 1;
         }
     }
-    // A shell whose input had an error says so at its end.
-    let fails = blocks.iter().any(|block| block.label == "text error");
+
+    // A shell whose input had an error exits with code 1.
+    let shows_errors = blocks.iter().any(|block| block.label == "text error");
     for (name, mut process) in sessions {
         let (status, output) = process.finish(TIMEOUT).unwrap();
         assert!(
-            status.success() || fails && status.code() == Some(1),
+            status.success() || (shows_errors && status.code() == Some(1)),
             "{page}: {name} ends with {status}: {}",
             output.stderr
         );
@@ -387,7 +400,8 @@ fn smoke_make_targets_exist() {
         .output()
         .unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
-    // At the start of a line, or set as code.
+
+    // A command is at the start of a line, or is set as code.
     let of_lines = readme.lines().filter_map(|line| line.strip_prefix("make "));
     let of_text = readme
         .split('`')
@@ -398,6 +412,7 @@ fn smoke_make_targets_exist() {
         .chain(of_text)
         .filter_map(|rest| rest.split_whitespace().next())
         .collect();
+
     assert!(
         named.contains(&"demo") && named.contains(&"test"),
         "the two commands are among {named:?}"

@@ -20,10 +20,12 @@ struct Function {
     columns: Vec<String>,
 }
 
+/// Starts SQLite and DuckDB, in that order.
 fn hosts(directory: &Path) -> [Session; 2] {
     [Kind::Sqlite, Kind::Duckdb].map(|kind| Session::new(kind, &Tools::find(), directory))
 }
 
+/// Returns the functions that a host lists in `maniac_functions`.
 fn functions(session: &mut Session) -> Vec<Function> {
     let sql = "SELECT name, kind, description, parameters, result_columns FROM maniac_functions()";
     let list = |value: &Value| match value {
@@ -31,14 +33,13 @@ fn functions(session: &mut Session) -> Vec<Function> {
         _ => Vec::new(),
     };
     let function = |row: Vec<Value>| {
-        let [name, kind, description] = [0, 1, 2].map(|index| row[index].to_string());
         let (named, positional) = list(&row[3])
             .into_iter()
             .partition(|parameter| parameter.contains(":="));
         Function {
-            name,
-            kind,
-            description,
+            name: row[0].to_string(),
+            kind: row[1].to_string(),
+            description: row[2].to_string(),
             positional,
             named,
             columns: list(&row[4]),
@@ -62,10 +63,15 @@ fn list_item(label: &str, names: &[String]) -> String {
         }
         text += &item;
     }
-    text.strip_suffix(',')
-        .map_or_else(String::new, |text| format!("{text}\n"))
+
+    // Without names, there is no final comma.
+    match text.strip_suffix(',') {
+        Some(text) => format!("{text}\n"),
+        None => String::new(),
+    }
 }
 
+/// Returns a function's section of the reference.
 fn section(function: &Function) -> String {
     let Function {
         name,
@@ -77,7 +83,7 @@ fn section(function: &Function) -> String {
     } = function;
     let mut lists = [list_item("Options", named), list_item("Columns", columns)].concat();
     let mut heading = format!("### `{name}({})` ({kind})", positional.join(", "));
-    // A heading cannot be wrapped.
+    // A heading cannot be wrapped, so the arguments of a long one move to a list.
     if heading.len() > LINE_LENGTH {
         heading = format!("### `{name}(...)` ({kind})");
         lists.insert_str(0, &list_item("Arguments", positional));
@@ -91,6 +97,7 @@ fn smoke_the_reference_is_up_to_date() {
     let directory = tempfile::tempdir().unwrap();
     let path = workspace_root().join("docs/reference/functions.md");
     let page = std::fs::read_to_string(&path).unwrap();
+
     let mut expected = [page.split_once(MARKER).unwrap().0, MARKER].concat();
     for (title, mut session) in ["SQLite", "DuckDB"]
         .into_iter()
@@ -99,12 +106,14 @@ fn smoke_the_reference_is_up_to_date() {
         expected += &format!("\n## {title}\n");
         expected.extend(functions(&mut session).iter().map(section));
     }
-    match std::env::var_os("MANIAC_UPDATE_REFERENCE") {
-        Some(_) => std::fs::write(path, expected).unwrap(),
-        None => assert!(
+
+    if std::env::var_os("MANIAC_UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, expected).unwrap();
+    } else {
+        assert!(
             page == expected,
             "docs/reference/functions.md is stale: run this test with MANIAC_UPDATE_REFERENCE=1"
-        ),
+        );
     }
 }
 
@@ -122,13 +131,12 @@ fn smoke_exactly_the_public_functions_are_listed() {
             ))
             .unwrap();
         let registered: BTreeSet<String> = rows.iter().map(|row| row[0].to_string()).collect();
-        assert_eq!(
-            registered,
-            functions(&mut session)
-                .into_iter()
-                .map(|function| function.name)
-                .collect()
-        );
+        let listed: BTreeSet<String> = functions(&mut session)
+            .into_iter()
+            .map(|function| function.name)
+            .collect();
+
+        assert_eq!(registered, listed);
         assert_eq!(
             session.text("SELECT maniac_version()"),
             env!("CARGO_PKG_VERSION")
@@ -140,6 +148,8 @@ fn smoke_exactly_the_public_functions_are_listed() {
 fn smoke_no_name_needs_quotes() {
     let directory = tempfile::tempdir().unwrap();
     let [mut sqlite, mut duckdb] = hosts(directory.path());
+
+    // Collect the names of all columns and options.
     let mut columns = BTreeSet::new();
     let mut options = BTreeSet::new();
     for table in functions(&mut sqlite)
@@ -164,7 +174,10 @@ fn smoke_no_name_needs_quotes() {
         );
         columns.extend(function.columns);
     }
-    assert!(columns.contains("table_name") && options.contains("filter"));
+    assert!(columns.contains("table_name"));
+    assert!(options.contains("filter"));
+
+    // Each of them works as an identifier without quotes.
     for name in columns {
         let sql =
             format!("SELECT {name} FROM (SELECT 7 AS \"{name}\") WHERE {name} = 7 ORDER BY {name}");
