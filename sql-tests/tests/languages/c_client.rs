@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use maniac_sql_tests::{Tools, workspace_root};
 
+/// Runs a command that must succeed, and returns its standard output.
 fn output(command: &mut Command) -> String {
     let output = command
         .output()
@@ -16,10 +17,12 @@ fn output(command: &mut Command) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
+/// Runs `sql` in SQLite's shell on `shop.maniac`.
 fn sqlite(tools: &Tools, directory: &Path, sql: &str) {
     sqlite_in("shop.maniac?vfs=maniac", tools, directory, sql);
 }
 
+/// Runs `sql` in SQLite's shell on the store with the URI `file:{store}`.
 fn sqlite_in(store: &str, tools: &Tools, directory: &Path, sql: &str) {
     let load = format!(".load {}", tools.sqlite_extension().display());
     let mut shell = Command::new(&tools.sqlite3);
@@ -31,7 +34,7 @@ fn sqlite_in(store: &str, tools: &Tools, directory: &Path, sql: &str) {
     ]));
 }
 
-/// The example, as `follow` in the directory.
+/// Compiles the example into the program `follow` in `directory`.
 fn compile(tools: &Tools, directory: &Path) {
     let mut compiler = Command::new("cc");
     compiler
@@ -55,6 +58,8 @@ fn compile(tools: &Tools, directory: &Path) {
     output(&mut compiler);
 }
 
+/// Returns the command that runs the example. Its arguments are a store, a branch, a cursor file
+/// and the milliseconds to wait for a commit.
 fn follow(directory: &Path, arguments: &[&str]) -> Command {
     let mut follow = Command::new(directory.join("follow"));
     follow
@@ -76,8 +81,10 @@ fn smoke_the_example_follows_a_store() {
         directory,
         "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 'a'), (2, 2.5); UPDATE t SET v = NULL WHERE id = 1;",
     );
+
     let arguments = ["shop.maniac", "main", "cursor", "0"];
     let printed = output(&mut follow(directory, &arguments));
+
     let rows: Vec<&str> = printed
         .lines()
         .filter(|line| line.starts_with(' '))
@@ -90,14 +97,11 @@ fn smoke_the_example_follows_a_store() {
             "  update t {\"id\":1} {\"v\":\"a\"} -> {\"v\":null}",
         ]
     );
-    assert_eq!(
-        printed
-            .lines()
-            .filter(|line| line.starts_with("version "))
-            .count(),
-        3,
-        "{printed}"
-    );
+    let versions = printed
+        .lines()
+        .filter(|line| line.starts_with("version "))
+        .count();
+    assert_eq!(versions, 3, "{printed}");
 
     // What is acknowledged is not reported again.
     assert_eq!(output(&mut follow(directory, &arguments)), "");
@@ -108,7 +112,7 @@ fn smoke_the_example_follows_a_store() {
         "{printed}"
     );
 
-    // Of a schema of nonsense it says so, and continues with the difference.
+    // The example reports an unreadable schema, and after its repair continues with the difference.
     sqlite(
         &tools,
         directory,
@@ -124,6 +128,7 @@ fn smoke_the_example_follows_a_store() {
         "  unreadable t {\"reason\":\"table t: a name is missing\"}",
     ];
     assert_eq!(lines, [unreadable, unreadable].concat());
+
     sqlite(
         &tools,
         directory,
@@ -144,12 +149,14 @@ fn the_example_is_woken_by_a_commit_and_says_what_is_wrong() {
     compile(&tools, directory);
     sqlite(&tools, directory, "CREATE TABLE t(id INTEGER PRIMARY KEY);");
 
+    // The example has printed the first version and waits, when another commit arrives.
     let mut waiting = follow(directory, &["shop.maniac", "main", "cursor", "2000"]);
     let mut waiting = waiting.stdout(Stdio::piped()).spawn().unwrap();
     let mut printed = BufReader::new(waiting.stdout.take().unwrap());
     let mut line = String::new();
     printed.read_line(&mut line).unwrap();
     assert!(line.starts_with("version "), "{line}");
+
     sqlite(&tools, directory, "INSERT INTO t VALUES (5);");
     let mut rest = String::new();
     printed.read_to_string(&mut rest).unwrap();
@@ -159,6 +166,7 @@ fn the_example_is_woken_by_a_commit_and_says_what_is_wrong() {
     );
     assert!(waiting.wait().unwrap().success());
 
+    // Wrong arguments are refused with their reason.
     for (arguments, reason) in [
         (["nowhere.maniac", "main", "cursor", "0"], "no such store"),
         (
@@ -179,8 +187,8 @@ fn the_example_is_woken_by_a_commit_and_says_what_is_wrong() {
     }
 }
 
-/// Its key comes from the environment. After a change of key the consumer continues, and the next
-/// one takes the new key.
+/// The key comes from the environment. A running consumer continues after a change of key, and the
+/// next one needs the new key.
 #[test]
 fn the_example_follows_an_encrypted_store() {
     let tools = Tools::find();
@@ -196,6 +204,8 @@ fn the_example_follows_an_encrypted_store() {
         directory,
         "CREATE TABLE t(id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1);",
     );
+
+    // Without a key, the example is refused.
     let refused = follow(directory, &["safe.maniac", "main", "cursor", "0"])
         .output()
         .unwrap();
@@ -205,6 +215,7 @@ fn the_example_follows_an_encrypted_store() {
         "{stderr}"
     );
 
+    // A consumer with the old key receives a commit that follows the change of key.
     let mut waiting = follow(directory, &["safe.maniac", "main", "cursor", "3000"]);
     let mut waiting = waiting
         .env("MANIAC_KEYFILE", "old")
@@ -228,6 +239,7 @@ fn the_example_follows_an_encrypted_store() {
     );
     assert!(waiting.wait().unwrap().success());
 
+    // The next consumer continues from the cursor with the new key.
     sqlite_in(
         "safe.maniac?vfs=maniac&keyfile=new",
         &tools,

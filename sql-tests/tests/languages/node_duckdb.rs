@@ -24,6 +24,7 @@ fn reopen(statements: &str) {
                 std::thread::sleep(std::time::Duration::from_millis(5));
             }
         });
+
         let _over = SetOnDrop(&is_over);
         for package in ["duckdb1", "duckdb2"] {
             let mut node = node();
@@ -61,9 +62,8 @@ fn an_instance_without_connections_keeps_its_mirrors() {
         node.arg(workspace_root().join("sql-tests/tests/languages/duckdb_idle.js"))
             .arg(package)
             .arg(Tools::find().duckdb_extension());
-        prints(
-            &node.current_dir(&host.directory).output().unwrap(),
-            "Streaming",
-        );
+        let output = node.current_dir(&host.directory).output().unwrap();
+
+        prints(&output, "Streaming");
     }
 }

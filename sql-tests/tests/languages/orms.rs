@@ -8,11 +8,13 @@ use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::tools::{python, workspace_root};
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
-/// What a script prints, with the extension at hand.
+/// Runs a script of `orms/` with the default Python, and returns what it prints.
 fn run(directory: &Path, script: &str, arguments: &[&str]) -> String {
     run_in(python(), directory, script, arguments)
 }
 
+/// Runs a script that must succeed without printing errors, and returns its standard output. The
+/// variable `EXTENSION` tells the script where the extension is.
 fn run_in(
     python: impl AsRef<std::ffi::OsStr>,
     directory: &Path,
@@ -31,6 +33,7 @@ fn run_in(
         .env("EXTENSION", Tools::find().sqlite_extension())
         .output()
         .expect("python starts");
+
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
@@ -60,12 +63,15 @@ busy: database is locked
 migrated: [(2, 'bob', 'Wien'), (3, 'x', 'Wien'), (4, 'y', 'Wien'), (5, 'a', 'Wien'), (6, 'b', 'Wien')] ok
 branches: 0 5
 ";
+
     assert_eq!(run(directory.path(), "alchemy.py", &[]), expected);
 }
 
 #[test]
 fn django() {
     let directory = tempfile::tempdir().unwrap();
+
+    // The first run creates the tables, and uses transactions and constraints.
     let expected = "\
 savepoint: UNIQUE constraint failed: shop_customer.name
 undone
@@ -78,6 +84,8 @@ foreign key: FOREIGN KEY constraint failed
         run(directory.path(), "django_shop.py", &["first"]),
         expected
     );
+
+    // The second run migrates them, uses a branch, and migrates back.
     let expected = "\
 Wien 1.50 ann 400
 branches: 0 400
@@ -133,11 +141,13 @@ fn merged_migrations(tool: &str, merged: &[&str], declared: &[&str], refused: &[
             .map(|name| format!("{name}: {outcome}\n"))
             .collect::<String>()
     };
+
     let printed = run(
         tempfile::tempdir().unwrap().path(),
         "merged_migrations.py",
         &[tool],
     );
+
     assert_eq!(
         printed,
         lines(merged, "merged")
@@ -197,6 +207,7 @@ fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
         run(directory.path(), "vectors.py", &[]),
         "[(20, '20')]\n[('virtual table',)]\n"
     );
+
     let mut duckdb = Session::new(Kind::Duckdb, &Tools::find(), directory.path());
     duckdb.text("CALL maniac_attach('shop.maniac')");
     assert_eq!(

@@ -33,6 +33,7 @@ EXPECTED = {
 
 
 def run_apsw(is_store, names):
+    """Runs APSW's tests in this process, with Maniac as the default VFS if `is_store` is set."""
     import apsw
     import apsw.tests.__main__ as suite
 
@@ -45,17 +46,22 @@ def run_apsw(is_store, names):
         apsw.set_default_vfs("maniac")
         return run(test, result)
 
+    def delete_file_or_store(name):
+        if os.path.isdir(name):
+            shutil.rmtree(name)
+        else:
+            delete_file(name)
+
     suite.setup()
     if is_store:
         unittest.TestCase.run = run_on_store
         delete_file = suite.deletefile
-        suite.deletefile = lambda name: (shutil.rmtree if os.path.isdir(name) else delete_file)(
-            name
-        )
+        suite.deletefile = delete_file_or_store
     unittest.main(suite, argv=["apsw", "-v", *names])
 
 
 def run_django(is_store, names):
+    """Runs Django's tests in this process, with Maniac's backend if `is_store` is set."""
     (source,) = SUITES.glob("django-*/tests")
     sys.path[:0] = map(str, [os.getcwd(), source, source.parent, ROOT / "clients/python"])
     os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)
@@ -72,6 +78,7 @@ def run_django(is_store, names):
         "import pathlib, sqlite_maniac\nfrom test_sqlite import *\n"
         f"sqlite_maniac._LIB = pathlib.Path({str(DIST)!r})\nDATABASES = {databases}\n"
     )
+
     sys.argv[1:] = [
         "--settings=suite_settings",
         "--parallel=1",
@@ -94,7 +101,8 @@ def failures(suite, target):
         )
     print(run.stderr, flush=True)
     counts = re.findall(r"^Ran ([1-9]\d*) tests", run.stderr, re.MULTILINE)
-    assert counts and run.returncode in (0, 1), f"the run on a {target} ended with {run.returncode}"
+    assert counts, f"the run on a {target} ended with {run.returncode}"
+    assert run.returncode in (0, 1), f"the run on a {target} ended with {run.returncode}"
     return counts[-1], set(re.findall(r"^(?:FAIL|ERROR): (\w+) \(", run.stderr, re.MULTILINE))
 
 
@@ -102,12 +110,15 @@ def main(suite, target=None, *names):
     if target:
         sys.path[0] = os.environ["PYTHONPATH"] = str(SUITES)
         return {"apsw": run_apsw, "django": run_django}[suite](target == "store", names)
-    (count, on_file), (store_count, on_store) = failures(suite, "file"), failures(suite, "store")
+
+    count, on_file = failures(suite, "file")
+    store_count, on_store = failures(suite, "store")
     print(
         f"{len(on_file)} of {count} tests failed on a file, and {len(on_store)} of {store_count} on a store"
     )
     surprises = (on_store - on_file) ^ set(EXPECTED[suite].split())
-    assert count == store_count and not surprises, sorted(surprises)
+    assert count == store_count, sorted(surprises)
+    assert not surprises, sorted(surprises)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ use maniac_sql_tests::python::{Host, LAKE, VERSIONS, WITH_DUCKLAKE, prints, samp
 fn a_closed_file_can_be_opened_again_at_once() {
     let mut host = Host::streaming();
     for version in sampled_versions() {
-        // Around the moment in which the extension releases its connections, too.
+        // The pauses also hit the moment in which the extension releases its connections.
         let script = format!(
             "
 import time
@@ -51,6 +51,7 @@ print(con.execute('SELECT count(*) FROM shop.t').fetchone()[0], con.execute('SEL
         );
         prints(&host.python(WITH_DUCKLAKE, &script), "1000 1000");
     }
+
     for version in sampled_versions() {
         let script = format!(
             "
@@ -80,8 +81,10 @@ con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'laked
 each('INSERT INTO t{0} VALUES (1.5)')
 print('done')
 ";
+
     prints(&host.python(WITH_DUCKLAKE, script), "done");
-    // What was begun then is done now.
+
+    // Another process completes the work that the first one had begun.
     let again = "
 con = connect('much.db')
 con.execute(f\"LOAD '{os.environ['DUCKLAKE']}'\")
@@ -121,6 +124,7 @@ write('DELETE FROM t WHERE id > 1')
 con.execute(\"CALL maniac_wait('shop')\")
 print(con.execute('SELECT count(*) FROM shop.t').fetchall())
 ";
+
     for version in sampled_versions() {
         prints(
             &host.python(version, script),
@@ -140,6 +144,7 @@ print(one.execute('SELECT mirror FROM maniac_status()').fetchall(), two.execute(
 one.close()
 print(two.execute(\"CALL maniac_wait('other')\").fetchone()[1], two.execute('SELECT count(*) FROM other.t').fetchone())
 ";
+
     for version in sampled_versions() {
         prints(
             &host.python(version, script),
@@ -168,6 +173,7 @@ for round in range(50):
     assert con.execute('SELECT state FROM maniac_status()').fetchall() == [('Detached',)]
 print('done')
 ";
+
     for version in sampled_versions() {
         prints(&host.python(version, script), "done");
     }
@@ -205,6 +211,7 @@ print(other.execute(\"SELECT count(*) FROM duckdb_schemas() WHERE schema_name = 
 print(other.execute(\"CALL maniac_attach('shop.maniac')\").fetchall()[0][1])
 ";
     let expected = format!("('shop', 'Detached', 0)\nTrue\n(0,)\n{rows}");
+
     for version in sampled_versions() {
         prints(&host.python(version, script), &expected);
     }
@@ -216,8 +223,8 @@ fn every_duckdb_loads_the_same_file() {
     host.writer
         .run("UPDATE t SET v = NULL WHERE id <= 10; DELETE FROM t WHERE id > 900")
         .unwrap();
-    // Strings that lie in a vector and that don't, NULLs, and a batch of more keys than a list
-    // holds.
+    // The table has strings that are short enough for DuckDB to inline, longer ones and NULLs. The
+    // update is a batch of more keys than a list holds.
     let script = "
 write('''DROP TABLE IF EXISTS kinds; CREATE TABLE kinds(id INTEGER PRIMARY KEY, s TEXT, made DATETIME, r REAL);
 INSERT INTO kinds WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 6000)
@@ -234,13 +241,14 @@ con.execute(\"CALL maniac_wait('shop')\")
 print(con.execute(wrong, [' changed']).fetchone(), con.execute('SELECT count(*) FROM shop.kinds').fetchone())
 print(duckdb.__version__, con.execute('SELECT count(*), count(v) FROM shop.t').fetchone())
 ";
+
     for version in VERSIONS {
         let expected = format!("(0,)\n(0,) (6000,)\n{version} (900, 890)");
         prints(&host.python(version, script), &expected);
     }
 }
 
-/// Each version describes in its own words what an expression is made of.
+/// Each version of DuckDB describes the parts of an expression differently.
 #[test]
 fn every_duckdb_maps_tables() {
     let host = Host::new();
@@ -258,6 +266,7 @@ for refused in ['now()', 'random()', 'current_user', 'v::mood', 'count(*) OVER (
     except duckdb.Error as error:
         assert 'computed.u: ' in str(error), error
 ";
+
     for version in VERSIONS {
         prints(&host.python(version, script), "(10, True)");
     }
@@ -272,11 +281,12 @@ try:
 except duckdb.Error as error:
     print('needs DuckDB 1.5 or newer, and this is v1.4.4' in str(error))
 ";
+
     prints(&host.python("1.4.4", script), "True");
 }
 
-/// A compaction whose commit has to start over because of another client's made the database
-/// unusable.
+/// A compaction's commit may have to start over because of another client's commit. That must not
+/// make the database unusable.
 #[test]
 fn a_mirror_is_maintained_while_its_lake_is_written_to() {
     let host = Host::streaming();
@@ -316,6 +326,7 @@ finally:
 print(failed, con.execute('SELECT count(*) > 0 FROM lake.own').fetchone())
 ",
     );
+
     prints(&output, "[] (True,)");
 }
 
@@ -333,7 +344,9 @@ for round, first in enumerate([other, con]):
     other.execute('COMMIT')
     print(before == rows(other), before[0])
 ";
+
     let output = Host::new().python(WITH_DUCKLAKE, &format!("{LAKE}{script}"));
+
     prints(
         &output,
         "True True True\nTrue 1002\nTrue True True\nTrue 1004",

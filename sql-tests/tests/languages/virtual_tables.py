@@ -30,6 +30,7 @@ def text():
 
 
 def floats(count):
+    """Returns a function that draws a vector of `count` floats."""
     return lambda: struct.pack(
         f"<{count}f", *(rng.uniform(-1, 1) * rng.choice([1, 1e-40, 1e30]) for _ in range(count))
     )
@@ -40,6 +41,7 @@ def integer():
 
 
 def nullable(draw):
+    """Returns a function that gives NULL a third of the time, and otherwise a value of `draw`."""
     return lambda: rng.choice([None, draw(), draw()])
 
 
@@ -92,6 +94,7 @@ def create(db, table, name=None):
 
 
 def write(db, table, name=None):
+    """Updates a random row, or deletes and inserts some, in `table` or in its copy `name`."""
     name = name or table
     key, *columns = TABLES[table][1].replace("_rowid_", "rowid").split()
     present = {row[0] for row in db.execute(f"SELECT {key} FROM {name}")}
@@ -103,6 +106,7 @@ def write(db, table, name=None):
             (VALUES[column](), rng.choice(sorted(present))),
         )
         return
+
     marks = ", ".join(PARAMETERS.get(column, "?") for column in columns)
     for number in rng.sample(range(-5, 150), rng.choice([1, 5, 90])):
         value = f"key {number}" if key == "name" else number
@@ -114,6 +118,7 @@ def write(db, table, name=None):
 
 
 def commit(db):
+    """Writes to five tables in one transaction, and sometimes rebuilds or recreates one."""
     db.execute("BEGIN")
     for table in rng.sample(list(TABLES), 5):
         choice = rng.random()
@@ -133,14 +138,14 @@ def commit(db):
 
 
 def in_sqlite(db, table):
+    """Returns the rows of a table as its module gives them, with the vectors decoded."""
+
     def decode(column, value):
         if not isinstance(value, bytes):
             return value
-        return (
-            value.hex().upper()
-            if column == "bits"
-            else memoryview(value).cast("b" if column == "bytes" else "f").tolist()
-        )
+        if column == "bits":
+            return value.hex().upper()
+        return memoryview(value).cast("b" if column == "bytes" else "f").tolist()
 
     columns = TABLES[table][1].replace("_rowid_", "rowid").split()
     return sorted(
@@ -150,6 +155,7 @@ def in_sqlite(db, table):
 
 
 def in_duckdb(run, table, relation):
+    """Returns the rows of `relation`, a mirror or a scan of `table`, in the form of `in_sqlite`."""
     columns = ", ".join(TABLES[table][1].split()).replace("bits", "hex(bits)")
     return sorted(
         json.loads(bytes.fromhex(line))
@@ -158,6 +164,7 @@ def in_duckdb(run, table, relation):
 
 
 def history(path, pragma, is_lake=False):
+    """A mirror equals the virtual tables after each commit, and so does a scan at the end."""
     db = connect(path + "?vfs=maniac" * path.endswith("maniac"))
     db.enable_load_extension(True)
     db.load_extension(str(ROOT / ".venv/hosts/orms/sqlite_vec/vec0"))
@@ -165,11 +172,14 @@ def history(path, pragma, is_lake=False):
     for table in TABLES:
         create(db, table)
         write(db, table)
-    schema, option = ("lake.app", ", lake := 'lake'") if is_lake else ("app", "")
+
+    schema = "lake.app" if is_lake else "app"
+    option = ", lake := 'lake'" if is_lake else ""
     run = duckdb(
         f"{LAKE * is_lake}; CALL maniac_attach('{path}', tables := {list(TABLES)}{option})",
         "olap.db",
     )
+
     for step in range(STEPS):
         if step % 10 == 9:
             run("CALL maniac_detach('app')")
@@ -178,6 +188,7 @@ def history(path, pragma, is_lake=False):
             run(f"CALL maniac_attach('{path}'{option})")
         commit(db)
         run("CALL maniac_wait('app')")
+
         for table in TABLES:
             for ours, theirs in itertools.zip_longest(
                 in_duckdb(run, table, f"{schema}.{table}"), in_sqlite(db, table)
@@ -187,13 +198,12 @@ def history(path, pragma, is_lake=False):
             f"seed {SEED}, step {step}"
         )
     for table in TABLES:
-        scan, rows = (
-            f"maniac_scan('{path.replace('.db', '.db.maniac')}', '{table}'",
-            in_sqlite(db, table),
-        )
+        scan = f"maniac_scan('{path.replace('.db', '.db.maniac')}', '{table}'"
+        rows = in_sqlite(db, table)
         assert in_duckdb(run, table, f"{scan})") == rows, table
-        for row in rows[-1:]:
-            assert in_duckdb(run, table, f"{scan}, key := {row[0]!r})") == [row], table
+        if rows:
+            last = rows[-1]
+            assert in_duckdb(run, table, f"{scan}, key := {last[0]!r})") == [last], table
 
 
 run_case(

@@ -72,10 +72,11 @@ def scalar(connection, sql):
     return connection.execute(text(sql)).scalar()
 
 
-# Twice: the second time it looks and finds the tables.
+# The second call finds the tables, and creates nothing.
 Base.metadata.create_all(engine)
 Base.metadata.create_all(engine)
 
+# The unit of work handles savepoints, rollbacks, cascades and foreign keys.
 with Session(engine) as session, session.begin():
     session.add(Customer(name="ann", orders=[Order(cents=5, meta={"a": [1, 2]}), Order(cents=7)]))
 with Session(engine) as session:
@@ -106,6 +107,7 @@ with Session(engine) as session:
     except IntegrityError as error:
         print("foreign key:", error.orig)
 
+# Pragmas, RETURNING, reflection and the isolation levels work.
 with engine.connect() as connection:
     print(
         "pragmas:",
@@ -117,6 +119,7 @@ with engine.connect() as connection:
     )
     print("returning:", rows.scalars().all())
     connection.commit()
+
 schema = inspect(engine)
 print(
     "reflected:",
@@ -124,11 +127,14 @@ print(
     schema.get_foreign_keys("orders")[0]["referred_table"],
     schema.get_unique_constraints("customer")[0]["column_names"],
 )
+
 for level in ["SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT"]:
     with engine.connect().execution_options(isolation_level=level) as connection:
         print(f"{level}:", scalar(connection, "SELECT count(*) FROM customer"))
 
-first, second = engine.connect(), engine.connect()
+# A second writer is refused until the first one has committed.
+first = engine.connect()
+second = engine.connect()
 first.execute(text("INSERT INTO customer(name) VALUES ('a')"))
 second.execute(text("PRAGMA busy_timeout = 0"))
 try:
@@ -142,12 +148,13 @@ second.commit()
 first.close()
 second.close()
 
+# Alembic migrates the table.
 with engine.begin() as connection:
     Operations(MigrationContext.configure(connection)).add_column(
         "customer", Column("city", String, server_default="Wien")
     )
 with engine.begin() as connection:
-    # Another table in its place, with the rows of the old one.
+    # A batch operation replaces the table with a new one that has the same rows.
     with Operations(MigrationContext.configure(connection)).batch_alter_table("customer") as batch:
         batch.alter_column("name", new_column_name="label", type_=String(60))
         batch.create_index("by_city", ["city"])
@@ -156,6 +163,7 @@ with engine.connect() as connection:
     print("migrated:", [tuple(row) for row in rows], scalar(connection, "PRAGMA integrity_check"))
     scalar(connection, "SELECT maniac_branch_create('dev')")
 
+# Another engine writes to a branch, and leaves main unchanged.
 dev = create_engine(URL.replace("&uri", "&branch=dev&uri"))
 with dev.begin() as connection:
     connection.execute(text("DELETE FROM customer"))

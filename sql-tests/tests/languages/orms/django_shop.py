@@ -1,5 +1,8 @@
-"""Django on a store: `django_shop.py first` makes the tables by a migration and fills them, `second` migrates them to other
-models and back. Run in an empty directory, where the application `shop` is written to."""
+"""Runs Django on a store, in an empty directory to which it writes the application `shop`.
+
+`django_shop.py first` creates the tables by a migration, and fills them. `django_shop.py second`
+migrates them to other models and back.
+"""
 
 import sys
 from pathlib import Path
@@ -67,6 +70,7 @@ from shop.models import Customer, Order  # noqa: E402
 
 
 def refused(what, **values):
+    """Tries to create an order, and prints the error of the constraint that rejects it."""
     try:
         with transaction.atomic():
             Order.objects.create(price=1, **values)
@@ -85,6 +89,7 @@ call_command("migrate", verbosity=0)
 if first:
     ann = Customer.objects.create(name="ann", meta={"a": [1]})
     Order.objects.bulk_create([Order(customer=ann, cents=n, price="1.50") for n in range(1, 401)])
+
     with transaction.atomic():
         Customer.objects.create(name="bob")
         try:
@@ -92,12 +97,14 @@ if first:
                 Customer.objects.create(name="ann")
         except IntegrityError as error:
             print("savepoint:", error)
+
     try:
         with transaction.atomic():
             Customer.objects.create(name="zoe")
             raise ValueError("undone")
     except ValueError as error:
         print(error)
+
     refused("check", customer=ann, cents=0)
     refused("foreign key", customer_id=99, cents=1)
     print(
@@ -111,9 +118,11 @@ else:
     order = Order.objects.select_related("customer").get(cents=7)
     print(order.city, order.price, order.customer.name, Order.objects.count())
     Tag.objects.create().orders.add(order)
+
     sql("SELECT maniac_branch_create('dev')")
     Customer.objects.using("dev").filter(name="ann").delete()
     print("branches:", Order.objects.using("dev").count(), Order.objects.count())
+
     call_command("migrate", "shop", "0001", verbosity=0)
     print(sql("PRAGMA integrity_check"), sql("PRAGMA foreign_key_check"))
     print(sql("SELECT count(*), sum(price) FROM shop_order"))

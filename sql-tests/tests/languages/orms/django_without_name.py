@@ -9,7 +9,9 @@ DATABASE = {"ENGINE": "sqlite_maniac.django", "NAME": None}
 settings.configure(
     DATABASES={"default": DATABASE, "named": {**DATABASE, "TEST": {"NAME": "own.maniac"}}}
 )
-print(*(each.creation._get_test_db_name() for each in connections.all()))
+
+print(*(database.creation._get_test_db_name() for database in connections.all()))
+
 for call in (
     connection.cursor,
     lambda: connection.client.settings_to_cmd_args_env(connection.settings_dict, []),

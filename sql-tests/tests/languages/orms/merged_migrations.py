@@ -40,6 +40,7 @@ def connect(uri):
 
 
 def django():
+    """Returns Django's migrations by name, each as a function that migrates a URI."""
     from django import setup
     from django.conf import settings
 
@@ -54,11 +55,14 @@ def django():
 
     def run(*operations):
         def migrate(uri):
-            state, migration = ProjectState(), m.Migration("change", "app")
-            key, age = models.AutoField(primary_key=True), models.IntegerField(null=True)
+            state = ProjectState()
+            migration = m.Migration("change", "app")
+            key = models.AutoField(primary_key=True)
+            age = models.IntegerField(null=True)
             fields = [("id", key), ("name", text()), ("age", age), ("city", text())]
             m.CreateModel("Person", fields, {"db_table": "person"}).state_forwards("app", state)
-            connection.settings_dict["NAME"], migration.operations = uri, operations
+            connection.settings_dict["NAME"] = uri
+            migration.operations = operations
             with connection.schema_editor() as editor:
                 migration.apply(state, editor)
             connection.close()
@@ -87,6 +91,7 @@ def django():
 
 
 def alembic():
+    """Returns Alembic's migrations by name, each as a function that migrates a URI."""
     import sqlalchemy as sa
     from alembic.migration import MigrationContext
     from alembic.operations import Operations
@@ -104,18 +109,22 @@ def alembic():
 
         return migrate
 
+    def drop_and_add(batch):
+        batch.drop_column("city")
+        batch.add_column(sa.Column("job", sa.Text))
+
     return {
         "rename": run(lambda batch: batch.alter_column("city", new_column_name="town")),
         "rename and retype": run(
             lambda batch: batch.alter_column("age", new_column_name="years", type_=sa.Text)
         ),
-        "drop and add": run(
-            lambda batch: [batch.drop_column("city"), batch.add_column(sa.Column("job", sa.Text))]
-        ),
+        "drop and add": run(drop_and_add),
     }
 
 
 def rails():
+    """Returns Rails's migrations by name, each as a function that migrates a URI."""
+
     def run(change):
         script = os.path.join(os.path.dirname(__file__), "migrate.rb")
         return lambda uri: subprocess.run(["/usr/bin/ruby", script, uri, change], check=True)
@@ -133,6 +142,7 @@ def rails():
 
 
 def sqlite_utils():
+    """Returns the transformations of sqlite-utils by name, each as a function of a URI."""
     from sqlite_utils import Database
 
     def run(**changes):
@@ -152,6 +162,7 @@ def sqlite_utils():
 
 
 def content(db):
+    """Returns the names of the columns and the rows of each table."""
     tables = db.execute(
         "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
     ).fetchall()
@@ -168,6 +179,7 @@ def values(tables):
 
 
 def merges(db, policy, renames=None):
+    """Merges the migrated branch. Returns the merge's result, or None if it is refused."""
     try:
         return db.execute(
             "SELECT maniac_merge('migrated', ?, ?)", [policy, json.dumps(renames or {})]
@@ -183,13 +195,15 @@ for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
         main.executescript("SELECT maniac_branch_create('expected')")
         migrate(f"{uri}&branch=migrated")
         before = content(main)
+
         is_recorded = merges(main, "abort")
-        if is_recorded or name in RENAMES and merges(main, "abort", RENAMES[name]):
+        if is_recorded or (name in RENAMES and merges(main, "abort", RENAMES[name])):
             migrate(f"{uri}&branch=expected")
             with connect(f"{uri}&branch=expected") as expected:
                 assert content(main) == content(expected), (name, content(main), content(expected))
             print(f"{name}: merged" + ("" if is_recorded else " with renames"))
         else:
+            # The policy 'ours' must keep main's values.
             merges(main, "ours")
             if name == "backfill":
                 assert main.execute("SELECT tag FROM person ORDER BY id").fetchall() == [

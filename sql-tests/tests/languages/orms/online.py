@@ -20,7 +20,8 @@ import sqlite_maniac
 from sqlite_maniac._online import draft, engine, step
 
 sqlite_maniac._LIB = pathlib.Path(os.environ["EXTENSION"]).parent
-STORE, PLAIN = "db.maniac", "db.sqlite3"
+STORE = "db.maniac"
+PLAIN = "db.sqlite3"
 #: The engine refuses an aggregate of a table of this size.
 LARGE = "CREATE TABLE large AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000) SELECT i FROM n"
 REFUSED = "UPDATE large SET i = i + (SELECT count(*) FROM large)"
@@ -33,11 +34,13 @@ def connect(path, timeout=0):
 
 
 def sql(statement, path=STORE):
+    """Runs a statement on a connection of its own, and returns its rows."""
     with contextlib.closing(connect(path)) as db:
         return db.execute(statement).fetchall()
 
 
 def both(statement):
+    """Runs a statement on the store and on the plain file."""
     for path in STORE, PLAIN:
         sql(statement, path)
 
@@ -46,38 +49,45 @@ def content(path=STORE):
     """Returns the schema and all rows, without the ids and times of Django's bookkeeping."""
     with contextlib.closing(connect(path)) as db:
         assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-        found = {}
+        objects = {}
         for kind, name, text in db.execute("SELECT type, name, sql FROM sqlite_master").fetchall():
-            columns = "app, name" if name == "django_migrations" else "*"
-            found[name] = (
-                text,
-                kind == "table"
-                and sorted(map(repr, db.execute(f'SELECT {columns} FROM "{name}"'))),
-            )
-        return found
+            rows = None
+            if kind == "table":
+                columns = "app, name" if name == "django_migrations" else "*"
+                rows = sorted(map(repr, db.execute(f'SELECT {columns} FROM "{name}"')))
+            objects[name] = text, rows
+        return objects
 
 
 def assert_equals_plain():
-    ours, plain = content(), content(PLAIN)
+    ours = content()
+    plain = content(PLAIN)
     for name in ours | plain:
         assert ours.get(name) == plain.get(name), (name, ours.get(name), plain.get(name))
 
 
 def retained():
+    """Returns the names of the migrations that the store still has."""
     return [name for (name,) in sql("SELECT name FROM maniac_migrations")]
 
 
 def in_child(command, hook=lambda statement: None, output="output"):
     """Returns the exit code and the output. `hook` runs before each statement of the package."""
+
+    def query_after_hook(db, statement, *values):
+        hook(statement)
+        return draft.query(db, statement, *values)
+
     sys.stdout.flush()
-    if pid := os.fork():
-        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), pathlib.Path(output).read_text()
+    pid = os.fork()
+    if pid:
+        _, status = os.waitpid(pid, 0)
+        return os.waitstatus_to_exitcode(status), pathlib.Path(output).read_text()
+
+    # This is the child, which must exit without returning to the test.
     sys.stdout = sys.stderr = open(output, "w", buffering=1)
     os.dup2(sys.stderr.fileno(), 2)
-    engine.query = step.query = lambda db, statement, *values: (
-        hook(statement),
-        draft.query(db, statement, *values),
-    )[1]
+    engine.query = step.query = query_after_hook
     try:
         command()
         os._exit(0)
@@ -88,7 +98,12 @@ def in_child(command, hook=lambda statement: None, output="output"):
 
 def before(function, statement):
     """Returns a hook that writes on another connection, which fails if it has to wait."""
-    return lambda text: function in text and sql(statement)
+
+    def hook(text):
+        if function in text:
+            sql(statement)
+
+    return hook
 
 
 class Tool:
@@ -98,23 +113,28 @@ class Tool:
         self.command = command
 
     def run(self, target, *hook, path=STORE, code=0):
+        """Runs the command, checks its exit code, and returns its output."""
         status, output = in_child(lambda: self.command(path, target), *hook)
         assert status == code, output
         return output
 
     def migrates(self, target, *texts, write=None):
         """`write` commits after the script has run, and must count as made before the migration."""
-        output = self.run(target, *[before("_cutover", write)] if write else [])
+        hooks = [before("_cutover", write)] if write else []
+        output = self.run(target, *hooks)
         assert all(text in output for text in texts), output
         assert ("blocks" in output) == any("blocks" in text for text in texts), output
+
         if write:
             sql(write, PLAIN)
         self.run(target, path=PLAIN)
         assert_equals_plain()
 
     def fails(self, target, text, *hook):
+        """Checks that the command fails with `text`, and leaves the store like the plain file."""
         output = self.run(target, *hook, code=1)
-        assert text in output and " OK" not in output, output
+        assert text in output, output
+        assert " OK" not in output, output
         assert not sql("SELECT * FROM maniac_migrations WHERE state != 'Completed'")
         assert_equals_plain()
 
@@ -128,29 +148,34 @@ class Tool:
                     raise AssertionError("the store is not locked")
 
         ours, theirs = multiprocessing.Pipe()
-        other = multiprocessing.get_context("fork").Process(
-            target=lambda: (
-                theirs.recv(),
-                theirs.send(in_child(lambda: self.command(STORE, target), assert_locked, "other")),
-            ),
-            daemon=True,
-        )
+
+        def overtake():
+            theirs.recv()
+            theirs.send(in_child(lambda: self.command(STORE, target), assert_locked, "other"))
+
+        def wait_for_other(statement):
+            if "database_list" in statement:
+                ours.send(0)
+                print(ours.recv())
+
+        other = multiprocessing.get_context("fork").Process(target=overtake, daemon=True)
         other.start()
-        output = self.run(
-            target,
-            lambda statement: "database_list" in statement and (ours.send(0), print(ours.recv())),
-            code=1,
-        )
-        assert "Another command has migrated" in output and "ran online" in output, output
+        output = self.run(target, wait_for_other, code=1)
+
+        assert "Another command has migrated" in output, output
+        assert "ran online" in output, output
         assert retained()[0].endswith(target)
+
         self.run(target, path=PLAIN)
         assert_equals_plain()
 
     def survives_kills(self, target):
         """Kills the command before each of the package's writes and at its end, and repeats it."""
-        old, outcomes = content(), set()
+        old = content()
+        outcomes = set()
         self.run(target, path=PLAIN)
         shutil.copytree(STORE, "saved")
+
         for point in itertools.count():
             shutil.rmtree(STORE)
             shutil.copytree("saved", STORE)
@@ -160,13 +185,22 @@ class Tool:
                 if "FROM maniac_migrations" not in statement and next(calls) == point:
                     os.kill(os.getpid(), signal.SIGKILL)
 
-            status, output = in_child(lambda: (self.command(STORE, target), kill("")), kill)
+            def migrate_and_kill():
+                self.command(STORE, target)
+                kill("")
+
+            status, output = in_child(migrate_and_kill, kill)
             if status == 0:
                 break
-            assert status == -signal.SIGKILL and content() in (old, content(PLAIN)), output
+
+            # The store is either as before or fully migrated.
+            assert status == -signal.SIGKILL, output
+            assert content() in (old, content(PLAIN)), output
+
             outcomes.add(content() == old)
             self.run(target)
             assert_equals_plain()
             assert len(retained()) <= 1
+
         assert outcomes == {True, False}
         shutil.rmtree("saved")

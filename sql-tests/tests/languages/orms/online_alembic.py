@@ -7,10 +7,12 @@ import sqlalchemy as sa
 from alembic import config, op
 from online import LARGE, REFUSED, STORE, Tool, assert_equals_plain, both, in_child, retained, sql
 
-REVISIONS, EVENTS = {}, {}
+REVISIONS = {}
+EVENTS = {}
 
 
 def alembic(path, target):
+    """Runs Alembic on a database. `target` is a revision to upgrade to, or a whole command."""
     url = (
         f"sqlite+maniac:///{path}?online_migrations=true" if path == STORE else f"sqlite:///{path}"
     )
@@ -21,12 +23,22 @@ def alembic(path, target):
     config.main(target.split() if " " in target else ["upgrade", target])
 
 
+def runner(operations):
+    """Returns a function that runs the operations of one direction of a revision."""
+
+    def run():
+        for operation in operations:
+            if callable(operation):
+                operation()
+            else:
+                op.execute(operation)
+
+    return run
+
+
 def define(name, *up, down=()):
     """Appends a revision, or replaces the last one. An operation is a function or SQL."""
     previous = [None, *(other for other in REVISIONS if other != name)][-1]
-    runner = lambda operations: (
-        lambda: [each() if callable(each) else op.execute(each) for each in operations]
-    )
     REVISIONS[name] = name, previous, runner(up), runner(down)
     source = f"import __main__\nrevision, down_revision, upgrade, downgrade = __main__.REVISIONS['{name}']"
     pathlib.Path(f"scripts/versions/{name}.py").write_text(source)
@@ -34,10 +46,13 @@ def define(name, *up, down=()):
 
 
 def add(name):
+    """Returns an operation that adds a column with a default."""
     return lambda: op.add_column("book", sa.Column(name, sa.Integer, server_default="1"))
 
 
 def require(name):
+    """Returns an operation that makes a column NOT NULL, by rebuilding the table."""
+
     def rebuild():
         assert name in [column["name"] for column in sa.inspect(op.get_bind()).get_columns("book")]
         with op.batch_alter_table("book") as batch:
@@ -75,9 +90,11 @@ tool.run(
     define("stock", add("stock"), require("stock"), down=[lambda: op.drop_column("book", "stock")])
 )
 assert retained() == ["alembic/stock"]
+
 both("UPDATE book SET cover = x'01' WHERE id = 1")
 sql("SELECT maniac_migration_rollback('alembic/stock')")
 assert_equals_plain()
+
 tool.survives_kills("stock")
 tool.migrates(
     "downgrade first", "as alembic/stock.backwards", write="INSERT INTO book VALUES (3, NULL, 5)"
@@ -85,6 +102,7 @@ tool.migrates(
 tool.migrates("stock", "online", write="UPDATE book SET cover = x'03' WHERE id = 3")
 tool.yields_to_another_command(define("once", "UPDATE book SET stock = stock * 2"))
 
+# A revision that fails or is killed leaves no partial change.
 tool.fails(define("python", add("a"), require("cover")), "NOT NULL constraint failed")
 tool.fails(define("python", add("a"), bump, lambda: 1 / 0), "ZeroDivisionError")
 tool.fails(
@@ -94,10 +112,22 @@ tool.fails(
 tool.survives_kills(define("python", add("a"), bump, require("a")))
 assert retained() == []
 
-# A query that returns no column of a table still needs its rows.
-join = lambda: op.execute(
-    f"UPDATE book SET a = {op.get_bind().scalar(sa.text('SELECT count(*) FROM book JOIN book b USING (cover)'))}"
-)
+
+def join():
+    """Runs a query that returns no column of a table, but still needs its rows."""
+    op.execute(
+        f"UPDATE book SET a = {op.get_bind().scalar(sa.text('SELECT count(*) FROM book JOIN book b USING (cover)'))}"
+    )
+
+
+def script():
+    """Writes through the driver's own connection."""
+    op.get_bind().connection.driver_connection.executescript(
+        "UPDATE book SET d = ';'; UPDATE book SET a = d"
+    )
+
+
+# The revisions that cannot run online block writers instead, and say so.
 define("before", add("b"))
 define("join", join)
 tool.migrates(
@@ -105,9 +135,6 @@ tool.migrates(
     "before: ran online",
     "join: blocks writers: its Python",
     "after: ran online",
-)
-script = lambda: op.get_bind().connection.driver_connection.executescript(
-    "UPDATE book SET d = ';'; UPDATE book SET a = d"
 )
 tool.migrates(define("driver", add("d"), script), "blocks writers")
 both(LARGE)
@@ -122,12 +149,14 @@ tool.migrates(
     "blocks writers",
 )
 assert retained() == []
+
 tool.migrates("stamp refused")
 tool.migrates("stamp head")
 
 # A rebuild deletes the reviews, unless the revision's pragma takes effect.
 EVENTS["connect"] = lambda db, _: db.execute("PRAGMA foreign_keys = ON")
-off, on = "PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys = ON"
+off = "PRAGMA foreign_keys = OFF"
+on = "PRAGMA foreign_keys = ON"
 tool.migrates(define("pragma", off, require("b"), on), "as alembic/pragma")
 tool.migrates(
     define("late_pragma", "SELECT * FROM book", off, require("c"), on),
@@ -135,6 +164,7 @@ tool.migrates(
     "ran online",
 )
 assert sql("SELECT * FROM review") == [(1,), (2,)]
+
 tool.migrates(
     define("cascade", "DELETE FROM book WHERE id = 2"),
     "ran online",
@@ -150,9 +180,11 @@ EVENTS.update(
 define("begin", require("e"))
 tool.migrates(define("again", require("f")), "as alembic/begin", "as alembic/again")
 
+# The caller may use SQLAlchemy's begin(), but a transaction that is really open blocks writers.
 del EVENTS["connect"], EVENTS["begin"]
 environment = pathlib.Path("scripts/env.py")
 assert "connectable.connect()" in environment.read_text()
+
 environment.write_text(
     environment.read_text().replace("connectable.connect()", "connectable.begin()")
 )

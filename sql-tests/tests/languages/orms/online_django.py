@@ -26,11 +26,15 @@ MIGRATIONS = {}
 
 
 def migrate(path, target):
-    ours = {"ENGINE": "sqlite_maniac.django", "OPTIONS": {"online_migrations": True}}
-    database = {
-        "NAME": path,
-        **(ours if path == STORE else {"ENGINE": "django.db.backends.sqlite3"}),
-    }
+    """Runs `migrate` with the arguments in `target`, online if `path` is the store."""
+    if path == STORE:
+        database = {
+            "NAME": path,
+            "ENGINE": "sqlite_maniac.django",
+            "OPTIONS": {"online_migrations": True},
+        }
+    else:
+        database = {"NAME": path, "ENGINE": "django.db.backends.sqlite3"}
     settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["shop"], DEBUG=True)
     sys.path.insert(0, ".")
     django.setup()
@@ -52,16 +56,19 @@ def define(name, *operations, **attributes):
 
 
 def python(function):
+    """Returns an operation that calls `function` with the manager of the books."""
     return m.RunPython(
         lambda apps, editor: function(apps.get_model("shop", "Book").objects), m.RunPython.noop
     )
 
 
 def add(name):
+    """Returns an operation that adds an indexed field with a default."""
     return m.AddField("Book", name, models.IntegerField(default=1, db_index=True))
 
 
 def write_shelf(statement):
+    """Inserts a shelf on another connection just before the cutover."""
     if "_cutover" in statement:
         django.db.connection.copy().cursor().execute("INSERT INTO shop_shelf VALUES (9, 1)")
 
@@ -91,10 +98,12 @@ both("INSERT INTO shop_book VALUES (1, 'Dune', 9.5, 7), (2, NULL, 9.5, NULL)")
 # The bookkeeping follows a rollback, also where Django defers an index and records after its commit.
 tool.run(define("stock", add("stock")))
 assert retained() == ["django/shop.stock"]
+
 both("UPDATE shop_book SET title = 'Dune II' WHERE id = 1")
 sql("SELECT maniac_migration_rollback('django/shop.stock')")
 both("UPDATE sqlite_sequence SET seq = 10 WHERE name = 'django_migrations'")
 assert_equals_plain()
+
 tool.survives_kills("stock")
 tool.migrates(
     "first",
@@ -133,6 +142,8 @@ tool.fails(
 )
 tool.survives_kills(define("cents", add("cents"), fill, m.RemoveField("Book", "price")))
 assert retained() == []
+
+# The migrations that cannot run online block writers instead, and say why.
 bump = python(lambda books: books.update(stock=models.F("stock") + 1))
 tool.migrates(define("bump", bump), "blocks writers: its Python code")
 tool.migrates(
@@ -160,22 +171,28 @@ tool.fails(define("keys", duplicate, python(swallow_errors)), "UNIQUE constraint
 reference = m.AlterField("Book", "shelf", models.ForeignKey("Shelf", models.CASCADE, null=True))
 tool.fails(define("keys", reference, bump), "invalid foreign key")
 tool.fails(define("keys", reference), "invalid foreign key")
+
+# So do the orphans that a writer creates just before the cutover.
 both("INSERT INTO shop_shelf VALUES (7)")
-sql(late := "UPDATE shop_book SET shelf = 8 WHERE id = 2", PLAIN)
+late = "UPDATE shop_book SET shelf = 8 WHERE id = 2"
+sql(late, PLAIN)
 tool.fails("keys", "refers to no row", before("_cutover", late))
 both("INSERT INTO shop_shelf VALUES (8)")
-sql(late := "DELETE FROM shop_shelf WHERE id = 8", PLAIN)
+late = "DELETE FROM shop_shelf WHERE id = 8"
+sql(late, PLAIN)
 tool.fails("keys", "refers to no row", before("_cutover", late))
 both("INSERT INTO shop_shelf VALUES (8)")
 tool.migrates("keys", "online")
 tool.yields_to_another_command(define("once", m.RunSQL("UPDATE shop_book SET cents = cents * 2")))
 
 # A rebuild would drop the column that another connection has added since the introspection.
-sql(late := "ALTER TABLE shop_book ADD COLUMN late", PLAIN)
+late = "ALTER TABLE shop_book ADD COLUMN late"
+sql(late, PLAIN)
 tool.fails(
     define("parts", add("a")), "Another connection has changed the schema", before("_start", late)
 )
 
+# A migration that is not atomic runs in parts, and is retained only if it has just one.
 parts = define(
     "parts",
     add("a"),
@@ -189,6 +206,7 @@ tool.migrates(
     "(one part ran online) (blocks writers: its Python code reads or writes rows) (one part ran online) OK",
 )
 assert retained() == []
+
 tool.migrates(define("whole", add("c"), atomic=False), "as django/shop.whole")
 tool.migrates("parts", "as django/shop.whole.backwards")
 tool.migrates("whole")
@@ -208,12 +226,15 @@ assert "blocks writers" in tool.run(
     define("there", m.AddField("Shelf", "n", models.IntegerField(default=1)))
 )
 assert "blocks writers: the replay" in tool.run(define("replay", add("g")), write_shelf)
+
 sql("INSERT INTO shop_shelf VALUES (9)", PLAIN)
 tool.run(define("no_function", m.RemoveIndex("Shelf", "hashed")))
 tool.migrates("no_function")
 
+# A rollback removes the records of a squashed migration and of those that it replaces.
 tool.migrates(define("squashed", add("e"), replaces=[("shop", "x"), ("shop", "y")]), "online")
 sql("SELECT maniac_migration_rollback('django/shop.squashed')")
 assert not sql("SELECT * FROM django_migrations WHERE name IN ('x', 'y', 'squashed')")
+
 tool.run("squashed --fake")
 assert len(sql("SELECT * FROM django_migrations WHERE name IN ('x', 'y', 'squashed')")) == 3

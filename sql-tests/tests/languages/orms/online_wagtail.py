@@ -26,22 +26,20 @@ TABLES = "auth_user", "taggit_tag", "wagtailredirects_redirect", "wagtailembeds_
 
 def position(db):
     """Counts the applied migrations. Plain Django records squashed ones later."""
-    exists = db.execute("PRAGMA table_info(django_migrations)").fetchall()
-    return (
-        db.execute(
-            "SELECT count(*) FROM django_migrations WHERE name NOT LIKE '%squashed%'"
-        ).fetchall()[0][0]
-        if exists
-        else 0
-    )
+    if not db.execute("PRAGMA table_info(django_migrations)").fetchall():
+        return 0
+    query = "SELECT count(*) FROM django_migrations WHERE name NOT LIKE '%squashed%'"
+    return db.execute(query).fetchall()[0][0]
 
 
 def statements(db, n):
     """Yields writes that suit the current schema."""
-    table, values = TABLES[n % len(TABLES)], {"bool": "1", "datetime": "'2020-01-01 00:00:00'"}
-    if columns := db.execute(
+    table = TABLES[n % len(TABLES)]
+    values = {"bool": "1", "datetime": "'2020-01-01 00:00:00'"}
+    columns = db.execute(
         'SELECT name, type FROM pragma_table_info(?) WHERE "notnull" AND NOT pk', [table]
-    ).fetchall():
+    ).fetchall()
+    if columns:
         row = {f'"{name}"': values.get(kind, f"'{n}'") for name, kind in columns}
         yield f"INSERT INTO {table}({', '.join(row)}) VALUES ({', '.join(row.values())})"
         yield f"DELETE FROM {table} WHERE id = {n // 20}"
@@ -50,11 +48,16 @@ def statements(db, n):
 
 
 def write():
-    db, writes, replayed = connect(STORE, timeout=300), collections.defaultdict(list), set()
+    """Writes to the store until the file `stop` exists, and saves the writes by their position."""
+    db = connect(STORE, timeout=300)
+    writes = collections.defaultdict(list)
+    replayed = set()
     parent = os.getppid()
-    for n in itertools.takewhile(
-        lambda _: not os.path.exists("stop") and os.getppid() == parent, itertools.count()
-    ):
+
+    def is_wanted(_):
+        return not os.path.exists("stop") and os.getppid() == parent
+
+    for n in itertools.takewhile(is_wanted, itertools.count()):
         db.execute("BEGIN IMMEDIATE")
         for statement in statements(db, n):
             db.execute(statement)
@@ -66,12 +69,15 @@ def write():
         )
         db.execute("COMMIT")
         time.sleep(0.01)
+
     assert replayed, "no write has overlapped a script"
+
     pathlib.Path("writes.json").write_text(json.dumps(writes))
     print(f"{n + 1} transactions, beside the scripts of {len(replayed)} migrations")
 
 
 def migrate(database):
+    """Runs all migrations with a fixed clock and predictable UUIDs."""
     numbers = itertools.count()
     timezone.now = lambda: datetime.datetime(2024, 1, 1, tzinfo=datetime.UTC)
     uuid.uuid4 = lambda: uuid.UUID(int=next(numbers))
@@ -83,11 +89,10 @@ def migrate(database):
 
 
 def migrate_plain():
-    db, writes, apply = (
-        connect(PLAIN),
-        json.loads(pathlib.Path("writes.json").read_text()),
-        MigrationExecutor.apply_migration,
-    )
+    """Migrates the plain file, and repeats the saved writes after the same migrations."""
+    db = connect(PLAIN)
+    writes = json.loads(pathlib.Path("writes.json").read_text())
+    apply = MigrationExecutor.apply_migration
 
     def apply_and_write(*arguments, **options):
         state = apply(*arguments, **options)
@@ -105,24 +110,29 @@ def main():
         check=True,
         capture_output=True,
     )
+
     writer = subprocess.Popen([sys.executable, __file__, "write"])
     options = {"online_migrations": True, "timeout": 300}
     status, output = in_child(
         lambda: migrate({"ENGINE": "sqlite_maniac.django", "NAME": STORE, "OPTIONS": options})
     )
     pathlib.Path("output").rename("stop")
-    assert (writer.wait(), status) == (0, 0), output
+    assert writer.wait() == 0, output
+    assert status == 0, output
+
     status, plain_output = in_child(migrate_plain)
     assert status == 0, plain_output
     assert_equals_plain()
+
     texts = "ran online as", "blocks writers", "blocks writers: its Python"
     online, blocking, python = (sum(text in line for line in output.splitlines()) for text in texts)
     print(f"{online} online, {python} blocking in Python, {blocking - python} refused")
-    assert (
-        online + blocking == plain_output.count("Applying")
-        and online >= 150
-        and len(retained()) <= 1
-    ), output
+    assert online + blocking == plain_output.count("Applying"), output
+    assert online >= 150, output
+    assert len(retained()) <= 1, output
 
 
-write() if sys.argv[1:] else main()
+if sys.argv[1:]:
+    write()
+else:
+    main()

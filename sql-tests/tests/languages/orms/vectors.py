@@ -20,6 +20,7 @@ def connect(branch):
 
 
 def content(db):
+    """Returns the rows of sqlite-vec's shadow tables, and of `v_own`."""
     tables = db.execute(
         "SELECT name FROM sqlite_schema WHERE name LIKE 'v_%' AND type = 'table'"
     ).fetchall()
@@ -29,6 +30,7 @@ def content(db):
 main = connect("main")
 main.executescript("CREATE TABLE v_own(x); SELECT maniac_branch_create('dev')")
 dev = connect("dev")
+
 for change in (
     CREATE + FILL.format(1, 40) + "DELETE FROM v WHERE rowid <= 16",
     "DROP TABLE v",
@@ -42,11 +44,10 @@ for change in (
     assert content(main) == content(dev), change
 print(main.execute("SELECT rowid, note FROM v WHERE e MATCH '[20, 20]' AND k = 1").fetchall())
 
+# Applying the last change as a changeset is a conflict.
 main.execute("SELECT maniac_branch_create('old', 'main', ?)", [before]).fetchall()
-changeset, old = (
-    main.execute("SELECT maniac_changeset(?, maniac_head())", [before]).fetchone(),
-    connect("old"),
-)
+changeset = main.execute("SELECT maniac_changeset(?, maniac_head())", [before]).fetchone()
+old = connect("old")
 try:
     old.execute("SELECT maniac_apply(?)", changeset).fetchall()
 except sqlite3.Error:
