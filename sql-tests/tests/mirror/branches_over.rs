@@ -323,11 +323,13 @@ impl Case {
             let reported_new = except(&added, &removed);
             let sql = format!(
                 "WITH d AS MATERIALIZED (FROM maniac_branch_diff('{from}', '{to}', {})) SELECT \
-                 (SELECT count(*) FROM {}) + (SELECT count(*) FROM {}) + (SELECT count(*) FROM {})",
+                 (SELECT count(*) FROM {}) + (SELECT count(*) FROM {}) + \
+                 (SELECT count(*) FROM {}) + (SELECT count(*) FROM {})",
                 literal(old),
                 except(&only_old, &reported_old),
                 except(&reported_old, &only_old),
                 except(&only_new, &reported_new),
+                except(&reported_new, &only_new),
             );
             match self.duckdb.run(&sql) {
                 Ok(count) => assert_eq!(integer(&count[0][0]), 0, "{sql}"),
