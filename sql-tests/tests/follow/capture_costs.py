@@ -32,10 +32,13 @@ from following import (
 from polling import eventually
 
 RESUME = pathlib.Path(STORE, "RESUME")
-CHECKPOINT_LOCK, PACK_NUMBER_LOCKS = (1, 4), (1000, 1 << 43)
+# These ranges of the store's LOCK file are pairs of a length and a start.
+CHECKPOINT_LOCK = (1, 4)
+PACK_NUMBER_LOCKS = (1000, 1 << 43)
 
 
 def fill(db, megabytes):
+    """Adds rows that fill about `megabytes` of pages, and returns the connection."""
     db.execute(
         "INSERT INTO t(v) SELECT randomblob(3000) FROM json_each(?)", [str([0] * 256 * megabytes)]
     )
@@ -59,12 +62,19 @@ def an_unchanged_file_is_not_read():
     for journal_mode in "wal", "delete", "persist":
         fill(create(journal_mode=journal_mode), 20).close()
         assert not resumes()
+
         before = bytes_read()
         maniac("sql", "app.db", "SELECT 1")
         assert bytes_read() - before < 10 << 20
-        assert resumes() and RESUME.stat().st_size < 20 * 256
+        assert resumes()
+        assert RESUME.stat().st_size < 20 * 256
+
+        # A change while no capture runs costs one comparison.
         connect().execute("UPDATE t SET v = 1 WHERE id = 700").connection.close()
-        assert not resumes() and resumes()
+        assert not resumes()
+        assert resumes()
+
+        # A change that a capture has recorded costs none.
         with Service():
             connect().execute("UPDATE t SET v = 1 WHERE id = 900").connection.close()
         assert resumes()
@@ -76,6 +86,8 @@ def only_the_wal_is_read():
     fill(create(), 2).close()
     db = connect()
     assert not resumes()
+
+    # Commits that are still in the WAL need no comparison.
     for sql in (
         "UPDATE t SET v = 1 WHERE id = 7",
         "CREATE TABLE u AS SELECT zeroblob(99999)",
@@ -85,11 +97,14 @@ def only_the_wal_is_read():
         db.execute(sql)
         assert resumes()
         assert_equal_to_file()
+
+    # A checkpoint changes the file, so it is compared once.
     for mode in "PASSIVE", "TRUNCATE":
         db.executescript(
             f"UPDATE t SET v = random() WHERE id = 100; PRAGMA wal_checkpoint({mode}); UPDATE t SET v = random() WHERE id = 300"
         )
-        assert not resumes() and resumes()
+        assert not resumes()
+        assert resumes()
         assert_equal_to_file()
 
 
@@ -109,7 +124,9 @@ def a_lost_wal_takes_its_commits_back():
             check=True,
         )
         resumes()
+
         os.remove("app.db-wal")
+
         assert resumes()
         assert_equal_to_file()
 
@@ -121,19 +138,26 @@ def another_head_is_compared():
     resumes()
     shutil.copytree(STORE, "older")
     for row in 100, 200:
-        shutil.rmtree(STORE) if row == 100 else os.rename(STORE, "diverged")
+        if row == 100:
+            shutil.rmtree(STORE)
+        else:
+            os.rename(STORE, "diverged")
         shutil.copytree("older", STORE)
         db.executescript(
             f"UPDATE t SET v = randomblob(3000) WHERE id = {row}; PRAGMA wal_checkpoint(TRUNCATE)"
         )
         resumes()
     proof = RESUME.read_bytes()
+
+    # The RESUME file of one history does not count for another.
     for other in "older", "diverged":
         shutil.rmtree(STORE)
         os.rename(other, STORE)
         RESUME.write_bytes(proof)
         assert not resumes()
         assert_equal_to_file()
+
+    # A truncated, empty or damaged RESUME file does not count either.
     for edit in (
         lambda data: data[:-1],
         lambda data: b"",
@@ -155,12 +179,12 @@ def a_reboot_is_compared():
         'mount --bind boot_id /proc/sys/kernel/random/boot_id && exec "$@"',
         "-",
     ]
-    assert [resumes(), resumes(), resumes(rebooted), resumes(rebooted)] == [
-        False,
-        True,
-        False,
-        True,
-    ]
+
+    assert not resumes()
+    assert resumes()
+
+    assert not resumes(rebooted)
+    assert resumes(rebooted)
 
 
 def a_write_through_a_mapping_is_found():
@@ -169,11 +193,13 @@ def a_write_through_a_mapping_is_found():
         fill(create(journal_mode=journal_mode), 3).execute(
             "INSERT INTO t VALUES (9999, 'needle 0')"
         ).connection.close()
+
         with open("app.db", "r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
             digit = pages.find(b"needle 0") + 7
             pages[digit] = ord("1")
             resumes()
             pages[digit] = ord("2")
+
         with Service(), contextlib.closing(store()) as db:
             eventually(lambda: value(db, "SELECT v FROM t WHERE id = 9999") == "needle 2")
         subprocess.run("rm -r app.db*", shell=True, check=True)
@@ -183,8 +209,10 @@ def the_background_comparison_survives_commits():
     for journal_mode in "wal", "delete":
         fill(create(journal_mode=journal_mode), 5).close()
         resumes()
-        db, log = connect(), pathlib.Path("log")
+        db = connect()
+        log = pathlib.Path("log")
         value(db, "SELECT count(*) FROM t")
+
         with (
             log.open("w") as file,
             subprocess.Popen(
@@ -199,7 +227,8 @@ def the_background_comparison_survives_commits():
                     )
                     catch_up()
                     db.execute("COMMIT")
-                    assert "resuming" in log.read_text() and "resync" not in kinds()
+                    assert "resuming" in log.read_text()
+                    assert "resync" not in kinds()
                 assert_equal_to_file()
             finally:
                 process.kill()
@@ -214,6 +243,7 @@ def corruption_is_found_after_a_restart():
     db.executescript(
         "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET rootpage = 10 WHERE name = 'other'"
     )
+
     for _ in range(2):
         assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
 
@@ -234,16 +264,17 @@ def waiting_for_a_checkpoint_is_no_hang():
     db = create()
     with Service(), concurrent.futures.ThreadPoolExecutor() as pool:
         run = duckdb("CALL maniac_attach('app.db', tables := ['t'])")
+
         with locked(*CHECKPOINT_LOCK):
             db.execute("CREATE TABLE large AS SELECT zeroblob(20000000)")
             waiter = pool.submit(run, "CALL maniac_wait('app', timeout := '15 seconds')")
             time.sleep(18)
-            assert not waiter.done() and value(store(), "SELECT state FROM maniac_capture") in (
-                "following",
-                "waiting",
-            )
+
+            assert not waiter.done()
+            assert value(store(), "SELECT state FROM maniac_capture") in ("following", "waiting")
             eventually(lambda: value(store(), "SELECT state FROM maniac_capture") == "waiting")
             maniac("status", "app.db", code=3)
+
         assert_equal_to_file()
         assert value(store(), "SELECT state FROM maniac_capture") == "following"
 
@@ -264,6 +295,7 @@ def an_interrupted_first_copy():
         ["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"],
         check=True,
     )
+
     for fault, step in (
         ("KILL_AT_RENAME", int(os.environ.get("MANIAC_STRIDE", 3))),
         ("FAIL_FROM_RENAME", 3),
@@ -276,13 +308,17 @@ def an_interrupted_first_copy():
             assert code <= 0 or not os.path.exists(f"{STORE}/SOURCE"), (
                 f"failure {number} has left a store"
             )
+
+            # The next run completes the copy, and leaves nothing of the interrupted one.
             maniac("follow", "app.db", "--once")
             assert_equal_to_file()
-            assert "resync" not in kinds() and not list(pathlib.Path(STORE).glob("chunks/*.bulk"))
+            assert "resync" not in kinds()
+            assert not list(pathlib.Path(STORE).glob("chunks/*.bulk"))
             maniac("gc", STORE)
             assert size("chunks") < os.path.getsize("app.db"), (fault, number)
             for command in "export", "restore":
                 assert "no transaction" in maniac(command, STORE, "empty.db", "--at", 1, code=4)
+
             shutil.rmtree(STORE)
             if code == 0:
                 assert number > 7
@@ -290,12 +326,14 @@ def an_interrupted_first_copy():
 
 
 def size(directory):
+    """Returns the bytes that the files in a directory of the store occupy on the disk."""
     return sum(path.stat().st_blocks * 512 for path in pathlib.Path(STORE, directory).iterdir())
 
 
 def history_of_many_indexes():
     """The manual's rule is 100 to 200 bytes for each row or index entry that a commit writes."""
-    db, dice = create(), random.Random(1)
+    db = create()
+    dice = random.Random(1)
     db.execute("CREATE TABLE r(a, b, c, d, e)")
     db.executescript("".join(f"CREATE INDEX {column} ON r({column});" for column in "abcde"))
 
@@ -307,19 +345,25 @@ def history_of_many_indexes():
             )
 
     record(1000)
+
     with Service():
         for _ in range(10):
             record(30)
             catch_up()
     maniac("gc", STORE)
-    assert size("log") / 300 < 60 * 200, size("log")
+
+    commits = 10 * 30
+    entries_per_commit = 10 * 6  # Each of ten rows is in the table and in five indexes.
+    assert size("log") / commits < entries_per_commit * 200, size("log")
 
 
 def commands_compress_the_history():
     db = create()
+
     for letter in "abcdefg":
         db.execute("REPLACE INTO t VALUES (1, ?)", [letter * 9_000_000])
         maniac("follow", "app.db", "--once")
+
     assert size("log") < 30_000_000
 
 

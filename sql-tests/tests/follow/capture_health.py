@@ -34,6 +34,7 @@ from polling import eventually
 
 MB = 1 << 20
 OUTSIDE = pathlib.Path.cwd()
+# The bucket is behind a symbolic link, which set_bucket_reachable() redirects.
 BUCKET = f"file://{OUTSIDE}/link/bucket"
 
 
@@ -65,6 +66,7 @@ def free():
 
 
 def fill_disk():
+    """Appends to the file "other" until the disk is full."""
     with contextlib.suppress(OSError), open("other", "ab", buffering=0) as other:
         while True:
             other.write(bytes(4096))
@@ -72,7 +74,9 @@ def fill_disk():
 
 @contextlib.contextmanager
 def free_space_stays_above(minimum):
-    samples, is_over = [], threading.Event()
+    """Asserts that no sample of the free space during a with block is below `minimum`."""
+    samples = []
+    is_over = threading.Event()
 
     def sample():
         while not is_over.wait(0.001):
@@ -91,11 +95,13 @@ def set_bucket_reachable(is_reachable):
 
 
 def query(sql):
+    """Returns the value of a query on a new connection to the store."""
     with contextlib.closing(store()) as db:
         return value(db, sql)
 
 
 def has_state(db, state):
+    """Returns a condition for eventually(), which holds when the capture is in `state`."""
     return lambda: value(db, "SELECT state FROM maniac_capture") == state
 
 
@@ -112,12 +118,16 @@ def a_first_copy_that_does_not_fit():
     """The copy would not fit if it were incompressible."""
     create(journal_mode="delete").execute("INSERT INTO t VALUES (1, zeroblob(?))", [100 * MB])
     set_bucket_reachable(True)
+
+    # The capture refuses to begin, and takes no space.
     with free_space_stays_above(free() - MB):
         assert "min_free" in maniac("follow", "app.db", "--once", code=1)
         process = subprocess.Popen(
             [MANIAC, "follow", "app.db", "--remote", BUCKET], stderr=subprocess.PIPE, text=True
         )
         read_log_until(process, "following is paused")
+
+    # It continues by itself when the disk has grown.
     try:
         assert "paused" in maniac("status", "app.db", code=3)
         subprocess.run(
@@ -140,6 +150,7 @@ def history_at_the_limit_is_pruned():
                 assert catch_up() >= version
         assert 0 < query("SELECT oldest_version FROM maniac_store") < 650
         assert_equal_to_file()
+
         # An idle store gives its history to another program.
         fill_disk()
         eventually(lambda: free() >= 24 * MB // 20)
@@ -181,17 +192,21 @@ def an_outage_pauses_the_capture():
         with free_space_stays_above(24 * MB // 40):
             fails(write, "full", "min_free")
             read_log_until(service.process, "following is paused")
+
         # A paused capture locks the WAL only during a retry. The checkpoint waits for that, because
         # this disk's min_free holds only a few milliseconds of commits.
         for _ in range(100):
             rewrite(app)
             assert value(app, "PRAGMA wal_checkpoint(RESTART)") == 0
+
         # The capture may have found space and caught up, so another commit arrives below min_free.
         fill_disk()
         os.truncate("other", max(os.path.getsize("other") - MB // 2, 0))
         rewrite(app)
         fill_disk()
         eventually(has_state(db, "paused"))
+
+        # The end of the outage lets the capture continue.
         set_bucket_reachable(True)
         eventually(has_state(db, "following"))
         # The commit that resumes may borrow from min_free, until the pruned files are released.
@@ -209,24 +224,31 @@ def a_store_records_uploads_on_a_full_disk():
         rewrite(db)
     value(db, "SELECT maniac_checkpoint()")
     value(db, "SELECT count(*) FROM t")
+
     fill_disk()
     set_bucket_reachable(True)
+
     assert value(db, "SELECT maniac_wait_remote(NULL, '2 minutes')") == 61
     eventually(lambda: free() > MB)
 
 
 def overwrite(page, content, size=4096):
     """Replaces a page of the closed file, and returns the old one."""
+    change_counter_offset = 24
+    version_valid_for_offset = 92
     with open("app.db", "r+b") as file:
         old = os.pread(file.fileno(), size, (page - 1) * size)
         os.pwrite(file.fileno(), content, (page - 1) * size)
-        counter = int.from_bytes(os.pread(file.fileno(), 4, 24), "big") + 2
-        for offset in 24, 92:
+
+        # Advance the header's change counter, so that readers notice the write.
+        counter = int.from_bytes(os.pread(file.fileno(), 4, change_counter_offset), "big") + 2
+        for offset in change_counter_offset, version_valid_for_offset:
             os.pwrite(file.fileno(), counter.to_bytes(4, "big"), offset)
     return old
 
 
 def with_rows(journal_mode="delete"):
+    """Returns a connection to a new database with 300 rows in t, and the empty table other."""
     app = create(journal_mode=journal_mode)
     app.execute("CREATE TABLE other(v)")
     app.execute(
@@ -236,6 +258,7 @@ def with_rows(journal_mode="delete"):
 
 
 def corruption():
+    """Returns what the capture reports as corrupt, once it has recorded all commits."""
     catch_up()
     return query("SELECT corruption FROM maniac_capture")
 
@@ -243,6 +266,7 @@ def corruption():
 def the_last_sound_version_is_kept():
     app = with_rows()
     set_bucket_reachable(True)
+
     with Service("follow", "app.db", "--remote", BUCKET, "--retention", "0 seconds") as service:
         sound = overwrite(10, bytes(4096))
         read_log_until(
@@ -255,15 +279,18 @@ def the_last_sound_version_is_kept():
             catch_up()
             maniac("gc", STORE)
             query("SELECT maniac_wait_remote(NULL, '2 minutes')")
+
+    # The tagged version can be exported from the store, and from a store that is restored.
     assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
-    assert "the log in the bucket begins" in maniac(
-        "restore", BUCKET, "old.maniac", "--at", "last-sound-1", code=1
-    )
+    error = maniac("restore", BUCKET, "old.maniac", "--at", "last-sound-1", code=1)
+    assert "the log in the bucket begins" in error
     maniac("restore", BUCKET, "restored.maniac")
     for source in STORE, "restored.maniac":
         maniac("export", source, f"{source}.db", "--at", "last-sound-1")
         assert value(connect(f"{source}.db"), "PRAGMA integrity_check") == "ok"
         assert value(connect(f"{source}.db"), "SELECT count(*) FROM t") == 300
+
+    # The status is unhealthy until the file is repaired and the tag is removed.
     with Service():
         assert "(corrupt," in maniac("status", "app.db", code=3)
         assert query("SELECT value FROM maniac_metrics WHERE name = 'maniac_capture_up'") == 0
@@ -279,6 +306,7 @@ def corruption_in_a_transaction():
     with Service():
         app.execute("PRAGMA writable_schema = ON")
         app.execute("UPDATE sqlite_schema SET rootpage = 10 WHERE name = 'other'")
+
         assert "used twice" in corruption()
         assert query("SELECT name FROM maniac_tags") == "last-sound-1"
         assert "resync" not in kinds()
@@ -287,13 +315,16 @@ def corruption_in_a_transaction():
 def corruption_without_a_capture():
     with_rows().close()
     maniac("follow", "app.db", "--once")
+
     overwrite(10, bytes(4096))
+
     assert "last-sound-1" in maniac("follow", "app.db", "--once", code=3)
+
     query("SELECT maniac_untag('last-sound-1')")
+
     assert "no tag keeps a sound version" in corruption()
-    assert "no tag keeps a sound version" in maniac(
-        "follow", "app.db", "--once", "--store", "new.maniac", code=3
-    )
+    error = maniac("follow", "app.db", "--once", "--store", "new.maniac", code=3)
+    assert "no tag keeps a sound version" in error
 
 
 def the_check_follows_each_change():
@@ -310,14 +341,14 @@ def the_check_follows_each_change():
             journal_mode="delete",
         )
         app.execute("PRAGMA synchronous = OFF")
+
         with Service() as service, contextlib.closing(store()) as db:
+            # Random changes leave the file sound.
             for _ in range(100):
-                table, size, step = (
-                    rng.choice("abcw"),
-                    rng.choice([5, 100, 3000]),
-                    rng.randint(1, 9),
-                )
-                options = "WITHOUT ROWID" * (table == "w")
+                table = rng.choice("abcw")
+                size = rng.choice([5, 100, 3000])
+                step = rng.randint(1, 9)
+                options = "WITHOUT ROWID" if table == "w" else ""
                 app.execute(
                     f"CREATE TABLE IF NOT EXISTS {table}(k INTEGER PRIMARY KEY, v /*{'x' * size}*/) {options}"
                 )
@@ -333,6 +364,8 @@ def the_check_follows_each_change():
                 app.executescript(rng.choice([insert] * 4 + others))
                 value(db, "SELECT maniac_follow('app.db')")
             assert corruption() is None
+
+            # The capture names a page that is zeroed.
             kind = ["leaf", "internal", "overflow"][seed // 4]
             # Nothing reveals that the last page of an overflow chain is zeroed.
             pages = "SELECT pageno FROM dbstat WHERE pagetype = ? AND name != 'sqlite_schema' AND (path NOT LIKE '%+%' OR path LIKE '%+000001')"
@@ -344,7 +377,8 @@ def the_check_follows_each_change():
 
 @on_disk(1)
 def a_publisher_waits_for_space():
-    shop, events = OUTSIDE / "shop.maniac", pathlib.Path("events")
+    shop = OUTSIDE / "shop.maniac"
+    events = pathlib.Path("events")
     maniac(
         "sql",
         shop,
@@ -352,7 +386,11 @@ def a_publisher_waits_for_space():
         "CREATE TABLE t(v); INSERT INTO t VALUES " + ", ".join(["(hex(zeroblob(50000)))"] * 15),
     )
     expected = maniac("publish", shop, "-", "--once")
+
+    # A single run fails on the full disk.
     assert "No space" in maniac("publish", shop, events, "--once", code=1)
+
+    # A service retries, and continues after the last whole line when there is space again.
     with Service("publish", shop, events) as publisher:
         read_log_until(publisher.process, "retrying")
         with publisher.suspended():
@@ -370,10 +408,14 @@ def unknown_strict_types():
     app.executescript(
         "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = sql || ' STRICT' WHERE name = 'prices'"
     )
+
+    # The table with known types is mirrored.
     mirror = duckdb("CALL maniac_attach('app.db', tables := ['t'])")
     app.executescript("INSERT INTO prices VALUES (1, 987654); INSERT INTO t VALUES (2, 8)")
     assert mirror("CALL maniac_wait('app'); SELECT count(*) FROM app.t")[-1] == "2"
     assert mirror("SELECT state FROM maniac_capture('app')") == ["following"]
+
+    # Each function that would read the other table refuses, and shows none of its values.
     for call in (
         "maniac_attach('app.db')",
         "maniac_scan('app.db', 'prices')",
@@ -389,10 +431,12 @@ def unknown_strict_types():
             text=True,
         )
         output = done.stdout + done.stderr
-        assert "unknown STRICT type hundredths" in output and "987654" not in output, (call, output)
+        assert "unknown STRICT type hundredths" in output, (call, output)
+        assert "987654" not in output, (call, output)
 
 
 def connections_stay_current():
+    """Readers of a followed file see new commits, or fail, although no service runs."""
     shutil.copytree(
         ROOT / "clients/python/sqlite_maniac", "sqlite_maniac", ignore=shutil.ignore_patterns("lib")
     )
@@ -405,10 +449,14 @@ def connections_stay_current():
 
     create().close()
     maniac("follow", "app.db", "--once")
+
+    # DuckDB's functions catch up before they read.
     insert()
     assert duckdb("")("SELECT count(*) FROM maniac_scan('app.db', 't')") == ["1"]
     insert()
     assert duckdb("")("SELECT max(version) FROM maniac_log('app.db')") == ["3"]
+
+    # Python's connections see a commit that is made after they were opened.
     for count, options in enumerate([{}, {"mode": "ro"}, {"analytics": "external"}], 3):
         with contextlib.closing(sqlite_maniac.connect("app.db", **options)) as db:
             insert()
@@ -419,6 +467,7 @@ def connections_stay_current():
             return value(db, "SELECT count(*) FROM t") is None
         return True
 
+    # While the file is missing, reads fail instead of returning stale rows.
     db = sqlite_maniac.connect("app.db")
     os.rename("app.db", "away.db")
     eventually(is_refused)
@@ -436,10 +485,12 @@ def idle_stores_share_threads():
                 f'[[database]]\nstore = "{number}.maniac"\nremote = "file://{OUTSIDE}/bucket/{number}"',
                 file=config,
             )
+
     with Service("serve", "maniac.toml") as service:
         for _ in range(39):
             read_log_until(service.process, "running at version 1")
         eventually(lambda: len(os.listdir(f"/proc/{service.process.pid}/task")) < 12)
+
         # The writer is killed, so the service has to upload its commit.
         script = [
             f".load {sys.argv[1]}",
@@ -452,22 +503,22 @@ def idle_stores_share_threads():
 
 
 def a_fuse_mount():
+    """A file on FUSE is followed with a warning, and is only written to with --assume-locks."""
     os.mkdir("disk")
     os.mkdir("share")
     subprocess.run(["bindfs", "--no-allow-other", "disk", "share"], check=True)
     try:
         with contextlib.closing(create(name="share/app.db")) as app:
             with Service("follow", "share/app.db", prefix=["env"]) as capture:
-                assert (
-                    capture.first_line.startswith("maniac: warning:")
-                    and "is on FUSE" in capture.first_line
-                )
+                assert capture.first_line.startswith("maniac: warning:")
+                assert "is on FUSE" in capture.first_line
                 assert "is on FUSE" in maniac("status", "share/app.db")
+
             app.execute("INSERT INTO t VALUES (1, 'mistake')")
-            assert "--assume-locks" in maniac(
-                "revert", "share/app.db", 2, "--apply", "--yes", code=1
-            )
+            error = maniac("revert", "share/app.db", 2, "--apply", "--yes", code=1)
+            assert "--assume-locks" in error
             assert value(app, "SELECT count(*) FROM t") == 1
+
             maniac("revert", "share/app.db", 2, "--apply", "--yes", "--assume-locks")
             assert value(app, "SELECT count(*) FROM t") == 0
     finally:

@@ -61,6 +61,8 @@ def run(number, modes, directory, states="", before_exit=lambda mode: None):
 
 
 class DisturbedCapture:
+    """A capture that can be suspended and killed. Every other start has stalls.c preloaded."""
+
     def __init__(self, prefix):
         self.command = [*prefix, MANIAC, "follow", "app.db"]
         subprocess.run(
@@ -89,16 +91,21 @@ class DisturbedCapture:
         self.process.wait()
 
     def disturb(self, dice, done):
+        """Chooses one kind of disturbance, and repeats it until the event `done` is set."""
         kind = dice.choice(["none", "none", "stutter", "stutter", "freeze", "kill"])
-        while kind != "none" and not done.wait(
-            dice.random() * (0.004 if kind == "stutter" else 0.08)
-        ):
+        if kind == "none":
+            return
+
+        longest_interval = 0.004 if kind == "stutter" else 0.08
+        while not done.wait(dice.random() * longest_interval):
             if kind == "kill" or self.process.poll() is not None:
                 self.stop()
                 self.start()
             else:
                 self.process.send_signal(signal.SIGSTOP)
-                done.wait(dice.random() * 0.004 if kind == "stutter" else None)
+                # A stutter is brief, and a freeze lasts until the run is done.
+                timeout = dice.random() * 0.004 if kind == "stutter" else None
+                done.wait(timeout)
                 self.process.send_signal(signal.SIGCONT)
 
 
@@ -111,23 +118,19 @@ class RestartedCapture(DisturbedCapture):
                 self.command, stderr=log, env=next(self.environments) | {"MANIAC_LOG": "info"}
             )
 
-    def restart(self, how, pause):
-        self.process.send_signal(how)
-        self.process.wait()
-        pause()
-        self.start()
-
     def disturb(self, dice, done):
         while not done.wait(dice.random() * 0.25):
-            self.restart(
-                dice.choice([signal.SIGTERM] * 5 + [signal.SIGKILL]),
-                lambda: done.wait(dice.choice([0, 0, 0.1])),
-            )
+            self.process.send_signal(dice.choice([signal.SIGTERM] * 5 + [signal.SIGKILL]))
+            self.process.wait()
+            done.wait(dice.choice([0, 0, 0.1]))
+            self.start()
 
 
 def check_restarts(modes, prefix=()):
+    """Runs check() with a capture that restarts. It must resume, and never do so wrongly."""
     os.environ["TWIN_RESTARTS"] = "1"
     check(modes, prefix, RestartedCapture)
+
     # On a slow machine, these may be the only restarts that succeed.
     connect().executescript("SELECT count(*) FROM t").connection.close()
     with open("../capture.log", "a") as log:
@@ -138,32 +141,37 @@ def check_restarts(modes, prefix=()):
                 stderr=log,
                 env=os.environ | {"MANIAC_LOG": "info"},
             )
+
     log = pathlib.Path("../capture.log").read_text()
     print(log.count("resuming"), "of", log.count("following started"), "starts have resumed")
-    assert (
-        "resuming" in log and "differs from its store" not in log and "checked in full" not in log
-    )
+    assert "resuming" in log
+    assert "differs from its store" not in log
+    assert "checked in full" not in log
 
 
 def check(modes, prefix=(), capture_type=DisturbedCapture):
+    """Compares the twins in each run, and then the store's versions with the committed states."""
     for directory in "oracle", "alone", "followed":
         os.mkdir(directory)
     os.chdir("followed")
-    dice, states, run_ends = random.Random(SEED), [], []
+    dice = random.Random(SEED)
+    # These are the digests of all committed states, and their number at the end of each run.
+    states = []
+    run_ends = []
 
     def twins(number, before_exit=lambda mode: None):
-        states.extend(
-            line.split()[1]
-            for line in run(number, modes, "../oracle", "states")
-            if line.startswith("state")
-        )
+        """Runs the application without a capture, and returns a function that runs its twin."""
+        for line in run(number, modes, "../oracle", "states"):
+            if line.startswith("state"):
+                states.append(line.split()[1])
         run_ends.append(len(states))
         expected = run(number, modes, "../alone")
-        return lambda: [
-            pair
-            for pair in zip(expected, run(number, modes, ".", "", before_exit), strict=True)
-            if pair[0] != pair[1]
-        ]
+
+        def find_differences():
+            actual = run(number, modes, ".", "", before_exit)
+            return [pair for pair in zip(expected, actual, strict=True) if pair[0] != pair[1]]
+
+        return find_differences
 
     def assert_current():
         catch_up()
@@ -175,19 +183,25 @@ def check(modes, prefix=(), capture_type=DisturbedCapture):
         disturbance.result()
         # Nothing proves the state of a file that stays locked and has no journal file.
         if dice.random() < 0.5 and (
-            os.path.exists("app.db-wal") or mode != "memory" and os.path.exists("app.db-journal")
+            os.path.exists("app.db-wal") or (mode != "memory" and os.path.exists("app.db-journal"))
         ):
             assert_current()
 
-    assert not twins(0)()
+    # The first run creates the file that is followed.
+    find_differences = twins(0)
+    assert not find_differences()
     subprocess.run([*prefix, MANIAC, "follow", "app.db", "--once"], check=True)
+
+    # The application behaves the same beside a capture that is disturbed.
     capture = capture_type(prefix)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         try:
             for number in range(1, RUNS):
-                done, find_differences = threading.Event(), twins(number, before_exit)
+                done = threading.Event()
+                find_differences = twins(number, before_exit)
                 disturbance = pool.submit(capture.disturb, random.Random(dice.random()), done)
-                assert not (differences := find_differences()), (number, differences[:3])
+                differences = find_differences()
+                assert not differences, (number, differences[:3])
                 if dice.random() < 0.5:
                     assert_current()
             assert_current()
@@ -197,23 +211,22 @@ def check(modes, prefix=(), capture_type=DisturbedCapture):
             capture.stop()
     assert os.path.exists("../stalled"), "no capture was stalled"
 
-    log, position = store().execute("SELECT version, kind FROM maniac_log").fetchall(), 0
+    # The versions are committed states, in their order.
+    log = store().execute("SELECT version, kind FROM maniac_log").fetchall()
+    position = 0
     for version, kind in log:
         name = f"version {version} ({kind}, after state {position} of run {bisect.bisect(run_ends, position)})"
         with contextlib.closing(connect(f"{STORE}?vfs=maniac&at={version}")) as db:
             assert value(db, "PRAGMA integrity_check") == "ok", f"{name} is corrupt"
-            assert (state := digest(db)) in states[position:], f"{name} was never committed"
+            state = digest(db)
+            assert state in states[position:], f"{name} was never committed"
         position = states.index(state, position)
+
     counts = collections.Counter(kind for _, kind in log)
     print(len(set(states)), "states,", dict(counts))
     # A capture that polls can miss every journal that is deleted, and then records comparisons.
-    assert (
-        counts["transaction"] > 0
-        or capture_type is RestartedCapture
-        or IS_PORTABLE
-        and modes == "delete"
-        and len(log) > 1
-    )
+    has_polled_for_journals = IS_PORTABLE and modes == "delete" and len(log) > 1
+    assert counts["transaction"] > 0 or capture_type is RestartedCapture or has_polled_for_journals
 
 
 run_case(

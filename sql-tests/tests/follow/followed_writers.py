@@ -68,6 +68,7 @@ while True:
 
 
 def check(journal_mode, kills_capture):
+    """Kills a writer or the capture twelve times, and then examines each version of the store."""
     dice = random.Random(SEED)
     db = create("auto_vacuum = 2", journal_mode=journal_mode)
     db.execute(f"CREATE TABLE n AS SELECT 0 AS commits, ({DIGEST}) AS digest")
@@ -76,26 +77,27 @@ def check(journal_mode, kills_capture):
         arguments = [dice.choice(["sqlite3", "apsw"]), str(dice.random()), journal_mode]
         return subprocess.Popen([ROOT / ".venv/bin/python", "-c", WRITER, *arguments])
 
-    capture, writers, restarts = Service(), [start_writer(), start_writer()], 0
+    capture = Service()
+    writers = [start_writer(), start_writer()]
+    restarts = 0
+    versions_between_kills = 150 if journal_mode == "wal" else 10
     reader = store()
     try:
         for _ in range(12):
-            version = value(reader, "SELECT maniac_head()")
-            eventually(
-                lambda: (
-                    value(reader, "SELECT maniac_head()")
-                    > version + (150 if journal_mode == "wal" else 10)
-                )
-            )
+            target = value(reader, "SELECT maniac_head()") + versions_between_kills
+            eventually(lambda: value(reader, "SELECT maniac_head()") > target)
             assert all(writer.poll() is None for writer in writers), "a writer has failed"
+
             if kills_capture and (dice.random() < 0.5 or not restarts):
                 capture.kill()
                 time.sleep(dice.random() / 10)
-                capture, restarts = Service(), restarts + 1
+                capture = Service()
+                restarts += 1
             else:
                 writers[0].kill()
                 writers.pop(0).wait()
                 writers.append(start_writer())
+
         for writer in writers:
             writer.kill()
             writer.wait()
@@ -105,27 +107,29 @@ def check(journal_mode, kills_capture):
         for process in *writers, capture.process:
             process.kill()
 
-    log, commits = reader.execute("SELECT version, kind FROM maniac_log").fetchall(), 0
+    log = reader.execute("SELECT version, kind FROM maniac_log").fetchall()
+    commits = 0
     for version, kind in log:
         with contextlib.closing(connect(f"{STORE}?vfs=maniac&at={version}")) as old:
             ((counter, digest),) = old.execute("SELECT * FROM n").fetchall()
             assert digest == value(old, DIGEST), f"version {version} was never committed"
             # VACUUM is a version without an increment.
-            assert counter - commits in (0, 1) or kind == "resync" and counter > commits, (
+            assert counter - commits in (0, 1) or (kind == "resync" and counter > commits), (
                 f"commits are missing before {version}"
             )
-            assert kind != "resync" and version % 50 or value(old, "PRAGMA integrity_check") == "ok"
+            if kind == "resync" or version % 50 == 0:
+                assert value(old, "PRAGMA integrity_check") == "ok"
             commits = counter
-    resyncs = [kind for _, kind in log].count("resync")
-    assert journal_mode != "wal" or resyncs <= restarts, (
-        f"{resyncs} resyncs after {restarts} restarts"
-    )
+
+    if journal_mode == "wal":
+        resyncs = [kind for _, kind in log].count("resync")
+        assert resyncs <= restarts, f"{resyncs} resyncs after {restarts} restarts"
 
 
 run_case(
     {
-        "killed_writers": lambda: check("wal", False),
-        "killed_captures": lambda: check("wal", True),
-        "rollback_journal": lambda: check("delete", True),
+        "killed_writers": lambda: check("wal", kills_capture=False),
+        "killed_captures": lambda: check("wal", kills_capture=True),
+        "rollback_journal": lambda: check("delete", kills_capture=True),
     }
 )

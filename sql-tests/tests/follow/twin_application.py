@@ -14,6 +14,7 @@ import time
 
 
 def digest(db):
+    """Returns a hash of the rows of all tables, except for the ballast."""
     tables = [
         name
         for (name,) in db.execute(
@@ -28,12 +29,11 @@ def digest(db):
 
 class Application:
     def __init__(self, library, seed, modes, prints_states):
-        self.library, self.dice, self.prints_states = (
-            __import__(library),
-            random.Random(seed),
-            prints_states,
-        )
-        self.is_apsw, self.modes = library == "apsw", modes.split(",")
+        self.library = __import__(library)
+        self.dice = random.Random(seed)
+        self.prints_states = prints_states
+        self.is_apsw = library == "apsw"
+        self.modes = modes.split(",")
         self.mode = self.dice.choice(self.modes)
         self.pause = self.dice.choice([0, 0, 0.001, 0.004])
         if "TWIN_RESTARTS" in os.environ and os.path.exists("app.db.maniac"):
@@ -53,11 +53,10 @@ class Application:
 
     def open(self):
         choice = self.dice.choice
-        self.db = (
-            self.library.Connection("app.db")
-            if self.is_apsw
-            else self.library.connect("app.db", 0, isolation_level=None)
-        )
+        if self.is_apsw:
+            self.db = self.library.Connection("app.db")
+        else:
+            self.db = self.library.connect("app.db", timeout=0, isolation_level=None)
         self.run(
             f"PRAGMA locking_mode = {choice(['NORMAL'] * 5 + ['EXCLUSIVE'])}",
             f"PRAGMA synchronous = {choice(['OFF', 'OFF', 'NORMAL', 'FULL'])}",
@@ -84,11 +83,10 @@ class Application:
         print("files", sorted(name for name in os.listdir() if "maniac" not in name))
 
     def change(self, rows):
-        first, key, size = (
-            self.dice.randrange(80),
-            self.dice.randrange(10**9),
-            self.dice.choice([3, 90, 500]),
-        )
+        """Returns a statement that replaces `rows` consecutive rows."""
+        first = self.dice.randrange(80)
+        key = self.dice.randrange(10**9)
+        size = self.dice.choice([3, 90, 500])
         return (
             f"WITH RECURSIVE s(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM s LIMIT {rows}) "
             f"REPLACE INTO t SELECT i, {key} + i, replace(hex(zeroblob({size})), '00', {key} + i) FROM s"
@@ -113,19 +111,13 @@ class Application:
         self.run("SELECT count(*), total(k), total(length(v)) FROM t", "PRAGMA integrity_check")
 
     def vacuum(self):
-        self.run(
-            *self.dice.choice(
-                [
-                    [f"PRAGMA auto_vacuum = {self.dice.randrange(3)}", "VACUUM"],
-                    ["PRAGMA incremental_vacuum"],
-                ]
-            )
-        )
+        full = [f"PRAGMA auto_vacuum = {self.dice.randrange(3)}", "VACUUM"]
+        incremental = ["PRAGMA incremental_vacuum"]
+        self.run(*self.dice.choice([full, incremental]))
 
     def checkpoint(self):
-        self.run(
-            f"PRAGMA wal_checkpoint({self.dice.choice(['PASSIVE', 'FULL', 'RESTART', 'TRUNCATE'])})"
-        )
+        mode = self.dice.choice(["PASSIVE", "FULL", "RESTART", "TRUNCATE"])
+        self.run(f"PRAGMA wal_checkpoint({mode})")
 
     def switch_mode(self):
         self.mode = self.dice.choice(self.modes)
@@ -139,31 +131,35 @@ class Application:
         self.open()
 
     def replace(self):
+        """Replaces the closed file by an earlier copy, or deletes it."""
         self.run("VACUUM INTO 'new.db'", self.change(1))
         self.close()
         # A persistent WAL belongs to the old file.
         if not os.path.exists("app.db-wal"):
-            self.dice.choice([os.rename, shutil.copyfile, lambda _, old: os.remove(old)])(
-                "new.db", "app.db"
+            replace_file = self.dice.choice(
+                [os.rename, shutil.copyfile, lambda _, old: os.remove(old)]
             )
+            replace_file("new.db", "app.db")
         if os.path.exists("new.db"):
             os.remove("new.db")
         self.open()
 
     def live(self):
+        """Takes random steps, and ends the process once standard input is closed."""
         weights = {self.write: 40, self.delete: 12, self.reopen: 10, self.spill: 4, self.read: 3}
         weights |= {self.checkpoint: 3, self.vacuum: 2, self.switch_mode: 1, self.replace: 0.5}
-        for step in self.dice.choices(
-            list(weights), weights.values(), k=self.dice.choice([2, 10, 60])
-        ):
+        step_count = self.dice.choice([2, 10, 60])
+        for step in self.dice.choices(list(weights), weights.values(), k=step_count):
             step()
             if self.pause:
                 time.sleep(self.pause)
+
         ending = self.dice.choice(["close", "crash", "crash in a transaction"])
         if ending == "close":
             self.close()
-        elif ending != "crash" and self.mode != "memory":
+        elif ending == "crash in a transaction" and self.mode != "memory":
             self.run("BEGIN", self.change(60), self.change(60))
+
         # The caller may examine the store while the connection is still open.
         print("end", self.mode, flush=True)
         sys.stdin.read()
