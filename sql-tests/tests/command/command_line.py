@@ -19,14 +19,18 @@ BUCKET = f"file://{os.getcwd()}/bucket"
 
 
 def rows(path, sql, *arguments):
+    """Runs `maniac sql`, and returns its rows as tuples."""
     return [tuple(row.values()) for row in maniac_json("sql", path, sql, *arguments)]
 
 
 def branches_and_history():
+    """A file is imported, branched, merged and exported, with the command alone."""
     with contextlib.closing(create(name="shop.db")) as db:
         db.execute("INSERT INTO t VALUES (1, 'one'), (2, x'00ff')")
     assert maniac("import", "shop.db", "shop.maniac") == "Imported shop.db as version 1.\n"
     assert maniac("sql", "shop.maniac", "SELECT * FROM t") == "id  v\n1   one\n2   x'00FF'\n"
+
+    # A diff shows the changes of a branch.
     maniac("tag", "shop.maniac", "start")
     maniac("branch", "shop.maniac", "dev")
     maniac(
@@ -43,18 +47,22 @@ def branches_and_history():
         "old": {"v": "one"},
         "new": {"v": "dev"},
     }
+
+    # A merge reports a conflict, unless it is told which side wins.
     maniac("sql", "shop.maniac", "UPDATE t SET v = 'main' WHERE id = 1")
-    assert [row["current"] for row in maniac_json("merge", "shop.maniac", "dev", code=3)] == [
-        {"v": "main"}
-    ]
+    conflicts = maniac_json("merge", "shop.maniac", "dev", code=3)
+    assert [row["current"] for row in conflicts] == [{"v": "main"}]
     merged = maniac_json("merge", "shop.maniac", "dev", "--on-conflict", "theirs")["version"]
     assert len(maniac_json("diff", "shop.maniac", "start")) == 2
+
+    # The log has only the versions of one branch's history, with the newest first.
     maniac("sql", "shop.maniac", "-b", "dev", "UPDATE t SET v = v + 1 WHERE id = 3;" * 40)
     last = maniac_json("log", "shop.maniac", "-n", 2)
-    assert [row["version"] for row in last] == [merged, merged - 1] and last[0]["tables"] == {
-        "t": 2
-    }
+    assert [row["version"] for row in last] == [merged, merged - 1]
+    assert last[0]["tables"] == {"t": 2}
     assert maniac_json("log", "shop.maniac", "-b", "dev", "-n", 100)[-1]["version"] == 1
+
+    # Branches and tags can be renamed, exported and deleted.
     maniac("branch", "shop.maniac", "dev", "-m", "done")
     assert [row["name"] for row in maniac_json("branch", "shop.maniac")] == ["main", "done"]
     maniac("export", "shop.maniac", "old.db", "--at", "start")
@@ -64,6 +72,8 @@ def branches_and_history():
     assert maniac_json("tag", "shop.maniac") == []
     assert maniac_json("gc", "shop.maniac", "--dry-run") == maniac_json("gc", "shop.maniac")
     assert "Version:" in maniac("status", "shop.maniac")
+
+    # An export keeps the file's text encoding.
     create("encoding = 'UTF-16le'", name="wide.db").close()
     maniac("follow", "wide.db", "--once")
     maniac("export", "wide.db", "exported.db")
@@ -71,7 +81,10 @@ def branches_and_history():
 
 
 def errors():
+    """Each kind of failure has its exit code, and a message that says what is wrong."""
     assert "there is no store or file none" in maniac("log", "none", code=4)
+
+    # These are mistakes in names, in SQL and in the use of the command.
     maniac(
         "sql",
         "s.maniac",
@@ -79,10 +92,10 @@ def errors():
         "CREATE TABLE t(x); CREATE TABLE u(x REFERENCES t ON DELETE CASCADE)",
     )
     error = maniac_json("sql", "s.maniac", "-b", "none", "SELECT 1", code=4)["error"]
-    assert error["kind"] == "not found" and error["message"].endswith("its branches are: main")
-    assert (
-        maniac("sql", "s.maniac", "SELECT y FROM t", code=1) == "maniac: sql: no such column: y\n"
-    )
+    assert error["kind"] == "not found"
+    assert error["message"].endswith("its branches are: main")
+    message = maniac("sql", "s.maniac", "SELECT y FROM t", code=1)
+    assert message == "maniac: sql: no such column: y\n"
     assert "add COMMIT" in maniac("sql", "s.maniac", "BEGIN; INSERT INTO t VALUES (1)", code=1)
     assert rows("s.maniac", "PRAGMA foreign_keys") == [(0,)]
     assert maniac_json("branch", "s.maniac", "--delete", code=2)["error"]["kind"] == "usage"
@@ -91,16 +104,22 @@ def errors():
     )
     maniac("branch", "s.maniac", "1")
     assert maniac_json("diff", "s.maniac", 1, 2), "a number is a version, and not a branch"
+
+    # A failed import leaves no store.
     pathlib.Path("text").write_text("not a database")
     maniac("import", "text", "new.maniac", code=1)
     assert not os.path.exists("new.maniac")
     assert "maniac follow text" in maniac("log", "text", code=4)
+
+    # A closed pipe ends the command quietly.
     many = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s) SELECT i FROM s"
     piped = subprocess.run(
         ["bash", "-o", "pipefail", "-c", f"'{MANIAC}' sql s.maniac '{many}' | head -1"],
         capture_output=True,
     )
     assert (piped.returncode, piped.stdout, piped.stderr) == (0, b"i\n", b"")
+
+    # fsck names a damaged file.
     maniac(
         "sql", "s.maniac", "INSERT INTO t VALUES (randomblob(100000)); SELECT maniac_checkpoint()"
     )
@@ -112,22 +131,27 @@ def errors():
 
 
 def help_and_completions():
+    """The help, the completions and the reference all have every command."""
     listed = maniac("--help").split("Commands:\n")[1].split("\n\n")[0]
     names = [line.split()[0] for line in listed.splitlines() if line.split()[0] != "help"]
     assert len(names) == 32
-    script, page = maniac("completions", "bash"), (ROOT / "docs/reference/command.md").read_text()
+    script = maniac("completions", "bash")
+    page = (ROOT / "docs/reference/command.md").read_text()
+
     subprocess.run(["bash", "-n"], input=script, text=True, check=True)
     for name in names:
-        assert name in script and f"`maniac {name}" in page, name
+        assert name in script, name
+        assert f"`maniac {name}" in page, name
     assert "Examples:\n  maniac follow " in maniac("follow", "--help")
 
 
 def with_frames(file):
     """Returns the bytes of a file, followed by the content of the Zstandard frames in it."""
-    zstd, data = ctypes.CDLL("libzstd.so.1"), file.read_bytes()
-    for rest in [
-        data[magic.start() :] for magic in re.finditer(re.escape(b"\x28\xb5\x2f\xfd"), data)
-    ]:
+    zstd = ctypes.CDLL("libzstd.so.1")
+    data = file.read_bytes()
+    frame_magic = re.escape(b"\x28\xb5\x2f\xfd")
+    tails = [data[magic.start() :] for magic in re.finditer(frame_magic, data)]
+    for rest in tails:
         length = max(0, zstd.ZSTD_findFrameCompressedSize(rest, ctypes.c_size_t(len(rest))))
         content = ctypes.create_string_buffer(1 << 20)
         zstd.ZSTD_decompress(content, ctypes.c_size_t(len(content)), rest, ctypes.c_size_t(length))
@@ -136,6 +160,7 @@ def with_frames(file):
 
 
 def a_lost_machine():
+    """A file is restored from its bucket alone, and followed on, with and without a key."""
     pathlib.Path("key").write_bytes(os.urandom(32))
     for key in [], ["--keyfile", "key"]:
         db = create()
@@ -144,24 +169,28 @@ def a_lost_machine():
                 db.execute("INSERT INTO t VALUES (?, 'secret')", [n])
             assert "follows" in maniac("sql", "app.db", "DELETE FROM t", *key, code=1)
         db.close()
-        assert any(
+
+        # Only a key hides the rows in the bucket.
+        is_readable = any(
             b"secret" in with_frames(file)
             for file in pathlib.Path("bucket").rglob("*")
             if file.is_file()
-        ) != bool(key)
+        )
+        assert is_readable != bool(key)
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
+        # A restore refuses to write beside a leftover WAL, or over a file.
         pathlib.Path("app.db-wal").touch()
         assert "would corrupt" in maniac("restore", BUCKET, "app.db", *key, code=1)
         os.remove("app.db-wal")
         assert maniac_json("restore", BUCKET, "app.db", "--if-missing", *key) == {"version": 6}
         assert maniac_json("restore", BUCKET, "app.db", "--if-missing", *key) == {"version": None}
         maniac("restore", BUCKET, "app.db", *key, code=1)
+
+        # The restored file continues the history in the same bucket.
         with contextlib.closing(connect()) as db:
-            assert (value(db, "PRAGMA journal_mode"), value(db, "SELECT count(*) FROM t")) == (
-                "wal",
-                5,
-            )
+            assert value(db, "PRAGMA journal_mode") == "wal"
+            assert value(db, "SELECT count(*) FROM t") == 5
             db.execute("DELETE FROM t WHERE id > 0")
         maniac("follow", "app.db", "--remote", BUCKET, "--once", *key)
         maniac("restore", BUCKET, "new.maniac", *key)
@@ -170,16 +199,19 @@ def a_lost_machine():
         assert value(connect("old.db"), "SELECT count(*) FROM t") == 2
         assert not list(pathlib.Path().glob(".*.restoring"))
         subprocess.run("rm -r app.db* old.db* new.maniac bucket", shell=True, check=True)
+
     maniac("restore", BUCKET, "app.db", "--if-missing", code=4)
 
 
 def backups():
+    """A backup to a bucket or to a store restores the file's newest commit, and its mode."""
     db = create()
     db.execute("INSERT INTO t VALUES (1, 1)")
     maniac("backup", "app.db", BUCKET)
     db.execute("INSERT INTO t VALUES (2, 2)")
     maniac("backup", "app.db", "copy.maniac")
     assert "can have one bucket" in maniac("backup", "app.db", BUCKET + "2", code=1)
+
     for number, source in enumerate([BUCKET, "copy.maniac"]):
         maniac("restore", source, f"{number}.db")
         assert value(connect(f"{number}.db"), "SELECT count(*) FROM t") == 2, (
@@ -187,20 +219,23 @@ def backups():
         )
     assert not os.stat("copy.maniac").st_mode & 0o077
     assert os.stat("0.db").st_mode == os.stat("1.db").st_mode == os.stat("app.db").st_mode
+
+    # A store that is restored can be written to.
     maniac("restore", "copy.maniac", "again.maniac")
     maniac("sql", "again.maniac", "DELETE FROM t")
-    assert (
-        "no process is following"
-        in subprocess.run([MANIAC, "status", "app.db"], capture_output=True, text=True).stderr
-    )
+
+    status = subprocess.run([MANIAC, "status", "app.db"], capture_output=True, text=True)
+    assert "no process is following" in status.stderr
 
 
 def serve():
+    """A service checks its configuration, applies it, and waits for a file that is missing."""
     os.mkdir("etc")
     config = pathlib.Path("etc/maniac.toml")
     config.write_text('[[database]]\nfiel = "x"')
     assert "unknown field `fiel`" in maniac("serve", config, code=1)
     maniac("serve", ROOT / "clients/cli/maniac.toml", "--check")
+
     config.write_text(
         f'[[database]]\nfile = "../app.db"\nretention = "30 days"\nremote = "{BUCKET}"\nremote_options = {{ upload_interval = "10ms" }}\n'
         '[[database]]\nfile = "../late.db"\n'
@@ -211,6 +246,7 @@ def serve():
         create(name="late.db").close()
         eventually(lambda: os.path.exists("late.db.maniac/SOURCE"))
         db.execute("INSERT INTO t VALUES (1, 1)")
+
     assert maniac_json("status", "app.db", code=3)["store"]["retention"] == "30 days"
     assert rows(BUCKET, "SELECT count(*) FROM t") == [(1,)], (
         "the service has uploaded its last commit"
@@ -218,16 +254,18 @@ def serve():
 
 
 def cluster():
+    """A cluster gains a node, changes its leader, loses a node, and is recovered as a store."""
+
+    def roles(name):
+        return [node["role"] for node in maniac_json("cluster", "status", name)]
+
     with contextlib.ExitStack() as probes:
-        one, two = [
-            "127.0.0.1:%d"
-            % probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-            for _ in range(2)
-        ]
-    roles = lambda name: [node["role"] for node in maniac_json("cluster", "status", name)]
+        listeners = [probes.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+        one, two = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
     slow = ["--options", '{"election_timeout": "20 seconds", "timeout": "60 seconds"}']
     maniac("sql", "one.maniac", "--create", "CREATE TABLE t(x)")
     assert "no process runs" in maniac("cluster", "add", "one.maniac", 2, two, code=1)
+
     with Service("cluster", "create", "one.maniac", "--id", "1", "--listen", one, *slow):
         with Service(
             "cluster", "start", "two.maniac", "--id", "2", "--listen", two, "--join", one, *slow
@@ -237,9 +275,11 @@ def cluster():
             maniac("cluster", "promote", "one.maniac", 2)
             assert "has no node 7" in maniac("cluster", "remove", "one.maniac", 7, code=1)
             maniac("sql", "two.maniac", "INSERT INTO t VALUES (1)")
+
             maniac("cluster", "transfer-leader", "one.maniac", 2)
             eventually(lambda: roles("two.maniac") == ["follower", "leader"])
             maniac("cluster", "remove", "two.maniac", 1)
+
     maniac("cluster", "recover", "two.maniac", "alone.maniac")
     assert rows("alone.maniac", "SELECT x FROM t") == [(1,)]
 
@@ -251,6 +291,7 @@ def progress_and_signals():
             "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO t SELECT i, zeroblob(1e6) FROM s"
         )
     maniac("import", "large.db", "large.maniac")
+
     for number in signal.SIGINT, signal.SIGTERM:
         terminal, attached = pty.openpty()
         export = subprocess.Popen(
@@ -262,6 +303,7 @@ def progress_and_signals():
         eventually(
             lambda: any(file.stat().st_size for file in pathlib.Path().glob(".maniac-*.partial"))
         )
+
         export.send_signal(signal.SIGSTOP)
         time.sleep(1.1)
         export.send_signal(signal.SIGCONT)
@@ -269,17 +311,22 @@ def progress_and_signals():
         while b" left" not in shown:
             shown += os.read(terminal, 1000)
         export.send_signal(number)
-        assert b"% exported [" in shown and b"B/s" in shown, shown
-        assert export.wait() == 130 and sorted(os.listdir()) == ["large.db", "large.maniac"]
+
+        assert b"% exported [" in shown, shown
+        assert b"B/s" in shown, shown
+        assert export.wait() == 130
+        assert sorted(os.listdir()) == ["large.db", "large.maniac"]
 
 
 def clients_share_their_rules():
+    """Values have one form in JSON, and SQL and Python find the same store for a path."""
     sys.path.insert(0, str(ROOT / "clients/python"))
     import sqlite_maniac
 
     with contextlib.closing(create(name="app.db")) as db:
         db.execute("INSERT INTO t VALUES (1, x'0aff'), (2, 9e999), (3, -9e999), (4, 1.0 / 11)")
     maniac("follow", "app.db", "--once")
+
     changed = [
         row["new"]
         for row in maniac_json("diff", "app.db", 0, 1)
@@ -297,9 +344,10 @@ def clients_share_their_rules():
         ((store,),) = rows("app.db", f"SELECT _maniac_store_of('{path}')")
         assert (store and os.path.relpath(store)) == stores.get(path), path
         assert os.path.relpath(sqlite_maniac._store_of(path)) == stores.get(path, path), path
-    assert rows(
+    new_stores = rows(
         "app.db", "SELECT _maniac_store_of('a', 'new'), _maniac_store_of(x'ff', 'new')"
-    ) == [("a.maniac", "x'FF2E6D616E696163'")]
+    )
+    assert new_stores == [("a.maniac", "x'FF2E6D616E696163'")]
 
 
 run_case(globals())

@@ -26,7 +26,9 @@ from polling import eventually
 
 # A name that would become an element if it were not escaped.
 MARKUP = "<i>x</i>"
-TAB, ENTER = "\ue004", "\ue007"
+# These are WebDriver's codes for keys.
+TAB = "\ue004"
+ENTER = "\ue007"
 ARGUMENTS = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync"
 
 
@@ -34,20 +36,18 @@ class Browser:
     """A session of the W3C WebDriver protocol."""
 
     def __init__(self, driver):
+        arguments = ARGUMENTS.split()
+        if os.geteuid() == 0:
+            arguments.append("--no-sandbox")
+        capabilities = {"alwaysMatch": {"goog:chromeOptions": {"args": arguments}}}
         self.url = f"{driver}/session"
-        options = {"args": ARGUMENTS.split() + ["--no-sandbox"] * (os.geteuid() == 0)}
-        self.url += (
-            "/"
-            + self.call("", capabilities={"alwaysMatch": {"goog:chromeOptions": options}})[
-                "sessionId"
-            ]
-        )
+        session = self.call("", capabilities=capabilities)
+        self.url += "/" + session["sessionId"]
 
     def call(self, path, method="POST", **body):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(
-            urllib.request.Request(self.url + path, json.dumps(body).encode(), method=method)
-        ) as response:
+        command = urllib.request.Request(self.url + path, json.dumps(body).encode(), method=method)
+        with opener.open(command) as response:
             return json.load(response)["value"]
 
     def evaluate(self, expression):
@@ -57,6 +57,7 @@ class Browser:
         return self.call("/goog/cdp/execute", cmd=command, params=parameters)
 
     def shows(self, section, *texts):
+        """Waits until the section with this ID is visible, and contains all the texts."""
         content = f"document.querySelector('#{section}:not([hidden])')?.innerText ?? ''"
         eventually(lambda: all(text in self.evaluate(content) for text in texts))
 
@@ -69,7 +70,12 @@ class Browser:
 
     def activate(self, key):
         """Reaches a control with the Tab key, and presses Enter."""
-        eventually(lambda: self.press(TAB) or self.focused() == key)
+
+        def tab_reaches_control():
+            self.press(TAB)
+            return self.focused() == key
+
+        eventually(tab_reaches_control)
         self.press(ENTER)
 
     def look(self, name, width, scheme):
@@ -97,12 +103,11 @@ class Browser:
                 "height": self.evaluate("document.body.scrollHeight"),
                 "scale": 1,
             }
-            image = self.devtools("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)[
-                "data"
-            ]
-            pathlib.Path(directory, f"{name}-{width}-{scheme}.png").write_bytes(
-                base64.b64decode(image)
+            screenshot = self.devtools(
+                "Page.captureScreenshot", clip=clip, captureBeyondViewport=True
             )
+            path = pathlib.Path(directory, f"{name}-{width}-{scheme}.png")
+            path.write_bytes(base64.b64decode(screenshot["data"]))
         return self.evaluate("getComputedStyle(document.body).backgroundColor")
 
 
@@ -119,6 +124,7 @@ def chromium():
 
 
 def mirrors_and_history(browser):
+    """The page shows a DuckDB session's mirrors and their store, and escapes all names."""
     db = shop()
     db.executescript(f"""SELECT maniac_remote('file://{os.getcwd()}/backup'); CREATE TABLE "{MARKUP}"(x);
         SELECT maniac_branch_create('dev'); INSERT INTO t SELECT value + 10, value, 'v' FROM json_each('{list(range(100))}');
@@ -129,6 +135,7 @@ def mirrors_and_history(browser):
     run = duckdb(f"""{LAKE}; CALL maniac_attach('shop.maniac', schema := '{MARKUP}', on_mismatch := 'error');
         CALL maniac_attach('shop.maniac', schema := 'shop', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 hour'); CALL maniac_flush('shop')""")
     url = dashboard(run, f", token_file := '{token_file()}'")
+
     browser.call("/url", url=url.replace("//", f"//user:{TOKEN}@"))
     browser.shows("health", "Healthy")
     browser.shows("mirrors", MARKUP, "Streaming")
@@ -136,20 +143,21 @@ def mirrors_and_history(browser):
     browser.shows("migrations", "index", "ReadyForCutover")
     browser.shows("bucket", "/backup")
     browser.shows("branches", "dev", "feature/a")
+
+    # The keyboard leads from a branch to the changes of a version.
     browser.activate("branch dev")
     browser.shows("versions", "of dev", MARKUP)
     browser.activate(f"version {version}")
     browser.shows("changes", "INSERT", f"{MARKUP} on dev")
 
+    # The open page shows a mirror's failure, and its lag.
     db.execute(f"INSERT INTO t VALUES (2, '{MARKUP}', '')")
     browser.shows("problems", f"cannot hold the value '{MARKUP}'", "What to do")
-    eventually(
-        lambda: (
-            "max lag 0 ms"
-            not in browser.evaluate("document.querySelector('#mirrors article').innerText")
-        )
-    )
+    first_mirror = "document.querySelector('#mirrors article').innerText"
+    eventually(lambda: "max lag 0 ms" not in browser.evaluate(first_mirror))
     assert browser.focused() == f"version {version}", "updates keep the focus"
+
+    # No name has become an element, and nothing was loaded from another origin.
     assert browser.evaluate("document.querySelectorAll('i').length") == 0
     requested = browser.evaluate(
         "performance.getEntriesByType('resource').map((entry) => new URL(entry.name).origin)"
@@ -162,17 +170,20 @@ def mirrors_and_history(browser):
 
 
 def service_without_token(browser):
+    """Without a token, the page shows the cluster but no rows. Its theme can be switched."""
     with serving(served_cluster()) as url:
         browser.call("/url", url=url)
         browser.shows("cluster", "leader", "this node")
         browser.activate("version 2")
         browser.shows("changes", "only with a token")
+
         dark = browser.look("service", 1200, "dark")
         browser.activate("theme")
         assert browser.evaluate("getComputedStyle(document.body).backgroundColor") != dark
 
 
 def finding_a_mistake(browser):
+    """The timeline leads from a mass deletion to the command that reverts it."""
     db = create()
     db.executescript(
         f"CREATE TABLE sessions(id INTEGER PRIMARY KEY); INSERT INTO t SELECT value, 0 FROM json_each('{list(range(5000))}')"
@@ -188,6 +199,7 @@ def finding_a_mistake(browser):
             if n == 40:
                 db.execute("DELETE FROM t WHERE id BETWEEN 5 AND 4004")
                 version = catch_up()
+
         browser.call("/url", url=url.replace("//", f"//user:{TOKEN}@"))
         browser.shows("timeline", "sessions", "4,000")
         heights = sorted(
@@ -196,6 +208,7 @@ def finding_a_mistake(browser):
             )
         )
         assert heights[-1] > 5 * heights[-2], "the mass delete stands out"
+
         browser.activate(f"delete from t {version}")
         browser.shows("changes", f"maniac revert {os.getcwd()}/app.db {version}", "--apply")
         browser.activate('row t {"id":5}')
@@ -204,6 +217,7 @@ def finding_a_mistake(browser):
 
 
 def pages():
+    """All three scenarios share one browser."""
     with chromium() as browser:
         mirrors_and_history(browser)
         service_without_token(browser)

@@ -20,6 +20,7 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
         session.set_variable("MANIAC_LOG", level.unwrap_or_default());
         session
     });
+
     sqlite.open("file:shop.maniac?vfs=maniac").unwrap();
     sqlite
         .run("CREATE TABLE orders(id TEXT PRIMARY KEY, amount INTEGER, note TEXT)")
@@ -28,6 +29,7 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
         .run("INSERT INTO orders VALUES ('confidential key', 918273645546, 'confidential note')")
         .unwrap();
     sqlite.run("SELECT maniac_checkpoint()").unwrap();
+
     let attach = |schema: &str, policy: &str| {
         format!(
             "CALL maniac_attach('shop.maniac', schema := '{schema}', on_mismatch := '{policy}')"
@@ -53,6 +55,7 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
             "the caller is given the value: {error}"
         );
     }
+
     duckdb.exit().unwrap();
     sqlite.exit().unwrap();
     fs::read_to_string(directory.path().join("maniac.log")).ok()
@@ -61,21 +64,19 @@ fn log_of_workload(level: Option<&str>) -> Option<String> {
 #[test]
 fn smoke_only_errors_are_logged_by_default() {
     let log = log_of_workload(None).unwrap();
-    assert!(
-        log.lines()
-            .all(|line| line.contains(" ERROR ") && line.contains("mirror=\"stopped\"")),
-        "{log}"
-    );
-    assert!(
-        log.contains("column amount of table orders") && !log.contains("confidential"),
-        "{log}"
-    );
+
+    let is_error_of_stopped_mirror =
+        |line: &str| line.contains(" ERROR ") && line.contains("mirror=\"stopped\"");
+    assert!(log.lines().all(is_error_of_stopped_mirror), "{log}");
+    assert!(log.contains("column amount of table orders"), "{log}");
+    assert!(!log.contains("confidential"), "{log}");
     assert_eq!(log_of_workload(Some("off")), None);
 }
 
 #[test]
 fn checkpoints_and_table_loads_are_logged_without_keys_or_values() {
     let log = log_of_workload(Some("trace")).unwrap();
+
     for words in [
         ["maniac_store", "checkpoint finished", "version="],
         ["load", "orders", "mirror=\"nulled\""],
@@ -84,6 +85,7 @@ fn checkpoints_and_table_loads_are_logged_without_keys_or_values() {
             |line: &str| line.contains(" INFO ") && words.iter().all(|word| line.contains(word));
         assert!(log.lines().any(is_match), "no line has {words:?}:\n{log}");
     }
+
     // `Debug` prints bytes as a list of numbers, so the start of the key and of the texts is also
     // searched for in that form.
     for secret in [
@@ -110,6 +112,7 @@ fn standard_error_receives_events_and_invalid_settings() {
         let tools = Tools::find();
         let directory = tempfile::tempdir().unwrap();
         let load = format!(".load '{}'", tools.sqlite_extension().display());
+
         let output = Command::new(&tools.sqlite3)
             .args([
                 ":memory:",
@@ -121,6 +124,7 @@ fn standard_error_receives_events_and_invalid_settings() {
             .current_dir(directory.path())
             .output()
             .unwrap();
+
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stderr}");
         assert_eq!(stderr.matches(expected).count(), 1, "{stderr}");

@@ -43,7 +43,13 @@ CONFIG = ROOT / "shared/monitoring/monitor/config"
 
 
 def health(url, status):
-    return eventually(lambda: (reply := request(f"{url}/healthz")).status == status and reply.text)
+    """Waits until /healthz answers with `status`, and returns the text of that reply."""
+
+    def text_of_expected_reply():
+        reply = request(f"{url}/healthz")
+        return reply.text if reply.status == status else None
+
+    return eventually(text_of_expected_reply)
 
 
 def refusal(sql):
@@ -59,6 +65,7 @@ def refusal(sql):
 
 
 def mirror_metrics():
+    """The metrics of a native mirror and of a lake equal the state that they describe."""
     db = shop()
     run = duckdb(
         f"""{LAKE}; CALL maniac_attach('shop.maniac', on_mismatch := 'null');
@@ -68,23 +75,31 @@ def mirror_metrics():
     )
     url = dashboard(run)
     before = scrape(url)
+
+    # Commits wait while both mirrors are paused.
     for n in range(2, 9):
         db.execute("INSERT INTO t VALUES (?, ?, 'no number')", [n, n])
     paused = scrape(url)
-    assert paused["changesets_pending"] == [7, 7] and paused["mirror_paused"] == paused[
-        "mirror_up"
-    ] == [1, 1], paused
-    assert min(paused["replication_lag_seconds"]) > 0 and paused["store_version"] == [
-        value(db, "SELECT maniac_head()")
-    ]
+    assert paused["changesets_pending"] == [7, 7], paused
+    assert paused["mirror_paused"] == paused["mirror_up"] == [1, 1], paused
+    assert min(paused["replication_lag_seconds"]) > 0
+    assert paused["store_version"] == [value(db, "SELECT maniac_head()")]
     assert health(url, 200) == "ok\n", "a paused mirror is healthy"
+
+    # Only the mirror that resumes catches up. It is the second in each list of values.
     run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
     after = scrape(url)
-    grown = lambda name: after[name][1] - before[name][1]
-    assert after["changesets_pending"] == [7, 0] and after["replication_lag_seconds"][1] == 0
-    assert grown("changesets_applied_total") == grown("transform_errors_total") == 7, after
-    assert len(after["storage_bytes"]) == 2 and min(after["storage_bytes"]) > 0
 
+    def growth(name):
+        return after[name][1] - before[name][1]
+
+    assert after["changesets_pending"] == [7, 0]
+    assert after["replication_lag_seconds"][1] == 0
+    assert growth("changesets_applied_total") == growth("transform_errors_total") == 7, after
+    assert len(after["storage_bytes"]) == 2
+    assert min(after["storage_bytes"]) > 0
+
+    # maniac_metrics() agrees with the file's size, with the server, and with SQLite.
     run("CALL maniac_pause('shop'); CHECKPOINT olap")
     sizes = run(
         "SELECT value::BIGINT FROM maniac_metrics() WHERE name = 'maniac_storage_bytes' AND labels LIKE '%olap%'"
@@ -98,64 +113,88 @@ def mirror_metrics():
     assert in_duckdb == dict(db.execute(of_store))
     assert in_duckdb["maniac_history_bytes"] == value(db, "SELECT history_bytes FROM maniac_store")
 
+    def snapshots():
+        return run(
+            "SELECT value::BIGINT FROM maniac_metrics() WHERE name = 'maniac_lake_snapshots'"
+        )
+
+    # The number of snapshots follows both a new snapshot and an expired one.
     run("CALL maniac_resume('cold'); CALL maniac_wait('cold'); CALL maniac_pause('cold')")
-    snapshots = lambda: run(
-        "SELECT value::BIGINT FROM maniac_metrics() WHERE name = 'maniac_lake_snapshots'"
-    )
     [count] = run("SELECT count(*) FROM lake.snapshots()")
-    assert snapshots() == [count] and int(count) > before["lake_snapshots"][0] > 1
+    assert snapshots() == [count]
+    assert int(count) > before["lake_snapshots"][0] > 1
     run("CALL ducklake_expire_snapshots('lake', versions => [0])")
     assert snapshots() == [str(int(count) - 1)]
 
 
 def mirror_health():
+    """A failed mirror is unhealthy, and the value that stopped it is shown only with a token."""
     db = shop()
     run = duckdb("CALL maniac_attach('shop.maniac', on_mismatch := 'error')")
     url = dashboard(run)
     health(url, 200)
+
     value(db, "SELECT maniac_migration_start('m', ?)", "UPDATE t SET v = 'secret'")
     db.execute("INSERT INTO t VALUES (2, 'secret', 'secret')")
-    assert health(url, 503).startswith("mirror shop:") and scrape(url)["mirror_up"] == [0]
-    store = "store=" + urllib.parse.quote(
-        json.loads(request(f"{url}/api/overview").text)["stores"][0]
-    )
+    assert health(url, 503).startswith("mirror shop:")
+    assert scrape(url)["mirror_up"] == [0]
+
+    overview = json.loads(request(f"{url}/api/overview").text)
+    store = "store=" + urllib.parse.quote(overview["stores"][0])
     paths = ["healthz", "metrics", "api/overview", f"api/store?{store}", f"api/versions?{store}"]
     paths.append(f"api/changes?{store}&version={value(db, 'SELECT maniac_head()')}")
     paths += [f"api/timeline?{store}&after=0&up_to=100", f"api/row?{store}&table=t&key=2"]
-    reveal = lambda url, **options: [
-        "secret" in request(f"{url}/{path}", **options).text for path in paths
-    ]
-    assert not any(reveal(url)) and not any(reveal(url, headers=BEARER))
-    assert run("CALL maniac_dashboard(stop := true)") == ["NULL"] and not is_listening(url)
+
+    def reveal(url, **options):
+        """Returns for each path whether its reply has the secret value."""
+        return ["secret" in request(f"{url}/{path}", **options).text for path in paths]
+
+    # A server without a token shows no value to anybody.
+    assert not any(reveal(url))
+    assert not any(reveal(url, headers=BEARER))
+    assert run("CALL maniac_dashboard(stop := true)") == ["NULL"]
+    assert not is_listening(url)
+
     url = dashboard(run, f", token_file := '{token_file()}'")
     assert reveal(url, headers=BEARER) == [False, False, True, True, False, True, False, True]
+
+    # The mirror is healthy once the row is corrected.
     db.execute("UPDATE t SET n = 2")
     run("CALL maniac_resume('shop'); CALL maniac_wait('shop')")
     assert request(f"{url}/healthz", headers=BEARER).status == 200
+
     os.rename("shop.maniac", "moved.maniac")
     assert "moved" in request(f"{url}/healthz", headers=BEARER).text
 
 
 def service_health():
+    """A service is unhealthy while its file is missing, and while its bucket is unreachable."""
     remote = (
         f'remote = "file://{os.getcwd()}/bucket"\nremote_options = {{ upload_interval = "10ms" }}'
     )
+
+    def is_backed_up(url):
+        values = scrape(url)
+        return values["backup_version"] == values["store_version"] != [0]
+
     with serving(f'[[database]]\nfile = "app.db"\n{remote}') as url:
         eventually(lambda: "app.db: No such file" in health(url, 503))
+
         db = create()
         health(url, 200)
-        eventually(
-            lambda: (values := scrape(url))["backup_version"] == values["store_version"] != [0]
-        )
+        eventually(lambda: is_backed_up(url))
         assert maniac_json("status", "app.db")["remote"]["upload_interval_ms"] == 10
+
+        # Only the backup is down while a file is in the place of the bucket.
         os.rename("bucket", "aside")
         pathlib.Path("bucket").touch()
         db.execute("INSERT INTO t VALUES (1, 1)")
         assert health(url, 503).startswith("backup ")
         values = scrape(url)
-        assert (values["backup_up"], values["capture_up"], values["store_up"]) == ([0], [1], [1]), (
-            values
-        )
+        assert values["backup_up"] == [0], values
+        assert values["capture_up"] == [1], values
+        assert values["store_up"] == [1], values
+
         os.remove("bucket")
         os.rename("aside", "bucket")
         health(url, 200)
@@ -164,63 +203,63 @@ def service_health():
 
 def cluster_health():
     """The leader and a follower each lose their quorum, in two clusters at once."""
+
+    def start(verb, name, node):
+        """Runs a node with `maniac cluster`, which serves no health check."""
+        options = [f"--{key}={value}" for key, value in node.items()]
+        return Service("cluster", verb, f"{name}{node['id']}.maniac", *options)
+
     with contextlib.ExitStack() as stack:
-        survivors, others = [], []
+        # In each cluster, `maniac serve` runs one node, whose URL is among the survivors.
+        survivors = []
+        others = []
         for name, served in ("a", 1), ("b", 2):
             one, two = (f"127.0.0.1:{free_port()}" for _ in range(2))
             shop(f"{name}1").close()
             nodes = {1: {"id": 1, "listen": one}, 2: {"id": 2, "listen": two, "join": one}}
-            start = lambda verb, id: Service(
-                "cluster",
-                verb,
-                f"{name}{id}.maniac",
-                *(f"--{key}={value}" for key, value in nodes[id].items()),
-            )
-            with start("create", 1):
+            with start("create", name, nodes[1]):
                 pass
+
+            # Node 1 starts before node 2, whichever of them is served.
             if served == 2:
-                others.append(stack.enter_context(start("start", 1)))
+                others.append(stack.enter_context(start("start", name, nodes[1])))
             settings = ", ".join(
                 f"{key} = {json.dumps(value)}" for key, value in nodes[served].items()
             )
-            url = stack.enter_context(
-                serving(
-                    f'[[database]]\nstore = "{name}{served}.maniac"\ncluster = {{ {settings} }}'
-                )
-            )
-            eventually(
-                lambda: "not a member" in health(url, 503) if served == 2 else health(url, 200)
-            )
-            if served == 1:
-                others.append(stack.enter_context(start("start", 2)))
-            eventually(
-                lambda: (
-                    subprocess.run(
-                        [MANIAC, "cluster", "add", f"{name}1.maniac", "2", two]
-                    ).returncode
-                    == 0
-                )
-            )
+            config = f'[[database]]\nstore = "{name}{served}.maniac"\ncluster = {{ {settings} }}'
+            url = stack.enter_context(serving(config))
+            if served == 2:
+                eventually(lambda: "not a member" in health(url, 503))
+            else:
+                health(url, 200)
+                others.append(stack.enter_context(start("start", name, nodes[2])))
+
+            add_node = [MANIAC, "cluster", "add", f"{name}1.maniac", "2", two]
+            eventually(lambda: subprocess.run(add_node).returncode == 0)
             health(url, 200)
             survivors.append(url)
+
         with others[0].suspended(), others[1].suspended():
             for url in survivors:
                 eventually(lambda: scrape(url)["cluster_has_leader"] == [0])
                 assert "quorum" in health(url, 503)
+
         for url in survivors:
             health(url, 200)
 
 
 def bucket_mirror_health():
+    """The mirror of a bucket is unhealthy only while the bucket is missing."""
     bucket = f"file://{os.getcwd()}/bucket"
     with contextlib.closing(shop()) as db:
         db.executescript(f"SELECT maniac_remote('{bucket}'); SELECT maniac_wait_remote()")
     url = dashboard(duckdb(f"CALL maniac_attach('{bucket}?cache_dir=cache')"))
-    assert (
-        health(url, 200) and f'maniac_store_up{{store="{bucket}' in request(f"{url}/metrics").text
-    )
+    assert health(url, 200)
+    assert f'maniac_store_up{{store="{bucket}' in request(f"{url}/metrics").text
+
     os.rename("bucket", "aside")
     assert health(url, 503).startswith("mirror bucket:")
+
     os.rename("aside", "bucket")
     health(url, 200)
     time.sleep(2.5)
@@ -228,12 +267,15 @@ def bucket_mirror_health():
 
 
 def check_the_panel_of_problems():
+    """Grafana's panel counts what is down, and counts the lack of any target as a problem."""
     [query] = [
         panel["targets"][0]["expr"]
         for panel in json.loads((CONFIG / "grafana.json").read_text())["panels"]
         if panel["title"] == "Problems"
     ]
-    up, other = 'up{job="maniac", instance="a"}', 'up{job="maniac", instance="b"}'
+    up = 'up{job="maniac", instance="a"}'
+    other = 'up{job="maniac", instance="b"}'
+    # Each case has the values of some series, and the expected number of problems.
     cases = [
         ({up: 1, "maniac_mirror_up": 1, 'up{job="unrelated"}': 0}, 0),
         ({up: 0}, 1),
@@ -249,35 +291,43 @@ def check_the_panel_of_problems():
             4,
         ),
     ]
-    test = lambda values, count: {
-        "interval": "1m",
-        "input_series": [
-            {"series": series, "values": str(value)} for series, value in values.items()
-        ],
-        "promql_expr_test": [
-            {"expr": query, "eval_time": "0m", "exp_samples": [{"labels": "{}", "value": count}]}
-        ],
-    }
+
+    def test(values, count):
+        return {
+            "interval": "1m",
+            "input_series": [
+                {"series": series, "values": str(value)} for series, value in values.items()
+            ],
+            "promql_expr_test": [
+                {
+                    "expr": query,
+                    "eval_time": "0m",
+                    "exp_samples": [{"labels": "{}", "value": count}],
+                }
+            ],
+        }
+
     pathlib.Path("panel.yml").write_text(json.dumps({"tests": [test(*case) for case in cases]}))
     subprocess.run(["promtool", "test", "rules", "panel.yml"], check=True)
 
 
 def real_prometheus():
+    """Prometheus scrapes both servers, and the panels, the alerts and the manual fit the result."""
     check_the_panel_of_problems()
     subprocess.run(
         ["promtool", "test", "rules", ROOT / "sql-tests/fixtures/alerts.yml"], check=True
     )
     subprocess.run(["promtool", "check", "rules", CONFIG / "alerts.yml"], check=True)
+
+    # Between them, the two servers have every kind of component.
     shop().close()
     create().close()
     name = 'a "b" \\ c'
     run = duckdb(
         f"{LAKE}; CALL maniac_attach('shop.maniac', schema := '{name}', lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 hour')"
     )
-    ours, prometheus = (
-        dashboard(run, f", token_file := '{token_file()}'"),
-        f"127.0.0.1:{free_port()}",
-    )
+    ours = dashboard(run, f", token_file := '{token_file()}'")
+    prometheus = f"127.0.0.1:{free_port()}"
     with serving(
         served_cluster()
         + '[[database]]\nfile = "app.db"\n[[publish]]\nfile = "app.db"\nurl = "events"\n[verify]\ninterval = "1 day"',
@@ -309,27 +359,24 @@ def real_prometheus():
             )
 
             def query(text):
-                return json.loads(
-                    request(
-                        f"http://{prometheus}/api/v1/query?query={urllib.parse.quote(text)}"
-                    ).text
-                )["data"]["result"]
+                url = f"http://{prometheus}/api/v1/query?query={urllib.parse.quote(text)}"
+                return json.loads(request(url).text)["data"]["result"]
 
-            assert eventually(lambda: query("maniac_mirror_up == 1"))[0]["metric"]["mirror"] == name
+            def scraped():
+                return {row["metric"]["__name__"] for row in query('{__name__=~"maniac_.*"}')}
+
+            # A label keeps its quotes and its backslash.
+            mirrors = eventually(lambda: query("maniac_mirror_up == 1"))
+            assert mirrors[0]["metric"]["mirror"] == name
+
+            # Each panel has data.
             for panel in json.loads((CONFIG / "grafana.json").read_text())["panels"]:
-                eventually(
-                    lambda: query(panel["targets"][0]["expr"].replace("$__rate_interval", "1m"))
-                )
-            scraped = lambda: {
-                row["metric"]["__name__"] for row in query('{__name__=~"maniac_.*"}')
-            }
-            documented = set(
-                re.findall(
-                    r"^\| `(maniac_\w+)` \|",
-                    (ROOT / "docs/guides/monitoring.md").read_text(),
-                    re.MULTILINE,
-                )
-            )
+                expression = panel["targets"][0]["expr"].replace("$__rate_interval", "1m")
+                eventually(lambda: query(expression))
+
+            # The manual lists exactly the metrics that exist, and the alerts use no others.
+            manual = (ROOT / "docs/guides/monitoring.md").read_text()
+            documented = set(re.findall(r"^\| `(maniac_\w+)` \|", manual, re.MULTILINE))
             # Only a node other than the leader has a last contact. cluster_services.py has certificates.
             expected = documented - {
                 "maniac_cluster_node_last_contact_seconds",
@@ -342,19 +389,23 @@ def real_prometheus():
 
 
 def access():
+    """The server checks each request's method, host and token, and refuses unsafe settings."""
     shop().close()
     run = duckdb("CALL maniac_attach('shop.maniac')")
     url = dashboard(run)
-    assert url.startswith("http://127.0.0.1:") and dashboard(run) == url
-    status = lambda path="/", method="GET", **headers: request(url + path, method, headers).status
-    assert [status(method="HEAD"), status(method="POST"), status(Host="other.example")] == [
-        200,
-        405,
-        421,
-    ]
+    assert url.startswith("http://127.0.0.1:")
+    assert dashboard(run) == url
+
+    def status(path="/", method="GET", **headers):
+        return request(url + path, method, headers).status
+
+    assert status(method="HEAD") == 200
+    assert status(method="POST") == 405
+    assert status(Host="other.example") == 421
     assert status("/none") == status("/api/store?store=/") == 404
     assert "default-src 'none'" in request(url).headers["Content-Security-Policy"]
 
+    # Each unsafe or impossible setting is refused with its reason.
     subprocess.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out cert.pem -subj /CN=db "
         "-addext subjectAltName=DNS:db.example,IP:127.0.0.1",
@@ -362,7 +413,8 @@ def access():
         check=True,
         capture_output=True,
     )
-    token, tls = f"token_file := '{token_file()}'", "tls_cert := 'cert.pem', tls_key := 'key.pem'"
+    token = f"token_file := '{token_file()}'"
+    tls = "tls_cert := 'cert.pem', tls_key := 'key.pem'"
     pathlib.Path("short").write_text("short")
     for arguments, message in [
         (f"address := '::', {tls}", "other machines can reach"),
@@ -380,18 +432,20 @@ def access():
     )
     assert "other machines can reach" in maniac("serve", "maniac.toml", "--check", code=1)
 
+    # With TLS and a token, a request needs the token, and a host that the certificate names.
     run("CALL maniac_dashboard(stop := true)")
     url = dashboard(run, f", {token}, {tls}")
-    assert url.startswith("https:") and [status("/metrics"), status("/metrics", **BEARER)] == [
-        401,
-        200,
-    ]
-    assert [status(Host=host, **BEARER) for host in ("db.example", "other.example")] == [200, 421]
+    assert url.startswith("https:")
+    assert status("/metrics") == 401
+    assert status("/metrics", **BEARER) == 200
+    assert status(Host="db.example", **BEARER) == 200
+    assert status(Host="other.example", **BEARER) == 421
 
 
 def abuse():
     """The mirror and the server keep working beside malformed, slow and oversized requests."""
-    db, rng = shop(), random.Random(int(os.environ.get("MANIAC_SEED", 1)))
+    db = shop()
+    rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
     run = duckdb("CALL maniac_attach('shop.maniac')")
     url = dashboard(run)
     address = ("127.0.0.1", int(url.rsplit(":")[-1]))
@@ -407,6 +461,11 @@ def abuse():
             return b"".join(iter(lambda: client.recv(65536), b""))
         return b""
 
+    def status_of(data):
+        """Returns the status code of the reply to raw bytes, or nothing if there is no reply."""
+        return exchange(data)[9:12]
+
+    # Randomly damaged requests cause no internal error.
     store = urllib.parse.quote(json.loads(request(f"{url}/api/overview").text)["stores"][0])
     valid = (
         f"GET /api/versions?store={store}&branch=main HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
@@ -416,14 +475,18 @@ def abuse():
         data = bytearray(valid)
         for _ in range(rng.randrange(3)):
             data[rng.randrange(len(data))] = rng.randrange(256)
-        statuses.add(exchange(data)[9:12])
-    assert {b"200", b"400", b"404"} <= statuses and b"500" not in statuses, statuses
-    large = b"x" * 5_000_000
-    assert exchange(valid[:-2] + b"X: " + large + b"\r\n\r\n")[9:12] in (b"431", b"")
-    assert exchange(
-        b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9000000000\r\n\r\n" + large
-    )[9:12] in (b"405", b"")
+        statuses.add(status_of(data))
+    assert {b"200", b"400", b"404"} <= statuses, statuses
+    assert b"500" not in statuses, statuses
 
+    # Oversized requests are refused.
+    large = b"x" * 5_000_000
+    large_header = valid[:-2] + b"X: " + large + b"\r\n\r\n"
+    assert status_of(large_header) in (b"431", b"")
+    large_body = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9000000000\r\n\r\n" + large
+    assert status_of(large_body) in (b"405", b"")
+
+    # Idle and slow clients block neither the server nor the mirror.
     with contextlib.ExitStack() as stack:
         idle = [
             stack.enter_context(socket.create_connection(address, timeout=120)) for _ in range(200)
@@ -439,6 +502,7 @@ def abuse():
 
 
 def is_open(client):
+    """Returns false if the server has closed a client's connection."""
     client.setblocking(False)
     try:
         return client.recv(1, socket.MSG_PEEK) != b""

@@ -25,14 +25,18 @@ from monitored import TOKEN, free_port, request, scrape, token_file
 from polling import eventually
 
 TOOLS = ROOT / ".venv/tools"
-MIRRORS, CONFIG, LOG = (pathlib.Path(name) for name in (f"{STORE}-mirrors", "maniac.toml", "log"))
+MIRRORS = pathlib.Path(f"{STORE}-mirrors")
+CONFIG = pathlib.Path("maniac.toml")
+LOG = pathlib.Path("log")
 PORT = free_port()
 URL = f"http://127.0.0.1:{PORT}"
-DATABASE, MIRROR = "[[database]]\nfile = 'app.db'\n", "[[mirror]]\nfile = 'app.db'\n"
+DATABASE = "[[database]]\nfile = 'app.db'\n"
+MIRROR = "[[mirror]]\nfile = 'app.db'\n"
 COUNT = "SELECT count(*) FROM t"
 
 
 def one(sql, *arguments, path="app.db"):
+    """Runs `maniac query`, and returns the only value of its result."""
     ((value,),) = (row.values() for row in maniac_json("query", path, sql, *arguments))
     return value
 
@@ -44,6 +48,7 @@ def application(name="app.db"):
 
 
 def insert(db):
+    """Inserts a row, and returns its ID, which is also the new number of rows."""
     return db.execute("INSERT INTO t(v) VALUES ('more')").lastrowid
 
 
@@ -56,19 +61,19 @@ def configure(text):
 
 
 def logged(text, times=1):
+    """Waits until the service's log has `text` at least `times` times."""
     eventually(lambda: LOG.read_text().count(text) >= times, seconds=60)
 
 
 def children(process):
-    found = set()
+    """Returns the IDs of the processes whose parent is `process`."""
+    parent_line = f"PPid:\t{process.pid}\n".encode()
+    pids = set()
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with contextlib.suppress(OSError):
-            if (
-                f"PPid:\t{process.pid}\n".encode()
-                in pathlib.Path(f"/proc/{pid}/status").read_bytes()
-            ):
-                found.add(int(pid))
-    return found
+            if parent_line in pathlib.Path(f"/proc/{pid}/status").read_bytes():
+                pids.add(int(pid))
+    return pids
 
 
 @contextlib.contextmanager
@@ -85,6 +90,8 @@ def serving(text, *names):
             for name in names:
                 logged(f"mirror {name}: running")
             yield process
+
+            # The service stops cleanly, and leaves no child behind.
             started = children(process)
             process.terminate()
             assert process.wait() == 0
@@ -95,13 +102,15 @@ def serving(text, *names):
 
 
 def formats_and_errors():
+    """`maniac query` prints a table, CSV, JSON and Parquet, and has an exit code for each error."""
     application().execute("""INSERT INTO t VALUES (2, 'a,"b"' || char(10)), (3, ''), (4, NULL)""")
+
     assert maniac("query", "app.db", "FROM t WHERE id = 1; -- one") == "id  v\n1   one\n"
-    assert (
-        maniac("query", "app.db", "--csv", stdin="FROM app.t ORDER BY id DESC")
-        == 'id,v\n4,\n3,""\n2,"a,""b""\n"\n1,one\n'
-    )
+    as_csv = maniac("query", "app.db", "--csv", stdin="FROM app.t ORDER BY id DESC")
+    assert as_csv == 'id,v\n4,\n3,""\n2,"a,""b""\n"\n1,one\n'
     assert maniac("query", STORE, "FROM t LIMIT 0", "--csv") == "id,v\n"
+
+    # These are expressions, with their values in JSON.
     values = {
         "sum(id)": 10,
         "true": True,
@@ -113,17 +122,22 @@ def formats_and_errors():
         "NULL": None,
     }
     values |= {text: text for text in (str(2**100), "1234567890.1234567891")}
-    assert list(
-        maniac_json("query", "app.db", f"SELECT {', '.join(values)} FROM t")[0].values()
-    ) == list(values.values())
+    first_row = maniac_json("query", "app.db", f"SELECT {', '.join(values)} FROM t")[0]
+    assert list(first_row.values()) == list(values.values())
+
+    # Parquet keeps integers that a double cannot hold.
     sums = "SELECT *, sum(id + 9007199254740992) AS s FROM t GROUP BY 1, 2 ORDER BY 1"
     with open("t.parquet", "wb") as file:
         subprocess.run([MANIAC, "query", "app.db", sums, "--parquet"], stdout=file, check=True)
     assert maniac_json("query", "app.db", "FROM 't.parquet'") == maniac_json("sql", "app.db", sums)
-    assert maniac("query", "app.db", "FROM range(300000) ORDER BY 1 DESC", "--csv").split()[
-        :0:-1
-    ] == [*map(str, range(300000))]
+
+    # A long result keeps its order.
+    _header, *numbers = maniac(
+        "query", "app.db", "FROM range(300000) ORDER BY 1 DESC", "--csv"
+    ).split()
+    assert numbers == [str(number) for number in reversed(range(300000))]
     assert maniac_json("query", "app.db", "FROM t LIMIT 0") == []
+
     assert "single SELECT" in maniac("query", "app.db", "DELETE FROM t", code=1)
     assert maniac_json("query", "app.db", "FROM none", code=1)["error"]["kind"] == "sql"
     maniac("query", "none.db", COUNT, code=4)
@@ -135,21 +149,26 @@ def formats_and_errors():
 
 
 def warnings_and_size():
-    db = application(name := 'a "b.db')
+    """A query warns of changed values only in the tables that it reads, and its cache is small."""
+    name = 'a "b.db'
+    db = application(name)
     db.executescript(
         "CREATE TABLE prices(price REAL); INSERT INTO prices VALUES (9.5), (120), ('')"
     )
     db.executescript(
         "".join(f"CREATE TABLE t{n} AS SELECT hex(randomblob(9000)) AS v;" for n in range(20))
     )
-    for sql, answer, is_warned in [("SELECT min(price) FROM prices", "9.5", True)] * 2 + [
-        (COUNT, "1", False)
+
+    # The second query warns too, although its mirror exists already.
+    for sql, answer, is_warned in [
+        ("SELECT min(price) FROM prices", "9.5", True),
+        ("SELECT min(price) FROM prices", "9.5", True),
+        (COUNT, "1", False),
     ]:
         done = subprocess.run([MANIAC, "query", name, sql], capture_output=True, text=True)
-        assert (done.stdout.split()[1:], "prices.price has NULL" in done.stderr) == (
-            [answer],
-            is_warned,
-        ), done
+        assert done.stdout.split()[1:] == [answer], done
+        assert ("prices.price has NULL" in done.stderr) == is_warned, done
+
     # In DuckDB's default blocks of 256 KiB, these tables would take 17 MiB.
     assert os.path.getsize(f"{name}.maniac-mirrors/query-main.duckdb") < 6 << 20
 
@@ -164,32 +183,38 @@ def with_the_newest_shell():
 
 
 def a_silent_shell():
+    """If DuckDB's shell never becomes ready, the query fails with what the shell has printed."""
     application().close()
-    (shell := pathlib.Path("duckdb")).write_text(
-        "#!/bin/sh\necho Accept the licence?\nexec cat 3>&1 >/dev/null"
-    )
+    shell = pathlib.Path("duckdb")
+    shell.write_text("#!/bin/sh\necho Accept the licence?\nexec cat 3>&1 >/dev/null")
     shell.chmod(0o755)
     os.environ["MANIAC_DUCKDB"] = str(shell)
-    assert "is not ready after 20 s: Accept the licence?" in maniac(
-        "query", "app.db", COUNT, code=1
-    )
+
+    error = maniac("query", "app.db", COUNT, code=1)
+
+    assert "is not ready after 20 s: Accept the licence?" in error
 
 
 def the_kept_mirror():
+    """Queries share a private mirror, which resumes, and is rebuilt when it no longer fits."""
     db = application()
     with concurrent.futures.ThreadPoolExecutor() as pool:
         assert list(pool.map(one, [COUNT] * 3)) == [1] * 3
     assert MIRRORS.stat().st_mode & 0o777 == 0o700
+
     maniac("branch", "app.db", "dev/1")
-    assert insert(db) == 2 and one("SELECT transactions FROM maniac_status()") == 1, "it resumes"
-    assert (one(COUNT, "-b", "dev/1"), one(f"FROM maniac_query_at('app', '{COUNT}', at := 1)")) == (
-        1,
-        1,
-    )
+    assert insert(db) == 2
+    assert one("SELECT transactions FROM maniac_status()") == 1, "it resumes"
+    assert one(COUNT, "-b", "dev/1") == 1
+    assert one(f"FROM maniac_query_at('app', '{COUNT}', at := 1)") == 1
+
     shutil.rmtree(STORE)
     assert insert(db) == one(COUNT), "another store"
+
     (MIRRORS / "query-main.duckdb").write_text("no database")
     assert insert(db) == one(COUNT)
+
+    # The rows of an encrypted store are not kept in a mirror.
     application("secret.db").close()
     pathlib.Path("key").write_bytes(os.urandom(32))
     assert one(COUNT, "--keyfile", "key", path="secret.db") == 1
@@ -197,51 +222,65 @@ def the_kept_mirror():
 
 
 def without_duckdb():
+    """Without DuckDB, the errors say how to install it, and the capture runs anyway."""
     application().close()
     with mock.patch.dict(os.environ, MANIAC_DUCKDB="/none"), serving(DATABASE + MIRROR):
         assert "pip install duckdb-cli" in maniac("query", "app.db", COUNT, code=1)
         logged("pip install duckdb-cli")
         eventually(lambda: scrape(URL)["capture_up"] == [1])
-        assert scrape(URL)["mirror_up"] == [0] and request(f"{URL}/healthz").status == 503
+        assert scrape(URL)["mirror_up"] == [0]
+        assert request(f"{URL}/healthz").status == 503
 
 
 def crashes_and_reloads():
+    """A served mirror survives a failed query, a killed process and a wrong configuration."""
     db = application()
     text = f"{DATABASE}store = 'elsewhere'\nremote = 'file://{os.getcwd()}/bucket'\n{MIRROR}memory_limit = '64MB'\nconfig = 'app.toml'\n"
-    (views := pathlib.Path("app.toml")).write_text("")
+    views = pathlib.Path("app.toml")
+    views.write_text("")
+
+    def uploaded_rows():
+        return maniac("sql", f"file://{os.getcwd()}/bucket", COUNT).split()[1]
+
     with serving(text, "app") as service:
+        # Queries find the served mirror by the file's path, and by the store's.
         for path in ["app.db", "elsewhere"] * 3:
             assert insert(db) == one(COUNT, path=path)
-        assert one("SELECT current_database()") == "served-app" and not os.path.exists(STORE)
-        assert "Out of Memory" in maniac(
-            "query", "app.db", "SELECT list(range) FROM range(20000000)", code=1
-        )
+        assert one("SELECT current_database()") == "served-app"
+        assert not os.path.exists(STORE)
+        error = maniac("query", "app.db", "SELECT list(range) FROM range(20000000)", code=1)
+        assert "Out of Memory" in error
+
+        # A frozen mirror is unhealthy, but stops no upload. A killed one is restarted.
         (child,) = children(service)
-        assert IS_PORTABLE or pathlib.Path(f"/proc/{child}/oom_score_adj").read_text() == "1000\n"
+        if not IS_PORTABLE:
+            assert pathlib.Path(f"/proc/{child}/oom_score_adj").read_text() == "1000\n"
         os.kill(child, signal.SIGSTOP)
         try:
             rows = insert(db)
-            eventually(
-                lambda: (
-                    maniac("sql", f"file://{os.getcwd()}/bucket", COUNT).split()[1] == str(rows)
-                ),
-                retried=AssertionError,
-            )
+            eventually(lambda: uploaded_rows() == str(rows), retried=AssertionError)
             assert "mirror app" in request(f"{URL}/healthz").text
         finally:
             os.kill(child, signal.SIGKILL)
         logged("SIGKILL")
         logged("mirror app: running", 2)
-        assert one(COUNT) == rows and scrape(URL)["mirror_restarts_total"][0] >= 1
+        assert one(COUNT) == rows
+        assert scrape(URL)["mirror_restarts_total"][0] >= 1
+
+        # A configuration with an unknown key does not restart the mirror.
         before = children(service)
         views.write_text(f"[views.total]\nqery = '{COUNT}'")
         service.send_signal(signal.SIGHUP)
         logged("qery")
         assert children(service) == before
+
+        # A valid one takes effect.
         views.write_text(f"[views.total]\nquery = '{COUNT}'")
         service.send_signal(signal.SIGHUP)
         logged("mirror app: running", 3)
         assert insert(db) == one("FROM total")
+
+        # One that fails in DuckDB is replaced by the previous one.
         views.write_text("[views.total]\nquery = 'SELECT sum(missing) FROM t'")
         service.send_signal(signal.SIGHUP)
         logged("the previous settings stay in effect")
@@ -264,6 +303,7 @@ def the_pace_follows_the_readers():
 
 
 def out_of_memory():
+    """A mirror that runs out of memory stops no capture, and recovers when the rows are deleted."""
     db = application()
     with serving(
         f"{DATABASE}{MIRROR}memory_limit = '16MB'\nsetup = [\"SET temp_directory = ''\"]", "app"
@@ -271,40 +311,52 @@ def out_of_memory():
         db.execute(
             "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 8000) INSERT INTO t(v) SELECT hex(zeroblob(2000)) FROM n"
         )
+
         logged("error: mirror app: unavailable")
         assert scrape(URL)["capture_up"] == [1]
+
         db.execute("DELETE FROM t WHERE id > 2")
-        assert (
-            eventually(lambda: one(COUNT, "--mirror", "app"), retried=AssertionError, interval=0.5)
-            == 2
+
+        count = eventually(
+            lambda: one(COUNT, "--mirror", "app"), retried=AssertionError, interval=0.5
         )
+        assert count == 2
 
 
 def cancellation():
+    """Interrupting the command ends its query in the served mirror, which frees the memory."""
     application().close()
     with serving(DATABASE + MIRROR, "app"):
         memory = "SELECT memory_usage_bytes FROM duckdb_memory() WHERE tag = 'HASH_TABLE'"
         long = "SELECT range % 7 || '', count(sleep_ms(1)) FROM range(10000000) GROUP BY 1"
         with subprocess.Popen([MANIAC, "query", "app.db", long]) as query:
             eventually(lambda: one(memory), interval=0.2)
+
             query.send_signal(signal.SIGINT)
+
             assert query.wait() == 130
         eventually(lambda: not one(memory), interval=0.2)
 
 
 def the_manuals_lake():
-    db, port = application(), free_port()
-    text = "".join(
-        re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guides/query.md").read_text(), re.DOTALL)[:2]
-    )
+    """The manual's configuration serves a native mirror, and a lake with an Iceberg catalog."""
+    db = application()
+    port = free_port()
+    manual = (ROOT / "docs/guides/query.md").read_text()
+    text = "".join(re.findall(r"```toml\n(.*?)```", manual, re.DOTALL)[:2])
+
     with serving(text.replace("8181", str(port)), "app", "archive"):
         assert insert(db) == one(COUNT, "--mirror", "archive") == one(COUNT)
         assert one("SELECT table_name FROM maniac_iceberg('archive')", "--mirror", "archive") == "t"
         assert '"t"' in request(f"http://127.0.0.1:{port}/v1/namespaces/archive/tables").text
+
         metrics = scrape(URL)
-        assert (metrics["mirror_up"], metrics["iceberg_lag_versions"]) == ([1, 1], [0])
+        assert metrics["mirror_up"] == [1, 1]
+        assert metrics["iceberg_lag_versions"] == [0]
         eventually(lambda: len(scrape(URL)["storage_bytes"]) == 3)
         eventually(lambda: len(scrape(URL).get("lake_snapshots", [])) == 1)
+
+        # Another DuckDB can read the lake from any directory.
         attach = f"ATTACH 'ducklake:sqlite:{os.getcwd()}/lake.sqlite' AS lake (READ_ONLY)"
         assert duckdb(load("sqlite_scanner", "ducklake") + attach, "-cmd", ".cd /")(
             "SELECT max(v) FROM lake.archive.t"
@@ -312,11 +364,13 @@ def the_manuals_lake():
 
 
 def tenants():
+    """A pattern of files has one combined mirror, and one of the files also has its own lake."""
     os.mkdir("shops")
-    first, _ = application("shops/a.db"), application("shops/b.db")
-    text = (DATABASE + MIRROR).replace(
-        "app.db", "shops/*.db"
-    ) + "name = 'shops'\ndatabase = 'all.duckdb'\noptions = { combine = true }\n"
+    first = application("shops/a.db")
+    _second = application("shops/b.db")
+    text = (DATABASE + MIRROR).replace("app.db", "shops/*.db")
+    text += "name = 'shops'\ndatabase = 'all.duckdb'\noptions = { combine = true }\n"
+
     with serving(text + "[[mirror]]\nfile = 'shops/a.db'\nlake = 'a.ducklake'", "shops", "a"):
         logged("following", 2)
         assert insert(first) + 1 == one(COUNT, path="shops/*.db")
@@ -324,10 +378,11 @@ def tenants():
 
 
 def settings():
+    """The configuration knows the options of maniac_attach, and checks their types."""
     parameters = duckdb("SELECT 1")(
         "SELECT parameters FROM maniac_functions() WHERE name LIKE 'maniac_attach%'"
     )
-    for name in set(re.findall(r"(\w+) :=", str(parameters))) - {
+    excluded = {
         "schema",
         "lake",
         "database",
@@ -336,14 +391,20 @@ def settings():
         "config",
         "store_dir",
         "base_mirror",
-    }:
+    }
+
+    for name in set(re.findall(r"(\w+) :=", str(parameters))) - excluded:
         configure(f"{DATABASE}{MIRROR}options = {{ {name} = 0.5 }}")
         refusal = maniac("serve", CONFIG, "--check", code=1)
-        assert f"{name}: " in refusal and "no such option" not in refusal, refusal
+        assert f"{name}: " in refusal, refusal
+        assert "no such option" not in refusal, refusal
 
 
 def quack():
-    db, uri = application(), f"quack:127.0.0.1:{(port := free_port())}"
+    """Clients of Quack need the token, can only read the mirror, and cannot stall it."""
+    db = application()
+    port = free_port()
+    uri = f"quack:127.0.0.1:{port}"
     attach = load("httpfs", "quack") + f"ATTACH '{uri}' AS r (TOKEN '{TOKEN}');"
 
     def client(script):
@@ -358,6 +419,8 @@ def quack():
     pathlib.Path("app.toml").write_text(f"[views.total]\nquery = '{COUNT}'")
     with serving(text, "main"):
         assert "Authentication failed" in client(attach.replace(TOKEN, "wrong")).stderr
+
+        # Nothing can write, change a setting, or read outside the mirror.
         refused = [
             "DELETE FROM t",
             "SELECT 1; DELETE FROM t",
@@ -388,23 +451,21 @@ def quack():
             + "\nINSERT INTO r.t VALUES (9, 'x');\n"
             + "".join(f"FROM r.query($${sql}$$);\n" for sql in refused)
         )
-        assert (done.stdout, done.stderr.count("Authorization failed")) == ("", len(refused) + 1), (
-            done
-        )
+        assert done.stdout == "", done
+        assert done.stderr.count("Authorization failed") == len(refused) + 1, done
         pathlib.Path("private.csv").write_text("a\n1\n")
-        assert (
-            "disabled by configuration"
-            in client(attach + "FROM r.query($$FROM 'private.csv'$$)").stderr
-        )
+        done = client(attach + "FROM r.query($$FROM 'private.csv'$$)")
+        assert "disabled by configuration" in done.stderr
+
+        # Clients see changes of the schema.
         db.executescript(
             "ALTER TABLE t ADD COLUMN n INTEGER DEFAULT 5; CREATE TABLE later(x); CREATE VIEW w AS SELECT n FROM t"
         )
         assert insert(db) == one(COUNT) == one("FROM total")
         run = duckdb(attach)
-        assert run("SELECT count(*) FROM r.t; FROM r.query('SELECT sum(n) FROM w, range(2)')") == [
-            "2",
-            "20",
-        ]
+        answers = run("SELECT count(*) FROM r.t; FROM r.query('SELECT sum(n) FROM w, range(2)')")
+        assert answers == ["2", "20"]
+
         # The client stops reading, which leaves a transaction open.
         assert run("FROM r.query('SELECT n FROM t, range(3000000)') LIMIT 1") == ["5"]
         run("SELECT 1;\n.bail off\nFROM r.query('BEGIN')")
@@ -413,6 +474,8 @@ def quack():
             == '"a,",b,c,d\n1,"",,""""\n'
         )
         assert "cannot write Parquet" in maniac("query", "app.db", "FROM t", "--parquet", code=1)
+
+        # The service disconnects that client, and the mirror goes on.
         db.execute("UPDATE t SET n = 6")
         logged("disconnected Quack's clients")
         eventually(lambda: maniac("query", "app.db", "FROM checkpoint()"), retried=AssertionError)

@@ -37,6 +37,7 @@ LOG = pathlib.Path("log")
 
 
 def set_reachable(is_reachable):
+    """Makes BUCKET reachable or not, by redirecting the symbolic link in its path."""
     os.makedirs("real", exist_ok=True)
     os.symlink("real" if is_reachable else "/dev/null", "new-link")
     os.replace("new-link", "link")
@@ -44,6 +45,7 @@ def set_reachable(is_reachable):
 
 @contextlib.contextmanager
 def running(*arguments, code=0, prefix=()):
+    """Runs the command during a with block. It is then terminated, and must exit with `code`."""
     with (
         LOG.open("w") as log,
         subprocess.Popen([*prefix, MANIAC, *arguments], stderr=log) as process,
@@ -57,6 +59,7 @@ def running(*arguments, code=0, prefix=()):
 
 
 def logged(text, count=1):
+    """Waits until the log has `text` at least `count` times."""
     eventually(lambda: LOG.read_text().count(text) >= count)
 
 
@@ -75,6 +78,7 @@ def await_health(text):
 
 
 def insert(number, name="app.db"):
+    """Inserts a row with the ID `number`, and creates the database first if it is missing."""
     with contextlib.closing(connect(name) if os.path.exists(name) else create(name=name)) as db:
         db.execute("INSERT INTO t VALUES (?, 0)", [number])
 
@@ -89,12 +93,14 @@ def remove(pattern):
 
 
 def uploaded(url=BUCKET):
+    """Returns the IDs of the rows that a restore from a bucket brings back."""
     remove("check.db*")
     maniac("restore", url, "check.db")
     return ids("check.db")
 
 
 def a_late_file_and_a_late_bucket():
+    """A capture waits for a missing file and for an unreachable bucket, and then uploads all."""
     set_reachable(True)
     with running("follow", "last.db", "--remote", BUCKET + "2", "--enable-wal"):
         logged("last.db to be created")
@@ -102,11 +108,14 @@ def a_late_file_and_a_late_bucket():
     assert "error" not in LOG.read_text()
     assert uploaded(BUCKET + "2") == [1]
 
+    # A capture that stops before it has reached its bucket exits with an error.
     set_reachable(False)
     insert(1)
     maniac("follow", "app.db", "--remote", BUCKET, "--once", code=1)
     with running("follow", "app.db", "--remote", BUCKET, code=1):
         logged("retrying")
+
+    # One that keeps running records commits during the outage, and uploads them afterwards.
     with running("follow", "app.db", "--remote", BUCKET):
         logged("retrying")
         insert(2)
@@ -119,6 +128,7 @@ def a_late_file_and_a_late_bucket():
 
 
 def a_failed_last_upload():
+    """A failed last upload fails the capture, and a restore then prefers the newer store."""
     set_reachable(True)
     insert(1)
     with running("follow", "app.db", "--remote", BUCKET, code=1):
@@ -130,13 +140,16 @@ def a_failed_last_upload():
                 app.execute("INSERT INTO t VALUES (2, randomblob(20000000))")
             catch_up()
             assert 20e6 < value(db, "SELECT lag_bytes FROM maniac_remote") < 25e6
+
     set_reachable(True)
     remove("app.db app.db-*")
     maniac("restore", BUCKET, "app.db")
+
     assert ids("app.db") == [1, 2], "the store is newer than the bucket"
 
 
 def a_deleted_working_directory():
+    """A capture exits with an error when its working directory is deleted."""
     os.mkdir("gone")
     create(name="gone/app.db").close()
     with subprocess.Popen(
@@ -151,25 +164,32 @@ def a_deleted_working_directory():
 
 
 def patterns():
+    """A pattern follows files as they come and go, except for hidden ones."""
     set_reachable(True)
     config = configure(f'[[database]]\nfile = "runs/**/*"\nremote = "{BUCKET}"')
     with running("serve", config, prefix=["sh", "-c", 'ulimit -Sn 24 && exec "$@"', "-"]):
         await_health("cannot list")
+
         os.makedirs("runs/deep")
         for number, name in enumerate(["a.db", "deep/b c.db", "gone.db", ".hidden.db"]):
             insert(number, f"runs/{name}")
         logged("following", 3)
+
         remove("runs/gone.db runs/gone.db-*")
         eventually(lambda: scrape(dashboard_url())["store_up"] == [1, 1])
         await_health("ok\n")
+
         insert(3, "runs/last.db")
+
     assert sorted(os.listdir("real/bucket")) == ["a.db", "deep", "gone.db", "last.db"]
-    assert [
-        uploaded(f"{BUCKET}/{name}") for name in ("a.db", "deep/b%20c.db", "gone.db", "last.db")
-    ] == [[0], [1], [2], [3]]
+    assert uploaded(f"{BUCKET}/a.db") == [0]
+    assert uploaded(f"{BUCKET}/deep/b%20c.db") == [1]
+    assert uploaded(f"{BUCKET}/gone.db") == [2]
+    assert uploaded(f"{BUCKET}/last.db") == [3]
 
 
 def reloads():
+    """SIGHUP restarts only the databases whose settings have changed."""
     set_reachable(True)
     kept, changed, removed, added = (f'[[database]]\nfile = "{name}.db"\n' for name in "abcd")
     for name in "abcd":
@@ -177,6 +197,8 @@ def reloads():
     remote = f'remote = "{BUCKET}"\n'
     with running("serve", configure(kept + changed + removed)) as process:
         logged("following", 3)
+
+        # A configuration with a mistake changes nothing.
         mistakes = [
             "[[",
             'retention = "long"',
@@ -188,6 +210,8 @@ def reloads():
             process.send_signal(signal.SIGHUP)
             logged("stays in effect", count)
         assert scrape(dashboard_url())["capture_up"] == [1, 1, 1]
+
+        # A valid one keeps a.db, restarts b.db, stops c.db and starts d.db.
         configure(kept + changed + remote + added)
         process.send_signal(signal.SIGHUP)
         logged("following", 5)
@@ -195,17 +219,20 @@ def reloads():
             lambda: subprocess.run([MANIAC, "status", "c.db"], capture_output=True).returncode == 3
         )
         await_health("ok\n")
+
     assert [LOG.read_text().count(f"following {name}.db") for name in "abcd"] == [1, 2, 1, 1]
     assert uploaded() == [1]
 
 
 def publishers():
+    """A publisher waits for its directory, resumes after a restart, and survives a rotation."""
     pathlib.Path("key").write_bytes(os.urandom(32))
     config = configure(
         '[[database]]\nfile = "app.db"\nkeyfile = "key"\n[[publish]]\nfile = "app.db"\nurl = "sink/events"'
     )
     insert(1)
     events = pathlib.Path("sink/events")
+
     for number in 2, 3:
         with running("serve", config):
             if number == 2:
@@ -213,26 +240,22 @@ def publishers():
                 await_health("publisher ")
                 assert scrape(dashboard_url())["publisher_up"] == [0]
                 os.mkdir("sink")
+
             await_health("ok\n")
             insert(number)
             version = maniac_json("log", "app.db", "--keyfile", "key")[0]["version"]
             eventually(lambda: scrape(dashboard_url())["publisher_version"] == [version])
             values = scrape(dashboard_url())
-            assert values["publisher_lag_seconds"] == [0] and values["publisher_events_total"] > [
-                0
-            ], values
-            assert (
-                json.loads(request(f"{dashboard_url()}/api/overview").text)["publishers"][0][
-                    "version"
-                ]
-                == version
-            )
+            assert values["publisher_lag_seconds"] == [0], values
+            assert values["publisher_events_total"] > [0], values
+            overview = json.loads(request(f"{dashboard_url()}/api/overview").text)
+            assert overview["publishers"][0]["version"] == version
+
     lines = map(json.loads, events.read_text().splitlines())
-    assert [line["key"]["payload"]["id"] for line in lines if line["topic"].endswith(".t")] == [
-        1,
-        2,
-        3,
-    ]
+    published = [line["key"]["payload"]["id"] for line in lines if line["topic"].endswith(".t")]
+    assert published == [1, 2, 3]
+
+    # After a rotation, a new file gets only the new events.
     with running("serve", config):
         await_health("ok\n")
         events.rename("sink/rotated")
@@ -244,6 +267,8 @@ def publishers():
 def only_an_empty_prefix_is_not_found():
     set_reachable(True)
     maniac("restore", BUCKET, "new.db", code=4)
+
+    # Every other reason for a failed restore has another exit code.
     pathlib.Path("empty").touch()
     for key, reason in ("absent", "cannot be read"), ("empty", "is empty"):
         assert reason in maniac("restore", BUCKET, "new.db", "--keyfile", key, code=1)
@@ -252,6 +277,7 @@ def only_an_empty_prefix_is_not_found():
     pathlib.Path("real/bucket/ltx/0").touch()
     assert "other objects" in maniac("restore", BUCKET, "new.db", code=1)
     assert not list(pathlib.Path().glob("*new.db*"))
+
     insert(1)
     for name in "MANIAC_KEYFILE", "MANIAC_KEY":
         os.environ[name] = ""
@@ -259,6 +285,8 @@ def only_an_empty_prefix_is_not_found():
 
 
 def a_store_beside_the_target():
+    """A restore reuses the store beside its target, unless that has another history."""
+
     def upload(number, name):
         insert(number, name)
         maniac("follow", name, "--remote", BUCKET, "--once")
@@ -268,6 +296,8 @@ def a_store_beside_the_target():
     for name in "behind.db", "diverged.db":
         maniac("restore", BUCKET, name)
     upload(2, "app.db")
+
+    # A store with commits that the bucket lacks is left alone, and can be restored from.
     for name in "diverged.db", "unrelated.db":
         insert(9, name)
         maniac("follow", name, "--once")
@@ -275,17 +305,23 @@ def a_store_beside_the_target():
         assert "move the store away" in maniac("restore", BUCKET, name, code=1)
         maniac("restore", f"{name}.maniac", name)
         assert 9 in ids(name)
+
+    # A store that is current, or behind, continues the bucket's history.
     for number, name in (3, "app.db"), (4, "behind.db"):
         remove(f"{name} {name}-*")
         maniac("restore", BUCKET, name)
         upload(number, name)
     assert uploaded() == [1, 2, 3, 4]
+
+    # So does a restore of an earlier version.
     maniac("restore", BUCKET, "past.db", "--at", 1)
     upload(5, "past.db")
     assert uploaded() == [1, 5]
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    """Answers the requests of S3 that a store makes, from the objects of its Server."""
+
     protocol_version = "HTTP/1.1"
 
     def log_message(self, *_):
@@ -307,7 +343,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(b"" if self.command == "HEAD" else body)
 
     def serve(self):
-        server, body = self.server, self.rfile.read(int(self.headers["Content-Length"] or 0))
+        server = self.server
+        body = self.rfile.read(int(self.headers["Content-Length"] or 0))
         server.thawed.wait()
         server.paths.append(self.path)
         if f"={server.key}/" not in self.headers["Authorization"]:
@@ -318,20 +355,27 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.put(body)
         elif "list-type" in self.path:
             self.list_objects()
-        elif (body := server.objects.get(self.path)) is None:
-            self.answer(404)
-        elif wanted := self.headers["Range"]:
-            first, last = wanted.removeprefix("bytes=").split("-")
-            part = range(len(body))[
-                slice(int(first), int(last or len(body)) + 1) if first else slice(-int(last), None)
-            ]
-            self.answer(
-                206,
-                body[part.start : part.stop],
-                [("Content-Range", f"bytes {part[0]}-{part[-1]}/{len(body)}")],
-            )
         else:
+            self.get()
+
+    def get(self):
+        body = self.server.objects.get(self.path)
+        if body is None:
+            self.answer(404)
+            return
+        requested_range = self.headers["Range"]
+        if not requested_range:
             self.answer(200, body)
+            return
+
+        first, last = requested_range.removeprefix("bytes=").split("-")
+        offsets = range(len(body))
+        if first:
+            part = offsets[int(first) : int(last or len(body)) + 1]
+        else:
+            part = offsets[-int(last) :]
+        content_range = f"bytes {part[0]}-{part[-1]}/{len(body)}"
+        self.answer(206, body[part.start : part.stop], [("Content-Range", content_range)])
 
     def list_objects(self):
         prefix = parse_qs(urlsplit(self.path).query).get("prefix", [""])[0]
@@ -346,16 +390,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.answer(200, f"<ListBucketResult>{rows}</ListBucketResult>".encode())
 
     def put(self, body):
-        if self.headers["If-None-Match"] and self.server.resets:
+        must_be_new = self.headers["If-None-Match"]
+        if must_be_new and self.server.resets:
             self.server.resets -= 1
+            # Closing a socket that lingers for no time resets the connection.
             self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             os.close(self.connection.detach())
             self.close_connection = True
-        elif (
-            self.headers["If-None-Match"]
-            and self.path in self.server.objects
-            or self.headers["If-Match"] not in (None, self.etag())
-        ):
+        elif must_be_new and self.path in self.server.objects:
+            self.answer(412)
+        elif self.headers["If-Match"] not in (None, self.etag()):
             self.answer(412)
         else:
             self.server.objects[self.path] = body
@@ -369,11 +413,16 @@ class Server(http.server.ThreadingHTTPServer):
 
     def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.objects, self.paths, self.resets, self.thawed = {}, [], 0, threading.Event()
+        self.objects = {}
+        self.paths = []
+        self.resets = 0
+        self.thawed = threading.Event()
         self.thawed.set()
         self.rotate("first")
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
+
+        # The commands that the test starts will use this server, and no other AWS settings.
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
         endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
@@ -394,12 +443,16 @@ class Server(http.server.ThreadingHTTPServer):
 
 
 def causes_and_remedies():
+    """The error for a missing bucket, a wrong key or an unknown certificate names its remedy."""
     server = Server()
     maniac("restore", S3, "new.db", code=4)
     assert "Create the bucket" in maniac("restore", "s3://absent/app", "new.db", code=1)
+
+    # Connections that are reset are no error.
     insert(1)
     server.resets = 2
     maniac("follow", "app.db", "--remote", S3, "--once")
+
     server.key = "other"
     assert "Correct the credentials" in maniac("restore", S3, "new.db", code=1)
 
@@ -415,21 +468,23 @@ def causes_and_remedies():
 
 
 def a_frozen_server_and_rotated_credentials():
+    """A service reports a server that does not answer, and picks up new credentials by itself."""
     server = Server()
     insert(1)
-    with running(
-        "serve",
-        configure(
-            f'[[database]]\nfile = "app.db"\nremote = "{S3}"\nremote_options = {{ timeout = "1h" }}'
-        ),
-    ):
+    config = configure(
+        f'[[database]]\nfile = "app.db"\nremote = "{S3}"\nremote_options = {{ timeout = "1h" }}'
+    )
+    with running("serve", config):
         await_health("ok\n")
+
         server.thawed.clear()
         insert(2)
         await_health("does not answer")
+
         server.rotate("second")
         server.thawed.set()
         await_health("ok\n")
+
     assert uploaded(S3) == [1, 2]
 
 
@@ -443,19 +498,23 @@ def a_killed_restore_resumes():
         ["cc", "-shared", "-fPIC", "-o", "renames.so", ROOT / "sql-tests/support/renames.c"],
         check=True,
     )
-    command, number, code = ["restore", S3, "volume/app.db", "--if-missing"], 0, None
+
+    command = ["restore", S3, "volume/app.db", "--if-missing"]
+    number = 0
+    code = None
     while code != 0:
         os.mkdir("volume")
         number += 1
         environment = os.environ | {"LD_PRELOAD": "./renames.so", "KILL_AT_RENAME": str(number)}
         code = subprocess.run([MANIAC, *command], env=environment).returncode
         assert code <= 0
+
+        # The second attempt finishes without downloading the log again.
         server.paths.clear()
         maniac(*command)
         assert not [path for path in server.paths if "/log/" in path], (number, server.paths)
-        assert sorted(os.listdir("volume")) == ["app.db", STORE] and ids("volume/app.db") == [1], (
-            number
-        )
+        assert sorted(os.listdir("volume")) == ["app.db", STORE], number
+        assert ids("volume/app.db") == [1], number
         assert maniac_json("follow", "volume/app.db", "--once") == {"version": 1}
         shutil.rmtree("volume")
     assert number > 2

@@ -28,6 +28,8 @@ from monitored import free_port
 from polling import eventually
 
 MINUTES = float(os.environ.get("MANIAC_MINUTES", 60))
+SECONDS_PER_STEP = 2
+STEPS_PER_MINUTE = 60 // SECONDS_PER_STEP
 # A bucket gets one checkpoint an hour, and keeps expired objects for another, so its size repeats
 # each hour from the third hour on. The wall clock therefore runs this many times as fast.
 CLOCK_RATE = 8
@@ -86,9 +88,11 @@ def blog(request):
     ]
     request("POST", "collections", name="posts", fields=fields)
     path = "collections/posts/records"
-    create = lambda: request(
-        "POST", path, body=rng.randbytes(300).hex(), topic=rng.randrange(20), likes=0
-    )["id"]
+
+    def create():
+        body = rng.randbytes(300).hex()
+        return request("POST", path, body=body, topic=rng.randrange(20), likes=0)["id"]
+
     posts = collections.deque(create() for _ in range(500))
     while True:
         yield
@@ -112,9 +116,10 @@ def tracker(request):
 
 def saturate_mirrors(deadline):
     """Updates both files until `deadline`. A query makes the lake write a batch without its usual delay."""
-    connect = lambda file: contextlib.closing(
-        sqlite3.connect(file, timeout=60, isolation_level=None)
-    )
+
+    def connect(file):
+        return contextlib.closing(sqlite3.connect(file, timeout=60, isolation_level=None))
+
     with connect("app.db") as gitea, connect("data.db") as pocketbase:
         while time.monotonic() < deadline:
             for table in "issue", "comment":
@@ -149,6 +154,7 @@ def consume_events(posts):
 
 
 def megabytes(pattern):
+    """Returns the size of all files under the directories that match a pattern."""
     total = 0
     for directory in pathlib.Path().glob(pattern):
         for folder, _, names in os.walk(directory):
@@ -159,6 +165,7 @@ def megabytes(pattern):
 
 
 def measure(processes, s3):
+    """Returns one sample of the figures, whose names have the form "unit: subject"."""
     figures = {}
     for name, pid in processes.items():
         status = dict(
@@ -167,6 +174,7 @@ def measure(processes, s3):
         )
         figures[f"memory in MB: {name}"] = int(status["RssAnon"].split()[0]) / 1e3
         figures[f"descriptors: {name}"] = len(os.listdir(f"/proc/{pid}/fd"))
+
     wal = sum(file.stat().st_size for file in pathlib.Path().glob("*-mirrors/*.wal")) / 1e6
     assert wal < 2 * 64, "a mirror checkpoints DuckDB's write-ahead log at 64 MiB"
     for name, pattern in (
@@ -175,6 +183,7 @@ def measure(processes, s3):
         ("lake", "lake"),
     ):
         figures[f"disk in MB: {name}"] = megabytes(pattern)
+
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket="soak")
     sizes = [item["Size"] for page in pages for item in page.get("Contents", [])]
     return figures | {
@@ -187,17 +196,17 @@ def processes_of(service):
     """Returns the service and its mirrors. One that has been restarted fails the next measurement."""
     tasks = pathlib.Path(f"/proc/{service.pid}/task").iterdir()
     children = [pid for task in tasks for pid in (task / "children").read_text().split()]
-    is_native = lambda pid: (
-        "data.db.maniac-mirrors/" in pathlib.Path(f"/proc/{pid}/cmdline").read_text()
-    )
-    found = {"service": service.pid} | {
-        "native mirror" if is_native(pid) else "lake": pid for pid in children
-    }
-    assert len(found) == 3, children
-    return found
+    processes = {"service": service.pid}
+    for pid in children:
+        command_line = pathlib.Path(f"/proc/{pid}/cmdline").read_text()
+        name = "native mirror" if "data.db.maniac-mirrors/" in command_line else "lake"
+        processes[name] = pid
+    assert len(processes) == 3, children
+    return processes
 
 
 def plot(samples):
+    """Draws the samples to soak.svg, with a chart for each unit."""
     groups = collections.defaultdict(list)
     for name in list(samples[0])[1:]:
         groups[name.split(": ")[0]].append(name)
@@ -221,19 +230,15 @@ def plot(samples):
 def growing(samples):
     """Returns the last two peaks of each figure that has not levelled off."""
     quarter = max(1, len(samples) // 4)
-    peaks = {
-        name: [
-            max(row[name] for row in rows)
-            for rows in (samples[-2 * quarter : -quarter], samples[-quarter:])
-        ]
-        for name in list(samples[0])[1:]
-    }
-    # A request that is in flight has a few descriptors.
-    return {
-        name: pair
-        for name, pair in peaks.items()
-        if pair[1] > MAX_GROWTH * pair[0] + 4 * name.startswith("descriptors")
-    }
+    figures = {}
+    for name in list(samples[0])[1:]:
+        earlier_peak = max(row[name] for row in samples[-2 * quarter : -quarter])
+        last_peak = max(row[name] for row in samples[-quarter:])
+        # A request that is in flight has a few descriptors, so their number may be a little higher.
+        allowance = 4 if name.startswith("descriptors") else 0
+        if last_peak > MAX_GROWTH * earlier_peak + allowance:
+            figures[name] = [earlier_peak, last_peak]
+    return figures
 
 
 def soak():
@@ -253,6 +258,7 @@ def soak():
             stack.callback(process.terminate)
             return process
 
+        # Start the S3 server and the applications, and give them their initial data.
         start(
             os.devnull,
             ROOT / ".venv/bin/python",
@@ -261,11 +267,13 @@ def soak():
         )
         s3 = boto3.client("s3", endpoint_url=S3, region_name="us-east-1")
         eventually(lambda: s3.create_bucket(Bucket="soak"), retried=Exception)
-        posting, tracking = (
-            blog(stack.enter_context(applications.pocketbase())[1]),
-            tracker(stack.enter_context(applications.gitea())[1]),
-        )
-        next(posting), next(tracking)
+        _, request_to_pocketbase = stack.enter_context(applications.pocketbase())
+        _, request_to_gitea = stack.enter_context(applications.gitea())
+        posting = blog(request_to_pocketbase)
+        tracking = tracker(request_to_gitea)
+        next(posting)
+        next(tracking)
+
         service = start("service.log", MANIAC, "serve", "maniac.toml")
         eventually(
             lambda: all(
@@ -273,26 +281,33 @@ def soak():
                 for name in ("data", "archive")
             )
         )
-        processes, began, samples, posts = processes_of(service), time.monotonic(), [], {}
+
+        # Run the load, and take a sample every 15 steps.
+        processes = processes_of(service)
+        began = time.monotonic()
+        samples = []
+        posts = {}
         with open("soak.csv", "w", buffering=1) as table:
-            for step in range(int(MINUTES * 30)):
-                if step < PEAK * MINUTES * 30:
-                    saturate_mirrors(began + 2 * step)
-                time.sleep(max(0, began + 2 * step - time.monotonic()))
-                set_clock(2 * step * (CLOCK_RATE - 1))
+            writer = csv.writer(table)
+            for step in range(int(MINUTES * STEPS_PER_MINUTE)):
+                elapsed = SECONDS_PER_STEP * step
+                if step < PEAK * MINUTES * STEPS_PER_MINUTE:
+                    saturate_mirrors(began + elapsed)
+                time.sleep(max(0, began + elapsed - time.monotonic()))
+                set_clock(elapsed * (CLOCK_RATE - 1))
                 next(posting)
                 if step % 5 == 0:
                     next(tracking)
                 if step % 15 == 0:
                     consume_events(posts)
-                    samples.append(
-                        {"minute": (time.monotonic() - began) / 60} | measure(processes, s3)
-                    )
-                    csv.writer(table).writerows(
-                        [samples[0]] * (step == 0)
-                        + [[round(value, 2) for value in samples[-1].values()]]
-                    )
+                    sample = {"minute": (time.monotonic() - began) / 60} | measure(processes, s3)
+                    samples.append(sample)
+                    if step == 0:
+                        writer.writerow(sample.keys())
+                    writer.writerow([round(value, 2) for value in sample.values()])
         plot(samples)
+
+        # Each copy equals its source, including the one that the events have built.
         report = maniac("verify", "maniac.toml")
         print(report)
         assert report.count(" equal") == 6
@@ -300,11 +315,18 @@ def soak():
             row["id"]: row["likes"]
             for row in maniac_json("sql", "data.db", "SELECT id, likes FROM posts")
         }
-        eventually(lambda: consume_events(posts) or posts == expected, interval=1)
+
+        def events_have_caught_up():
+            consume_events(posts)
+            return posts == expected
+
+        eventually(events_have_caught_up, interval=1)
         service.terminate()
         assert service.wait() == 0
+
     assert "error" not in pathlib.Path("service.log").read_text(), "service.log has errors"
-    if figures := growing(samples):
+    figures = growing(samples)
+    if figures:
         sys.exit(f"These figures still grow: {figures}")
 
 
