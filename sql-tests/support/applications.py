@@ -20,17 +20,13 @@ def web_client():
     """Returns a free address, the headers of requests, and a function that sends one."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         address = "127.0.0.1:%d" % probe.getsockname()[1]
-    headers, opener = (
-        {"Content-Type": "application/json"},
-        urllib.request.build_opener(urllib.request.ProxyHandler({})),
-    )
+    headers = {"Content-Type": "application/json"}
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def request(method, path, **body):
-        with opener.open(
-            urllib.request.Request(
-                f"http://{address}/api/{path}", json.dumps(body).encode(), headers, method=method
-            )
-        ) as answer:
+        url = f"http://{address}/api/{path}"
+        message = urllib.request.Request(url, json.dumps(body).encode(), headers, method=method)
+        with opener.open(message) as answer:
             return json.loads(answer.read() or "null")
 
     return address, headers, request
@@ -38,7 +34,7 @@ def web_client():
 
 @contextlib.contextmanager
 def pocketbase():
-    """Its database is data.db, in WAL mode."""
+    """Runs PocketBase, whose database is data.db, in WAL mode."""
     program = ROOT / ".venv/hosts/pocketbase/bin/pocketbase"
     subprocess.run(
         [program, "superuser", "upsert", "ada@example.com", "a long password", "--dir=."],
@@ -65,7 +61,7 @@ def pocketbase():
 
 @contextlib.contextmanager
 def gitea():
-    """Its database is app.db, with a rollback journal."""
+    """Runs Gitea, whose database is app.db, with a rollback journal."""
     address, headers, request = web_client()
     host, port = address.split(":")
     settings = f"""RUN_USER = {getpass.getuser()}
@@ -83,19 +79,17 @@ def gitea():
         "-c",
         os.path.abspath("app.ini"),
     ]
-    run = lambda arguments: (
-        subprocess.run(
-            [*program, *arguments.split()], check=True, stdout=subprocess.PIPE, text=True
-        ).stdout
-    )
+
+    def run(arguments):
+        command = [*program, *arguments.split()]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
     run("migrate")
     run(
         "admin user create --admin --username ada --random-password --email ada@example.com --must-change-password=false"
     )
-    headers["Authorization"] = (
-        "token "
-        + run("admin user generate-access-token --username ada --scopes all --raw").split()[-1]
-    )
+    token = run("admin user generate-access-token --username ada --scopes all --raw").split()[-1]
+    headers["Authorization"] = f"token {token}"
 
     def is_listening():
         with socket.socket() as probe:

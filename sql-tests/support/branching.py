@@ -6,7 +6,8 @@ import os
 
 from following import connect, value
 
-SEED, SCALE = int(os.environ.get("MANIAC_SEED", 1)), int(os.environ.get("MANIAC_SCALE", 1))
+SEED = int(os.environ.get("MANIAC_SEED", 1))
+SCALE = int(os.environ.get("MANIAC_SCALE", 1))
 
 
 def open_store(name="s", branch="main", parameters=""):
@@ -26,6 +27,7 @@ def rows(db, sql, *parameters):
 
 
 def numbers(count):
+    """Returns a subquery whose column i counts from 1 to `count`."""
     return f"(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {count}) SELECT i FROM s)"
 
 
@@ -45,11 +47,17 @@ def dump(db):
 
 
 def assert_same(db, expected, context=""):
-    found, wanted = dump(db), expected if isinstance(expected, dict) else dump(expected)
-    for name in found.keys() | wanted.keys():
-        one, other = found.get(name), wanted.get(name)
+    """Asserts that a database is sound, and equals another connection or a result of dump()."""
+    actual_dump = dump(db)
+    expected_dump = expected if isinstance(expected, dict) else dump(expected)
+    for name in actual_dump.keys() | expected_dump.keys():
+        one = actual_dump.get(name)
+        other = expected_dump.get(name)
         if isinstance(one, collections.Counter) and isinstance(other, collections.Counter):
-            one, other = one - other, other - one
+            # Leave out the common rows, so that a failure shows only those that differ.
+            common = one & other
+            one = one - common
+            other = other - common
         assert one == other, f"{context}: {name}: {str(one)[:600]} instead of {str(other)[:600]}"
     assert value(db, "PRAGMA integrity_check") == "ok"
 
@@ -59,6 +67,7 @@ def assert_sound(db):
 
 
 def assert_mirrored(run, db, table, column):
+    """Asserts that a table has the same count and sum in the mirror m as in the store."""
     run("CALL maniac_wait('m')")
     query = f"SELECT count(*) || ' ' || sum({column}) FROM "
     assert run(query + f"m.{table}") == [value(db, query + table)]

@@ -23,7 +23,8 @@ from django.urls import path
 extension, database, *ports = sys.argv[1:]
 sqlite_maniac._LIB = pathlib.Path(extension).parent
 if database.endswith(".maniac"):
-    engine, options = "sqlite_maniac.django", {"mode": "rw"}
+    engine = "sqlite_maniac.django"
+    options = {"mode": "rw"}
 else:
     engine = "django.db.backends.sqlite3"
     options = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal_mode = WAL"}
@@ -91,6 +92,7 @@ while True:
         report(f"migrate failed: {str(error)[:45]}")
         time.sleep(0.2)
 connection.close()
+
 for port in ports:
     if os.fork() == 0:
         make_server("127.0.0.1", int(port), application, handler_class=QuietHandler).serve_forever()

@@ -20,7 +20,10 @@ import urllib.request
 from following import MANIAC, connect, maniac, maniac_json
 from polling import eventually
 
-HOME, MINIO, NUMBERS = pathlib.Path.cwd(), os.environ.get("MANIAC_MINIO"), itertools.count()
+HOME = pathlib.Path.cwd()
+MINIO = os.environ.get("MANIAC_MINIO")
+#: Each disk and each instance takes the next number for the names of its files.
+NUMBERS = itertools.count()
 URL = "s3://backups/app" if MINIO else f"file://{HOME}/backups/app"
 #: It commits at its start and at each signal, and prints each value that it has committed.
 APPLICATION = [
@@ -44,15 +47,18 @@ commit()
 
 
 def spawn(command, **arguments):
+    """Starts a process that is killed when this program ends."""
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, **arguments)
     atexit.register(process.kill)
     return process
 
 
 def start_minio():
+    """Starts MinIO with the bucket `backups`, and returns its port."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
-    secret, endpoint = os.urandom(8).hex(), f"http://127.0.0.1:{port}"
+    secret = os.urandom(8).hex()
+    endpoint = f"http://127.0.0.1:{port}"
     os.environ.update(
         MINIO_ROOT_USER="test", MINIO_ROOT_PASSWORD=secret, MINIO_BROWSER="off", MINIO_UPDATE="off"
     )
@@ -62,6 +68,7 @@ def start_minio():
         AWS_REGION="us-east-1",
         AWS_ENDPOINT_URL=endpoint,
     )
+
     os.makedirs("minio/backups")
     spawn(
         [
@@ -80,14 +87,21 @@ def start_minio():
     return port
 
 
-SERVER_PORT = start_minio() if MINIO else os.mkdir("backups")
+if MINIO:
+    SERVER_PORT = start_minio()
+else:
+    SERVER_PORT = None
+    os.mkdir("backups")
 
 
 class Disk:
+    """A machine's directory. It reaches the bucket through a symbolic link, or through a proxy."""
+
     def __init__(self):
         self.path = HOME / f"disk{next(NUMBERS)}"
         self.path.mkdir()
-        self.file, self.environment = self.path / "app.db", {}
+        self.file = self.path / "app.db"
+        self.environment = {}
         self.url = URL if MINIO else f"file://{self.path}/link/app"
         self.set_online(True)
         if MINIO:
@@ -102,18 +116,23 @@ class Disk:
 
     def accept(self, listener):
         while True:
-            threading.Thread(target=self.relay, args=[listener.accept()[0]], daemon=True).start()
+            client, _ = listener.accept()
+            threading.Thread(target=self.relay, args=[client], daemon=True).start()
 
     def relay(self, client):
+        """Copies bytes between a client and MinIO, until one closes or the disk is offline."""
         with (
             contextlib.suppress(OSError),
             client,
             socket.create_connection(("127.0.0.1", SERVER_PORT)) as server,
         ):
             peers = {client: server, server: client}
-            while (
-                data := (source := select.select(peers, [], [])[0][0]).recv(1 << 16)
-            ) and self.is_online:
+            while True:
+                readable, _, _ = select.select(peers, [], [])
+                source = readable[0]
+                data = source.recv(1 << 16)
+                if not data or not self.is_online:
+                    break
                 peers[source].sendall(data)
 
 
@@ -121,8 +140,10 @@ class Instance:
     """A process on a disk. By default, it is `maniac run` with the application."""
 
     def __init__(self, *flags, disk=None, lease="3 seconds", verb="run", command=None):
-        self.disk, number = disk or Disk(), next(NUMBERS)
-        self.output, self.errors = HOME / f"{number}.out", HOME / f"{number}.log"
+        self.disk = disk or Disk()
+        number = next(NUMBERS)
+        self.output = HOME / f"{number}.out"
+        self.errors = HOME / f"{number}.log"
         options = json.dumps({"lease_timeout": lease, "upload_interval": "50 ms"})
         child = ["--", *APPLICATION] if verb == "run" else []
         command = command or [
@@ -146,9 +167,11 @@ class Instance:
             )
 
     def commits(self):
+        """Returns the values that the application has committed so far."""
         return set(self.output.read_text().split())
 
     def until(self, condition):
+        """Waits for a condition, and fails at once if the process ends before it holds."""
         eventually(lambda: self.process.poll() is not None or condition())
         assert condition(), (self.errors, self.process.returncode, self.errors.read_text())
         return self
@@ -181,4 +204,5 @@ def restored(url=URL, *arguments):
 
 
 def histories(kind="diverged"):
+    """Returns the URLs of the bucket's histories of one kind."""
     return [history["url"] for history in maniac_json("histories", URL) if history["kind"] == kind]

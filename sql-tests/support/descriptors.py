@@ -11,11 +11,11 @@ def open_paths(process="self", writable=False):
     for descriptor in pathlib.Path(f"/proc/{process}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
             path = os.readlink(descriptor)
-            # The second read detects a number that has been reused for another file.
-            if (
-                not writable
-                or descriptor.lstat().st_mode & 0o200
-                and os.readlink(descriptor) == path
-            ):
+            if not writable:
+                paths.append(path)
+                continue
+            is_writable = descriptor.lstat().st_mode & 0o200
+            # Read the link again, because the number may have been reused for another file.
+            if is_writable and os.readlink(descriptor) == path:
                 paths.append(path)
     return paths

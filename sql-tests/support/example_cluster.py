@@ -16,7 +16,8 @@ from following import MANIAC, ROOT, connect, value
 from lake_catalog import TOOLS, DuckDB, Postgres, SqlError
 from polling import eventually
 
-EXAMPLE, NAMES = ROOT / "clients/examples/cluster", "abc"
+EXAMPLE = ROOT / "clients/examples/cluster"
+NAMES = "abc"
 #: The parameter with which a connection reads a node that may be behind.
 LOCAL = "&maniac_read=local"
 
@@ -34,8 +35,11 @@ class Cluster:
     """Without a `Network`, the members use ports of the loopback interface."""
 
     def __init__(self, network=None, settings="", election_timeout="400 ms"):
-        self.network, self.settings, self.processes = network, settings, {}
-        self.catalog, self.election_timeout = None, election_timeout
+        self.network = network
+        self.settings = settings
+        self.processes = {}
+        self.catalog = None
+        self.election_timeout = election_timeout
         self.addresses = {
             name: f"{network.host(name)}:5001" if network else f"127.0.0.1:{reserve_port()}"
             for name in NAMES
@@ -48,33 +52,40 @@ class Cluster:
 
     def close(self):
         for name, process in self.processes.items():
-            process.kill(), process.wait()
+            process.kill()
+            process.wait()
             print(f"{name}:", *self.log(name).splitlines()[-8:], sep="\n  ", file=sys.stderr)
 
     def renew(self):
+        """Issues certificates for the members' addresses, with the example's script."""
         names = ",".join(f"IP:{address.split(':')[0]}" for address in self.addresses.values())
         subprocess.run([EXAMPLE / "certificates.sh", names], check=True, capture_output=True)
 
+    def _configuration(self, name):
+        """Returns the example's configuration of a machine, with the test's addresses and paths."""
+        text = (EXAMPLE / ("node.toml" if name in self.addresses else "lake.toml")).read_text()
+        changes = {
+            f"10.77.0.{host}:5001": address
+            for host, address in enumerate(self.addresses.values(), 11)
+        }
+        changes |= {
+            "port = 9100": f"port = {self.dashboards[name]}",
+            "[database.cluster]": f'[database.cluster]\nelection_timeout = "{self.election_timeout}"',
+            "# remote =": f"{self.settings}\n#",
+        }
+        if name == "lake":
+            changes["postgres:host=10.77.0.15 dbname=lake user=maniac"] = self.catalog
+        changes |= {"/var/lib/maniac": os.path.abspath(name), "/etc/maniac": os.getcwd()}
+        for old, new in changes.items():
+            text = text.replace(old, new)
+        return text
+
     def start(self, names=NAMES):
         for name in names:
-            text = (EXAMPLE / ("node.toml" if name in self.addresses else "lake.toml")).read_text()
-            changes = {
-                f"10.77.0.{host}:5001": address
-                for host, address in enumerate(self.addresses.values(), 11)
-            }
-            changes |= {
-                "port = 9100": f"port = {self.dashboards[name]}",
-                "[database.cluster]": f'[database.cluster]\nelection_timeout = "{self.election_timeout}"',
-                "# remote =": f"{self.settings}\n#",
-            }
-            if name == "lake":
-                self.catalog = self.catalog or Postgres().catalog
-                changes["postgres:host=10.77.0.15 dbname=lake user=maniac"] = self.catalog
-            for old, new in (
-                changes | {"/var/lib/maniac": os.path.abspath(name), "/etc/maniac": os.getcwd()}
-            ).items():
-                text = text.replace(old, new)
-            pathlib.Path(f"{name}.toml").write_text(text)
+            if name == "lake" and not self.catalog:
+                self.catalog = Postgres().catalog
+            pathlib.Path(f"{name}.toml").write_text(self._configuration(name))
+
             prefix = self.network.prefix(name) if self.network and name in self.addresses else []
             with open(f"{name}.log", "a") as log:
                 environment = {
@@ -93,9 +104,11 @@ class Cluster:
         assert [self.processes[name].wait() for name in names] == [0] * len(names)
 
     def kill(self, name):
-        self.processes[name].kill(), self.processes[name].wait()
+        self.processes[name].kill()
+        self.processes[name].wait()
 
     def wipe(self, name):
+        """Kills a member, and deletes its store."""
         self.kill(name)
         shutil.rmtree(store(name))
 
@@ -111,6 +124,7 @@ class Cluster:
         return response.status, response.read().decode()
 
     def leader(self, names=NAMES):
+        """Waits until one of the members says that it leads, and returns its name."""
         leads = "SELECT 1 FROM maniac_cluster WHERE is_local AND role = 'leader'"
         return eventually(
             lambda: next((name for name in names if query(name, leads, LOCAL)), None),
@@ -123,9 +137,9 @@ class Cluster:
         for name in NAMES:
             eventually(
                 lambda: query(name, voters, LOCAL) == [(3, 3)] and not problem(name),
-                300,
-                0.3,
-                sqlite3.Error,
+                seconds=300,
+                interval=0.3,
+                retried=sqlite3.Error,
             )
         return self
 
@@ -152,6 +166,7 @@ def open_node(name, parameters=""):
 
 
 def query(name, sql, parameters=""):
+    """Runs SQL on a new connection to a member. An error includes maniac_last_error()."""
     with contextlib.closing(open_node(name, parameters)) as db:
         try:
             return db.execute(sql).fetchall()

@@ -18,6 +18,7 @@ MANIAC = DIST / "bin/maniac"
 STORE = "app.db.maniac"
 #: `make test-macos` sets this for a build that has the code paths of macOS.
 IS_PORTABLE = "MANIAC_PORTABLE" in os.environ
+#: A command with this prefix gets no file events.
 WITHOUT_INOTIFY = [
     "unshare",
     "-r",
@@ -46,10 +47,12 @@ def create(*pragmas, name="app.db", journal_mode="wal"):
 
 
 def store(parameters=""):
+    """Returns a connection to the existing store of app.db."""
     return connect(f"{STORE}?vfs=maniac&mode=rw{parameters}")
 
 
 def value(db, sql, *parameters):
+    """Returns the first column of a query's first row."""
     return db.execute(sql, parameters).fetchall()[0][0]
 
 
@@ -60,6 +63,7 @@ def catch_up():
 
 
 def kinds(after=0):
+    """Waits until the store has all commits, and returns the kind of each version after `after`."""
     catch_up()
     with contextlib.closing(store()) as db:
         return [
@@ -68,6 +72,7 @@ def kinds(after=0):
 
 
 def contents(db):
+    """Returns all that a copy must share with its original: schema, rows, size and user_version."""
     schema = db.execute("SELECT type, name, rootpage, sql FROM sqlite_schema").fetchall()
     # The tables of a virtual table's module are compared instead of it.
     tables = [name for kind, name, root, _ in schema if kind == "table" and root]
@@ -76,6 +81,7 @@ def contents(db):
 
 
 def assert_equal_to_file():
+    """Waits until the store has all commits, and asserts that it is sound and equals app.db."""
     catch_up()
     with contextlib.closing(store()) as copy, contextlib.closing(connect()) as original:
         assert contents(copy) == contents(original), "the store differs from the file"
@@ -83,6 +89,7 @@ def assert_equal_to_file():
 
 
 def fails(call, *texts):
+    """Asserts that `call` raises an error of SQLite whose message has all the texts."""
     try:
         call()
     except sqlite3.Error as error:
@@ -114,16 +121,17 @@ class Service:
             text=True,
         )
         self.first_line = self.process.stderr.readline()
-        assert (
-            self.first_line.startswith("maniac: info:") or prefix or arguments[:1] == ("serve",)
-        ), self.first_line
+        is_serve = arguments[:1] == ("serve",)
+        if not prefix and not is_serve:
+            assert self.first_line.startswith("maniac: info:"), self.first_line
 
     def __enter__(self):
         return self
 
     def __exit__(self, error, *_):
         if error or self.process.returncode is not None:
-            return self.kill()
+            self.kill()
+            return
         self.process.terminate()
         assert self.process.wait() == 0, self.process.stderr.read()
 
@@ -133,6 +141,7 @@ class Service:
 
     @contextlib.contextmanager
     def suspended(self):
+        """Keeps the process stopped during a with block."""
         self.process.send_signal(signal.SIGSTOP)
         os.waitpid(self.process.pid, os.WUNTRACED)
         try:
@@ -173,4 +182,5 @@ def duckdb(script, *arguments):
 
 
 def run_case(cases):
+    """Calls the function in `cases` that the program's second argument names."""
     cases[sys.argv[2]]()

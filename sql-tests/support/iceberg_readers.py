@@ -62,12 +62,17 @@ def start_duckdb(lake=LAKE):
     import duckdb
 
     connection = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true"})
-    run = lambda sql: connection.execute(sql).fetchall()
+
+    def run(sql):
+        return connection.execute(sql).fetchall()
+
     run(f"SET enable_progress_bar = false; LOAD '{DIST}/maniac.duckdb_extension'; {lake}")
-    return run, run("CALL maniac_iceberg_serve(port := 0)")[0][0]
+    url = run("CALL maniac_iceberg_serve(port := 0)")[0][0]
+    return run, url
 
 
 def refused(run, sql, *texts):
+    """Asserts that `run` fails for `sql` with a message that has all the texts."""
     try:
         run(sql)
     except Exception as error:
@@ -77,6 +82,7 @@ def refused(run, sql, *texts):
 
 
 def tuples(arrow):
+    """Returns the rows of an Arrow table."""
     return list(zip(*(column.to_pylist() for column in arrow.columns)))
 
 
@@ -90,9 +96,8 @@ class PyIceberg:
         return self.catalog.load_table((mirror, table))
 
     def read(self, mirror, table, where="true"):
-        return tuples(
-            self.table(mirror, table).scan(row_filter=where.replace("DATE ", "")).to_arrow()
-        )
+        scan = self.table(mirror, table).scan(row_filter=where.replace("DATE ", ""))
+        return tuples(scan.to_arrow())
 
 
 class Sail:
@@ -106,14 +111,12 @@ class Sail:
 
         self.server = SparkConnectServer("127.0.0.1", 0)
         self.server.start()
-        self.session = SparkSession.builder.remote(
-            f"sc://127.0.0.1:{self.server.listening_address[1]}"
-        ).getOrCreate()
+        port = self.server.listening_address[1]
+        self.session = SparkSession.builder.remote(f"sc://127.0.0.1:{port}").getOrCreate()
 
     def read(self, mirror, table, where="true"):
-        return tuples(
-            self.session.sql(f"SELECT * FROM ice.`{mirror}`.`{table}` WHERE {where}").toArrow()
-        )
+        result = self.session.sql(f"SELECT * FROM ice.`{mirror}`.`{table}` WHERE {where}")
+        return tuples(result.toArrow())
 
 
 class Spark:
@@ -152,17 +155,15 @@ class Spark:
         self.session = SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
 
     def load(self, mirror, table, metadata=None):
-        return self.session.table(
-            f"ice.`{mirror}`.`{table}`" + (f".{metadata}" if metadata else "")
-        )
+        suffix = f".{metadata}" if metadata else ""
+        return self.session.table(f"ice.`{mirror}`.`{table}`{suffix}")
 
     def read(self, mirror, table, where="true"):
-        found = (
-            self.load(mirror, table).where(where.replace("TIMESTAMP ", "TIMESTAMP_NTZ ")).collect()
-        )
+        condition = where.replace("TIMESTAMP ", "TIMESTAMP_NTZ ")
+        spark_rows = self.load(mirror, table).where(condition).collect()
         return [
             [bytes(value) if isinstance(value, bytearray) else value for value in row]
-            for row in found
+            for row in spark_rows
         ]
 
 
@@ -170,13 +171,13 @@ class SparkOnDirectories(Spark):
     name = f"{Spark.name}, by directory"
 
     def __init__(self, spark, pyiceberg):
-        self.session, self.pyiceberg = spark.session, pyiceberg
+        self.session = spark.session
+        self.pyiceberg = pyiceberg
 
     def load(self, mirror, table, metadata=None):
         directory = self.pyiceberg.table(mirror, table).location()
-        return self.session.read.format("iceberg").load(
-            directory + (f"#{metadata}" if metadata else "")
-        )
+        suffix = f"#{metadata}" if metadata else ""
+        return self.session.read.format("iceberg").load(directory + suffix)
 
 
 class Trino:
@@ -197,9 +198,9 @@ def comparable(value):
 
 
 def assert_rows(found, expected, context):
-    found, expected = (
-        collections.Counter(tuple(map(comparable, row)) for row in all) for all in (found, expected)
-    )
+    """Asserts that two results have the same rows, in any order."""
+    found = collections.Counter(tuple(map(comparable, row)) for row in found)
+    expected = collections.Counter(tuple(map(comparable, row)) for row in expected)
     assert found == expected, (
         f"{context}: {list(found - expected)[:3]} instead of {list(expected - found)[:3]}"
     )
@@ -214,9 +215,8 @@ def assert_snapshot(table, name, snapshot, store="shop"):
     arrow = table.scan(snapshot_id=snapshot.snapshot_id).to_arrow()
     with contextlib.closing(open_store(store, f"&at={version_of(snapshot)}")) as past:
         stored = rows(past, f'SELECT * FROM "{name}"')
-        assert arrow.column_names == [
-            column for (column,) in rows(past, "SELECT name FROM pragma_table_info(?)", name)
-        ], (name, arrow.column_names)
+        columns = rows(past, "SELECT name FROM pragma_table_info(?)", name)
+        assert arrow.column_names == [column for (column,) in columns], (name, arrow.column_names)
         # A column that has been widened to text shows its numbers as text.
         is_text = ["string" in str(field.type) for field in arrow.schema]
         expected = [
@@ -240,9 +240,9 @@ def entries(table):
         for manifest in manifests
         for entry in manifest.fetch_manifest_entry(table.io)
     ]
-    return [file for file in files if file.content == 0], [
-        file for file in files if file.content == 1
-    ]
+    data_files = [file for file in files if file.content == 0]
+    delete_files = [file for file in files if file.content == 1]
+    return data_files, delete_files
 
 
 def copies(table):
@@ -254,10 +254,6 @@ def assert_no_garbage(run):
     """Checks that after a full cleanup the publisher's files are exactly those that are pinned."""
     [(path,)] = run("SELECT data_path FROM ducklake_settings('lake')")
     stored = {file.removeprefix(path) for (file,) in run(f"FROM glob('{path}*.iceberg/**')")}
-    pinned = {
-        file
-        for (file,) in run(
-            "SELECT path FROM __ducklake_metadata_lake.maniac_iceberg_files WHERE is_own = 1"
-        )
-    }
+    query = "SELECT path FROM __ducklake_metadata_lake.maniac_iceberg_files WHERE is_own = 1"
+    pinned = {file for (file,) in run(query)}
     assert stored == pinned, (stored - pinned, pinned - stored)

@@ -36,10 +36,11 @@ def open_store(name="shop"):
 
 def eventually(condition, seconds=90):
     """Returns the first true result of `condition`. Its SQL errors and assertions count as false."""
-    return polling.eventually(condition, seconds, 0.5, (SqlError, AssertionError))
+    return polling.eventually(condition, seconds, interval=0.5, retried=(SqlError, AssertionError))
 
 
 def refused(run, sql, text):
+    """Asserts that `run` fails for `sql` with a message that has `text`."""
     try:
         run(sql)
     except SqlError as error:
@@ -115,17 +116,19 @@ class Proxy:
     """
 
     def __init__(self, server):
-        self.server, self.fault, self.bytes_read = server, lambda statement: None, 0
-        self._listener, self._lock = socket.create_server(("127.0.0.1", 0)), threading.Lock()
+        self.server = server
+        self.fault = lambda statement: None
+        self.bytes_read = 0
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._lock = threading.Lock()
         self.port = self._listener.getsockname()[1]
         self.catalog = catalog_at(self.port)
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self):
         while True:
-            threading.Thread(
-                target=self._serve, args=[self._listener.accept()[0]], daemon=True
-            ).start()
+            client, _ = self._listener.accept()
+            threading.Thread(target=self._serve, args=[client], daemon=True).start()
 
     def _serve(self, client):
         with (
@@ -135,6 +138,7 @@ class Proxy:
         ):
             for end in client, server:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # Both directions share this list, which gets the connection's first fault.
             faults = []
             answers = threading.Thread(
                 target=self._relay_answers, args=[server, client, faults], daemon=True
@@ -148,13 +152,18 @@ class Proxy:
 
     def _relay_requests(self, client, server, faults):
         with client.makefile("rb") as stream:
-            # The startup message has no type byte.
+            # A header is a type byte and a length, but the startup message has no type byte.
             size = 4
             while len(head := stream.read(size)) == size:
-                body, size = stream.read(int.from_bytes(head[-4:], "big") - 4), 5
-                if head[:1] in b"QP" and not faults:
+                body = stream.read(int.from_bytes(head[-4:], "big") - 4)
+                size = 5
+
+                is_statement = head[:1] in b"QP"  # Query or Parse
+                if is_statement and not faults:
                     with self._lock:
-                        faults.extend(filter(None, [self.fault(body.strip(b"\0"))]))
+                        fault = self.fault(body.strip(b"\0"))
+                        if fault:
+                            faults.append(fault)
                 if faults == ["cut"]:
                     return
                 if faults != ["silence"]:
@@ -190,17 +199,19 @@ class DuckDB:
         ]
         self.process = subprocess.Popen(
             command,
-            stdin=-1,
-            stdout=-1,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             env={"MANIAC_LOG": "off", **os.environ},
         )
         atexit.register(self.kill)
-        for extension in [
-            TOOLS / ("sqlite_scanner" if catalog.startswith("sqlite:") else "postgres_scanner"),
-            TOOLS / "ducklake",
-        ] + [DIST / "maniac"] * maniac:
+
+        scanner = "sqlite_scanner" if catalog.startswith("sqlite:") else "postgres_scanner"
+        extensions = [TOOLS / scanner, TOOLS / "ducklake"]
+        if maniac:
+            extensions.append(DIST / "maniac")
+        for extension in extensions:
             self(f"LOAD '{extension}.duckdb_extension'")
         self(f"ATTACH 'ducklake:{catalog}' AS lake ({options})")
 
@@ -212,7 +223,10 @@ class DuckDB:
                 raise EOFError(
                     f"DuckDB has ended with {self.process.wait()} at: {sql}\n{''.join(lines)}"
                 )
-            lines += [line] if line.strip() else []
+            if line.strip():
+                lines.append(line)
+
+        # Each row is a JSON object, so any other line belongs to an error message.
         if not all(line.startswith("{") for line in lines):
             raise SqlError(f"{''.join(lines)}(in: {sql})")
         return [

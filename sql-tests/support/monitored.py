@@ -20,6 +20,7 @@ Reply = collections.namedtuple("Reply", "status text headers")
 
 
 def shop(name="shop"):
+    """Returns a connection to a new store, whose table t has one row."""
     db = connect(f"{name}.maniac?vfs=maniac")
     db.executescript(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER, v TEXT); INSERT INTO t VALUES (1, 1, 'one')"
@@ -28,6 +29,7 @@ def shop(name="shop"):
 
 
 def token_file():
+    """Writes TOKEN to a file, and returns the file's name."""
     pathlib.Path("token").write_text(TOKEN + "\n")
     return "token"
 
@@ -43,6 +45,7 @@ def dashboard(run, arguments=""):
 
 
 def request(url, method="GET", headers=()):
+    """Sends a request, and returns the Reply. For HTTPS, it trusts the certificate in cert.pem."""
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "https":
         connection = http.client.HTTPSConnection(
@@ -76,6 +79,7 @@ def scrape(url):
 
 @contextlib.contextmanager
 def background(*command):
+    """Runs a command without output during a with block, and then kills it."""
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             yield process

@@ -8,7 +8,8 @@ def eventually(condition, seconds=120, interval=0.01, retried=()):
     deadline = time.monotonic() + seconds
     while True:
         try:
-            if result := condition():
+            result = condition()
+            if result:
                 return result
         except retried:
             if time.monotonic() > deadline:

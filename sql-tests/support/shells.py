@@ -14,7 +14,11 @@ class Shell:
 
     def __init__(self, *command):
         self.process = subprocess.Popen(
-            command, stdin=-1, stdout=-1, stderr=subprocess.STDOUT, text=True
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
         )
 
     def __call__(self, sql):

@@ -31,11 +31,10 @@ def generate(db, benchmark, scale):
         subprocess.run(
             [f"{tools}/duckdb", "-unsigned", "-c", script], check=True, stdout=subprocess.DEVNULL
         )
+
         for table in json.load(open(f"{directory}/tables.json")):
-            name, columns = (
-                table["table_name"],
-                [column.replace("BIGINT", "INTEGER") for column in table["columns"]],
-            )
+            name = table["table_name"]
+            columns = [column.replace("BIGINT", "INTEGER") for column in table["columns"]]
             key = [f"PRIMARY KEY ({TPCH_KEYS[name]})"] if benchmark == "tpch" else []
             db.execute(f"CREATE TABLE {name}({', '.join(columns + key)})")
             rows = (
@@ -43,6 +42,7 @@ def generate(db, benchmark, scale):
                 for row in csv.reader(open(f"{directory}/{name}.csv"))
             )
             db.executemany(f"INSERT INTO {name} VALUES ({', '.join('?' * len(columns))})", rows)
+
         return {
             query["query_nr"]: query["query"]
             for query in json.load(open(f"{directory}/queries.json"))

@@ -15,9 +15,12 @@ import struct
 import subprocess
 import time
 
-CLONE_NEWNET, TUNSETIFF, IFF_TUN_NO_PI = 0x40000000, 0x400454CA, 0x1001
+CLONE_NEWNET = 0x40000000
+TUNSETIFF = 0x400454CA
+IFF_TUN_NO_PI = 0x1001
 #: The last byte of each host's address. This program moves to CLIENT, whose links are never impaired.
-MEMBERS, CLIENT = {"a": 11, "b": 12, "c": 13}, 14
+MEMBERS = {"a": 11, "b": 12, "c": 13}
+CLIENT = 14
 #: A link drops the packets that would wait for longer, in seconds.
 MAX_QUEUE = 0.2
 libc = ctypes.CDLL(None)
@@ -25,11 +28,15 @@ libc = ctypes.CDLL(None)
 
 class Network:
     def __init__(self):
-        self.devices, self.namespaces = {}, {}
-        #: In seconds; in bits a second from each member, or 0; and a value of MEMBERS, or 0.
-        self.round_trip, self.rate, self.isolated = (
-            multiprocessing.RawValue("d") for _ in range(3)
-        )
+        self.devices = {}
+        self.namespaces = {}
+        #: This is the time of a round trip between members, in seconds.
+        self.round_trip = multiprocessing.RawValue("d")
+        #: Each member can send this many bits a second. 0 means no limit.
+        self.rate = multiprocessing.RawValue("d")
+        #: This value of MEMBERS is cut off from the other members. 0 means none.
+        self.isolated = multiprocessing.RawValue("d")
+
         for host in *MEMBERS.values(), CLIENT:
             assert libc.unshare(CLONE_NEWNET) == 0, "network namespaces need root"
             self.namespaces[host] = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
@@ -53,27 +60,38 @@ class Network:
         return ["nsenter", f"--net=/proc/{os.getpid()}/fd/{self.namespaces[MEMBERS[name]]}"]
 
     def route(self):
+        """Forwards packets between the hosts for ever, in the router's process."""
         os.nice(-10)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        hosts, free_at, packets = {device: host for host, device in self.devices.items()}, {}, []
+        hosts = {device: host for host, device in self.devices.items()}
+        # For each member, this is the time at which its link will have sent all that waits.
+        free_at = {}
+        # This heap has the packets in flight, by the time of their arrival.
+        packets = []
         while True:
-            for device in select.select(
-                hosts, [], [], max(0, packets[0][0] - time.monotonic()) if packets else None
-            )[0]:
-                packet, source, due = os.read(device, 65536), hosts[device], time.monotonic()
-                if packet[0] >> 4 != 4 or (target := packet[19]) not in self.devices:
+            timeout = max(0, packets[0][0] - time.monotonic()) if packets else None
+            readable, _, _ = select.select(hosts, [], [], timeout)
+            for device in readable:
+                packet = os.read(device, 65536)
+                source = hosts[device]
+                due = time.monotonic()
+                is_ipv4 = packet[0] >> 4 == 4
+                if not is_ipv4:
                     continue
+                target = packet[19]  # This is the last byte of the destination address.
+                if target not in self.devices:
+                    continue
+
                 if CLIENT not in (source, target):
-                    if (
-                        self.isolated.value in (source, target)
-                        or free_at.get(source, 0) > due + MAX_QUEUE
-                    ):
+                    is_partitioned = self.isolated.value in (source, target)
+                    is_queue_full = free_at.get(source, 0) > due + MAX_QUEUE
+                    if is_partitioned or is_queue_full:
                         continue
-                    free_at[source] = max(due, free_at.get(source, 0)) + 8 * len(packet) / (
-                        self.rate.value or 1e12
-                    )
+                    time_to_send = 8 * len(packet) / (self.rate.value or 1e12)
+                    free_at[source] = max(due, free_at.get(source, 0)) + time_to_send
                     due = free_at[source] + self.round_trip.value / 2
                 heapq.heappush(packets, (due, target, packet))
+
             while packets and packets[0][0] <= time.monotonic():
                 _, target, packet = heapq.heappop(packets)
                 with contextlib.suppress(OSError):
