@@ -81,9 +81,9 @@ def load_duckdb(connection: Any) -> None:
 
     Raises `ValueError` unless the database was opened with `allow_unsigned_extensions`.
     """
-    if not connection.execute("SELECT current_setting('allow_unsigned_extensions')").fetchall()[0][
-        0
-    ]:
+    query = "SELECT current_setting('allow_unsigned_extensions')"
+    allows_unsigned = connection.execute(query).fetchall()[0][0]
+    if not allows_unsigned:
         raise ValueError(
             "DuckDB loads only extensions that its makers have signed. Open the database with "
             "duckdb.connect(path, config={'allow_unsigned_extensions': 'true'})."
@@ -93,6 +93,7 @@ def load_duckdb(connection: Any) -> None:
 
 @functools.cache
 def _load_once() -> None:
+    """Loads the extension into a temporary connection, so that all later connections have it."""
     with contextlib.closing(sqlite3.connect(":memory:")) as connection:
         load(connection)
 
@@ -118,7 +119,9 @@ def _store_of(path: StrPath) -> str:
     SQLite in a process can have it, and the caller may use apsw's.
     """
     beside = os.path.realpath(path) + ".maniac"
-    return beside if not os.path.isdir(path) and os.path.isdir(beside) else os.fspath(path)
+    if not os.path.isdir(path) and os.path.isdir(beside):
+        return beside
+    return os.fspath(path)
 
 
 def uri(
@@ -131,7 +134,7 @@ def uri(
 ) -> str:
     """Returns the URI of a store, for `ATTACH` or another driver. The arguments are those of `connect`."""
     version = at.isoformat() if isinstance(at, datetime.datetime) else at
-    given = {
+    parameters = {
         "vfs": "maniac",
         "quiet": 1,
         "branch": branch,
@@ -139,14 +142,15 @@ def uri(
         "keyfile": keyfile,
         "mode": mode,
     }
+
     store = _store_of(path)
-    if store != os.fspath(path) and (
-        os.path.isfile(path) or os.path.exists(os.path.join(store, "SOURCE"))
-    ):
-        given["follow"] = os.fsencode(os.path.abspath(path))
-    query = urllib.parse.urlencode(
-        {k: v for k, v in given.items() if v is not None}, quote_via=urllib.parse.quote
-    )
+    is_beside_path = store != os.fspath(path)
+    # If the followed file is missing, the store's SOURCE file still shows that it follows one.
+    if is_beside_path and (os.path.isfile(path) or os.path.exists(os.path.join(store, "SOURCE"))):
+        parameters["follow"] = os.fsencode(os.path.abspath(path))
+
+    given = {name: value for name, value in parameters.items() if value is not None}
+    query = urllib.parse.urlencode(given, quote_via=urllib.parse.quote)
     return f"file:{urllib.parse.quote(os.fsencode(store), safe='')}?{query}"
 
 
@@ -174,9 +178,8 @@ def connect(
     """
     _choose_factory(path, analytics, options)
     with _opening():
-        connection = sqlite3.connect(
-            uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode), uri=True, **options
-        )
+        store_uri = uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode)
+        connection = sqlite3.connect(store_uri, uri=True, **options)
     return _with_mirror(connection, path, analytics, at, keyfile)
 
 
@@ -184,12 +187,12 @@ def _choose_factory(path: StrPath, analytics: Any, options: dict[str, Any]) -> N
     """Adds routing to the options of `sqlite3.connect`, if `analytics` asks for it."""
     if analytics not in (False, True, "external"):
         raise ValueError(f"analytics must be True, False or 'external', not {analytics!r}")
-    if analytics and "://" in os.fspath(path):
+    if not analytics:
+        return
+    if "://" in os.fspath(path):
         raise ValueError(f"analytics needs a local store: restore {path} first")
-    if analytics:
-        options["factory"] = with_routing(
-            options.get("factory", sqlite3.Connection), RoutedConnection
-        )
+    factory = options.get("factory", sqlite3.Connection)
+    options["factory"] = with_routing(factory, RoutedConnection)
 
 
 def _with_mirror(
@@ -238,15 +241,9 @@ def changes(
             query = "SELECT version, time, table_name, op, key, old, new FROM maniac_changes(?, ?)"
             for version, when, table, op, *values in cursor.execute(query, [after, head]):
                 key, old, new = (None if text is None else json.loads(text) for text in values)
-                yield Change(
-                    version,
-                    datetime.datetime.fromisoformat(when.replace("Z", "+00:00")),
-                    table,
-                    op,
-                    key,
-                    old,
-                    new,
-                )
+                # Before Python 3.11, fromisoformat() rejects "Z", so write the offset instead.
+                commit_time = datetime.datetime.fromisoformat(when.replace("Z", "+00:00"))
+                yield Change(version, commit_time, table, op, key, old, new)
             after = head
         if not follow:
             return

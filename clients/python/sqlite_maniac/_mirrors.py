@@ -17,9 +17,12 @@ _IDLE_SECONDS = 300
 
 @dataclasses.dataclass
 class _Mirror:
+    """An in-memory DuckDB database that mirrors one branch."""
+
     database: Any
     #: For each connection, an object that lives until the connection closes.
     leases: weakref.WeakSet[Lease] = dataclasses.field(default_factory=weakref.WeakSet)
+    #: Whether a connection has held a lease since `_expire` last looked.
     was_used: bool = True
 
 
@@ -28,7 +31,9 @@ class Lease:
 
 
 _lock = threading.Lock()
+#: The mirrors of this process, by the store's real path and the branch.
 _mirrors: dict[tuple[str, str], _Mirror] = {}
+#: The mirrors from before a fork. They stay referenced, so that this process never closes them.
 _inherited: list[_Mirror] = []
 
 
@@ -39,13 +44,19 @@ def acquire(
     with _lock:
         query = "SELECT maniac_route('SELECT 1'), maniac_branch()"
         ((route, branch),) = sqlite3.Cursor(connection).execute(query).fetchall()
-        key, lease = (os.path.realpath(store), os.fsdecode(branch)), Lease()
-        if json.loads(route)["tier"] is None:
-            # An earlier mirror under this key belongs to a store or a branch that was replaced.
+        key = (os.path.realpath(store), os.fsdecode(branch))
+        lease = Lease()
+
+        has_mirror = json.loads(route)["tier"] is not None
+        if not has_mirror:
+            # An earlier mirror under this key belongs to a store or a branch that was replaced,
+            # so overwrite it.
             _mirrors[key] = _Mirror(_attach(*key, keyfile, extension))
             threading.Thread(
                 target=_expire, args=[key, id(_mirrors[key])], name="maniac mirror", daemon=True
             ).start()
+
+        # The mirror of another process is not in this dictionary, and takes no lease.
         if key in _mirrors:
             _mirrors[key].leases.add(lease)
             _mirrors[key].was_used = True
@@ -53,6 +64,7 @@ def acquire(
 
 
 def _attach(store: str, branch: str, keyfile: str | None, extension: str) -> Any:
+    """Returns a new in-memory DuckDB database with a routed mirror of a branch."""
     try:
         import duckdb
     except ImportError as error:
@@ -60,6 +72,7 @@ def _attach(store: str, branch: str, keyfile: str | None, extension: str) -> Any
             "analytics=True runs a mirror in DuckDB. Install it with `pip install duckdb`, or pass "
             "analytics='external' to use only the mirror of another process."
         ) from error
+
     # Without a temporary directory, DuckDB never writes the rows of an encrypted store to disk.
     database = duckdb.connect(config={"allow_unsigned_extensions": "true", "temp_directory": ""})
     try:
@@ -75,13 +88,18 @@ def _attach(store: str, branch: str, keyfile: str | None, extension: str) -> Any
 
 
 def _expire(key: tuple[str, str], identity: int) -> None:
+    """Closes a mirror once it has been idle for an interval, and stops if it has been replaced.
+
+    This takes the mirror's `id`, because a reference would keep a replaced mirror alive.
+    """
     while True:
         time.sleep(_IDLE_SECONDS)
         with _lock:
             if id(_mirrors.get(key)) != identity:
                 return
             if not _mirrors[key].was_used:
-                return _mirrors.pop(key).database.close()
+                _mirrors.pop(key).database.close()
+                return
             _mirrors[key].was_used = bool(_mirrors[key].leases)
 
 

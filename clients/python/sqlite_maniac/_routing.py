@@ -11,10 +11,14 @@ from typing import Any
 _BYPASS_SECONDS = 1.0
 _MAX_BYPASSED = 1000
 
-_cursor, _execute = sqlite3.Connection.cursor, sqlite3.Cursor.execute
+# These are the base classes' methods, which do not route.
+_cursor = sqlite3.Connection.cursor
+_execute = sqlite3.Cursor.execute
 
 
 class RoutedCursor(sqlite3.Cursor):
+    """A cursor that lets the router rewrite each statement before it runs."""
+
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
         connection = self.connection
         if connection._bypassed.get(sql, 0.0) > monotonic():
@@ -23,41 +27,46 @@ class RoutedCursor(sqlite3.Cursor):
         try:
             return _execute(self, rewritten, parameters)
         except sqlite3.OperationalError as error:
-            # Another connection may have changed the schema since the query was rewritten.
+            # Another connection may have changed the schema since the query was rewritten. In that
+            # case, run the original query.
             if rewritten == sql or "maniac: stale: " not in str(error):
                 raise
         return _execute(self, sql, parameters)
 
 
 class RoutedConnection(sqlite3.Connection):
+    """A connection whose cursors run large queries in a mirror."""
+
     _has_authorizer = False
     #: Keeps the mirror running that this process has started for the connection.
     _lease: object = None
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
+        #: For each statement that stays in SQLite, the time until which it bypasses the router.
         self._bypassed: dict[str, float] = {}
         super().__init__(*arguments, **options)
-        known = self._known_functions = set[str]()
-        super().create_function("_maniac_known_functions", 0, lambda: " ".join(known))
+        # The function refers only to the set, so that it does not keep the connection alive.
+        known_functions = set[str]()
+        self._known_functions = known_functions
+        super().create_function("_maniac_known_functions", 0, lambda: " ".join(known_functions))
 
     def create_function(self, name: str, narg: int, func: Any, **options: Any) -> None:
         """Notes peewee's functions for the router, because their names do not identify them."""
         super().create_function(name, narg, func, **options)
         self._known_functions.discard(f"peewee.{name.lower()}")
-        if (getattr(func, "__module__", None), getattr(func, "__name__", None)) == (
-            "peewee",
-            f"_sqlite_{name}",
-        ):
+        module = getattr(func, "__module__", None)
+        python_name = getattr(func, "__name__", None)
+        if module == "peewee" and python_name == f"_sqlite_{name}":
             self._known_functions.add(f"peewee.{name}")
 
     def cursor(self, factory: Any = RoutedCursor) -> Any:
-        return _cursor(
-            self, with_routing(factory, RoutedCursor) if isinstance(factory, type) else factory
-        )
+        if isinstance(factory, type):
+            factory = with_routing(factory, RoutedCursor)
+        return _cursor(self, factory)
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
         cursor = _cursor(self, RoutedCursor)
-        # Point reads save a call by this second check.
+        # The cursor makes this check too. Making it here saves each point read a Python call.
         if self._bypassed.get(sql, 0.0) > monotonic():
             return _execute(cursor, sql, parameters)
         return cursor.execute(sql, parameters)
@@ -72,6 +81,7 @@ class RoutedConnection(sqlite3.Connection):
         self._lease = None
 
     def _rewrite(self, sql: str) -> str:
+        """Returns the statement that the router wants to run in place of `sql`, or `sql` itself."""
         if self._has_authorizer or not isinstance(sql, str) or "\0" in sql:
             return sql
         # A plain cursor and a blob are independent of the row factory and the text factory.
@@ -80,6 +90,8 @@ class RoutedConnection(sqlite3.Connection):
         if rewritten is not None:
             # A UTF-16 database, whose texts have NUL bytes, never rewrites a statement.
             return sql if 0 in rewritten else rewritten.decode()
+
+        # The statement belongs in SQLite, so do not ask the router about it for a while.
         if len(self._bypassed) >= _MAX_BYPASSED:
             self._bypassed.clear()
         self._bypassed[sql] = monotonic() + _BYPASS_SECONDS
@@ -91,4 +103,6 @@ def with_routing(custom: type, routed: type) -> type:
     """Returns a class that has the caller's methods, whose calls of `super()` are routed."""
     if issubclass(routed, custom):
         return routed
-    return custom if issubclass(custom, routed) else type(custom.__name__, (custom, routed), {})
+    if issubclass(custom, routed):
+        return custom
+    return type(custom.__name__, (custom, routed), {})

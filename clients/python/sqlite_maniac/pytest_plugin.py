@@ -43,7 +43,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture(scope="session")
 def maniac_store(pytestconfig: pytest.Config) -> pathlib.Path:
     """The store of the option `maniac_store`. Override this fixture to build a store."""
-    if not (path := pytestconfig.getini("maniac_store")):
+    path = pytestconfig.getini("maniac_store")
+    if not path:
         pytest.fail(
             "Set maniac_store in pytest's configuration, or define a fixture maniac_store.",
             pytrace=False,
@@ -70,9 +71,9 @@ def maniac_db(maniac_branch: Branch) -> Iterator[sqlite3.Connection]:
 
 
 def _drop(main: sqlite3.Connection, name: str) -> None:
-    for (child,) in main.execute(
-        "SELECT name FROM maniac_branches WHERE parent = ?", [name]
-    ).fetchall():
+    """Drops a branch, after its descendants and its tags."""
+    children = main.execute("SELECT name FROM maniac_branches WHERE parent = ?", [name]).fetchall()
+    for (child,) in children:
         _drop(main, child)
     for (tag,) in main.execute("SELECT name FROM maniac_tags WHERE branch = ?", [name]).fetchall():
         main.execute("SELECT maniac_untag(?)", [tag]).fetchall()

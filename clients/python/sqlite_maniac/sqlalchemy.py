@@ -15,7 +15,7 @@ from sqlalchemy.util import asbool
 import sqlite_maniac
 
 _STORE_OPTIONS = ("branch", "at", "keyfile", "mode")
-_OWN_OPTIONS = (*_STORE_OPTIONS, "analytics", "online_migrations")
+_MANIAC_OPTIONS = (*_STORE_OPTIONS, "analytics", "online_migrations")
 _DRIVER_OPTIONS = (
     "timeout",
     "isolation_level",
@@ -38,29 +38,32 @@ class ManiacDialect(SQLiteDialect_pysqlite):
             raise ArgumentError(
                 "A store is a directory: use a URL such as sqlite+maniac:///shop.maniac"
             )
-        if unknown := set(url.query).difference(_OWN_OPTIONS, _DRIVER_OPTIONS):
-            raise ArgumentError(
-                f"Unknown options {sorted(unknown)}; use {', '.join(_OWN_OPTIONS + _DRIVER_OPTIONS)}"
-            )
+        unknown = set(url.query).difference(_MANIAC_OPTIONS, _DRIVER_OPTIONS)
+        if unknown:
+            supported = ", ".join(_MANIAC_OPTIONS + _DRIVER_OPTIONS)
+            raise ArgumentError(f"Unknown options {sorted(unknown)}; use {supported}")
+
         self.online_migrations = asbool(url.query.get("online_migrations", False))
-        # An application may share the URL, and run where Alembic is not installed.
+        # An application may share the URL, and run where Alembic is not installed. So a missing
+        # Alembic is no error.
         if self.online_migrations and importlib.util.find_spec("alembic"):
             from sqlite_maniac._online.alembic import install
 
             install()
-        _, options = super().create_connect_args(url.difference_update_query(_OWN_OPTIONS))
-        if (analytics := url.query.get("analytics")) is not None:
+
+        _, options = super().create_connect_args(url.difference_update_query(_MANIAC_OPTIONS))
+        analytics = url.query.get("analytics")
+        if analytics is not None:
             try:
                 options["analytics"] = analytics if analytics == "external" else asbool(analytics)
             except ValueError:
                 raise ArgumentError(
                     f"analytics must be true, false or external, not {analytics!r}"
                 ) from None
+
         path = url.database if "://" in url.database else os.path.abspath(url.database)
-        return [path], {
-            **options,
-            **{name: url.query[name] for name in _STORE_OPTIONS if name in url.query},
-        }
+        store_options = {name: url.query[name] for name in _STORE_OPTIONS if name in url.query}
+        return [path], {**options, **store_options}
 
     def connect(self, *arguments: Any, **options: Any) -> sqlite3.Connection:
         return sqlite_maniac.connect(*arguments, **options)

@@ -11,6 +11,7 @@ from typing import Any
 
 from .step import Step
 
+#: Code can read these attributes of the connection without making the migration block writers.
 _HARMLESS_ATTRIBUTES = (
     "autocommit",
     "getlimit",
@@ -25,7 +26,8 @@ class _Cursor(sqlite3.Cursor):
 
     def __init__(self, step: Step) -> None:
         super().__init__(step.db)
-        self._step, self._result = step, step.db.cursor()
+        self._step = step
+        self._result = step.db.cursor()
 
     connection = property(lambda self: StepConnection(self._step))
     description = property(lambda self: self._result.description)
@@ -33,6 +35,7 @@ class _Cursor(sqlite3.Cursor):
     lastrowid = property(lambda self: self._result.lastrowid)
 
     def execute(self, sql: str, parameters: Any = ()) -> Any:
+        # Discard the previous result first, so that it is gone even if this statement fails.
         self._result = self._step.db.cursor()
         self._result = self._step.run(sql, parameters, many=False)
         return self
@@ -45,6 +48,8 @@ class _Cursor(sqlite3.Cursor):
     def executescript(self, script: str) -> Any:
         """Unlike the method of `sqlite3`, this does not commit the migration's earlier statements."""
         statement = ""
+        # A semicolon may be inside a literal or a trigger, so join parts until SQLite finds the
+        # statement complete.
         for part in script.split(";"):
             statement += f"{part};"
             if sqlite3.complete_statement(statement):
@@ -54,7 +59,9 @@ class _Cursor(sqlite3.Cursor):
 
     def __next__(self) -> Any:
         row = next(self._result)
-        return self.row_factory(self._result, tuple(row)) if self.row_factory else row
+        if self.row_factory:
+            return self.row_factory(self._result, tuple(row))
+        return row
 
     def fetchone(self) -> Any:
         return next(self, None)
@@ -72,13 +79,16 @@ class _Cursor(sqlite3.Cursor):
 @functools.cache
 def _cursor_class(factory: type) -> type:
     """Puts `_Cursor` below a tool's own class, which may rewrite a statement before it runs."""
-    return _Cursor if factory is sqlite3.Cursor else type(factory.__name__, (factory, _Cursor), {})
+    if factory is sqlite3.Cursor:
+        return _Cursor
+    return type(factory.__name__, (factory, _Cursor), {})
 
 
 class StepConnection:
     """A step with the interface of `sqlite3.Connection`."""
 
     def __init__(self, step: Step) -> None:
+        # An assignment would go through `__setattr__` to the real connection, so bypass it.
         vars(self).update(
             step=step, commit=step.commit, rollback=step.rollback, close=step.db.close
         )
@@ -89,6 +99,7 @@ class StepConnection:
     def __getattr__(self, name: str) -> Any:
         if name in ("execute", "executemany", "executescript"):
             return getattr(self.cursor(), name)
+        # Other attributes may use the database behind the step's back, so bring it up to date.
         if name not in _HARMLESS_ATTRIBUTES and hasattr(self.step.db, name):
             self.step.block(f"its code uses the connection's {name}")
         return getattr(self.step.db, name)

@@ -32,13 +32,13 @@ def install() -> None:
 
 
 def _in_step(method: Any, is_backwards: bool) -> Any:
+    """Wraps a method of the executor, so that it runs in a step if the connection allows that."""
+
     @functools.wraps(method)
     def run(executor: Any, state: Any, migration: Any, *arguments: Any, **options: Any) -> Any:
         connection = executor.connection
-        if (
-            not connection.settings_dict["OPTIONS"].get("online_migrations")
-            or not connection.get_autocommit()
-        ):
+        is_online = connection.settings_dict["OPTIONS"].get("online_migrations")
+        if not is_online or not connection.get_autocommit():
             return method(executor, state, migration, *arguments, **options)
         with _reporting(executor) as report, _step(executor, migration, is_backwards, report):
             return method(executor, state, migration, *arguments, **options)
@@ -49,7 +49,8 @@ def _in_step(method: Any, is_backwards: bool) -> Any:
 @contextlib.contextmanager
 def _reporting(executor: Any) -> Iterator[Any]:
     """Yields a function that adds to the command's line, and delays its "OK" until the commit."""
-    callback, delayed = executor.progress_callback or (lambda *_: None), []
+    callback = executor.progress_callback or (lambda *_: None)
+    delayed = []
     command = getattr(callback, "__self__", None)
 
     def progress(action: str, *arguments: Any) -> None:
@@ -73,19 +74,30 @@ def _reporting(executor: Any) -> Iterator[Any]:
 
 @contextlib.contextmanager
 def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Iterator[None]:
-    connection, db = executor.connection, executor.connection.connection
-    engine = Engine(db, "django", f"{migration}.backwards" if is_backwards else str(migration))
+    """Runs a with block, which applies or unapplies `migration`, as one step."""
+    connection = executor.connection
+    db = connection.connection
+    name = f"{migration}.backwards" if is_backwards else str(migration)
+    engine = Engine(db, "django", name)
     step = Step(db, engine, executor.recorder.Migration._meta.db_table, report)
     step.is_atomic = migration.atomic
     editor = type("SchemaEditor", (_SchemaEditor, connection.SchemaEditorClass), {"step": step})
+
+    def check(branch: str | None) -> None:
+        # Django checks nothing for a migration that it only records, so neither does this.
+        if editor.was_used:
+            _check_constraints(connection, branch)
+
     with contextlib.ExitStack() as stack:
         stack.enter_context(connection.wrap_database_errors)
-        # The engine's own lock covers only this machine.
+        # The engine's own lock covers only this machine, so a cluster needs a second lock.
         if db.execute("SELECT 1 FROM maniac_cluster").fetchall():
             stack.enter_context(excluding_other_commands(connection))
         stack.enter_context(
             engine.exclusively(lambda: _is_applied(executor, migration) == is_backwards)
         )
+
+        # Send the migration's statements and its record to the step.
         stack.enter_context(connection.constraint_checks_disabled())
         stack.callback(step.close)
         stack.enter_context(
@@ -94,31 +106,31 @@ def _step(executor: Any, migration: Any, is_backwards: bool, report: Any) -> Ite
         stack.enter_context(replacing(executor, recorder=_Recorder(connection, step)))
         if migration.atomic:
             stack.enter_context(transaction.atomic(connection.alias))
+
         yield
+
         if connection.needs_rollback:
             raise transaction.TransactionManagementError(
                 f"{migration} has asked for a rollback, and was not applied."
             )
         if not is_backwards:
-            # Django may leave a squashed migration's own row until the end of the command.
+            # Django may leave a squashed migration's own row until the end of the command. Record
+            # it now, so that it commits with the migration.
             executor.recorder.record_applied(migration.app_label, migration.name)
-        # Django checks nothing for a migration that it only records.
-        step.finish(
-            lambda branch: _check_constraints(connection, branch) if editor.was_used else None
-        )
-        # Callbacks of `on_commit` run next.
+        step.finish(check)
+        # The callbacks of `on_commit` run next, so give them the real connection.
         connection.connection = db
 
 
 def _is_applied(executor: Any, migration: Any) -> bool:
+    """Returns true if a migration is recorded, or for a squashed one, all that it replaces."""
     applied = executor.recorder.applied_migrations()
-    return all(
-        tuple(key) in applied
-        for key in migration.replaces or [(migration.app_label, migration.name)]
-    )
+    keys = migration.replaces or [(migration.app_label, migration.name)]
+    return all(tuple(key) in applied for key in keys)
 
 
 def _check_constraints(connection: Any, branch: str | None) -> None:
+    """Checks the foreign keys on `branch`, or on the connection itself if that is None."""
     if branch is None:
         connection.check_constraints()
         return
@@ -149,7 +161,8 @@ class _Recorder(MigrationRecorder):
 
     def __init__(self, connection: Any, step: Step) -> None:
         super().__init__(connection)
-        self._step, self._applied = step, set()
+        self._step = step
+        self._applied = set()
 
     def record_applied(self, app: str, name: str) -> None:
         if (app, name) not in self._applied:
@@ -158,7 +171,7 @@ class _Recorder(MigrationRecorder):
                 super().record_applied(app, name)
 
     def record_unapplied(self, app: str, name: str) -> None:
-        # A query set would delete in a transaction of its own.
+        # A query set would delete in a transaction of its own, so use plain SQL.
         with self._step.deferring(), self.connection.cursor() as cursor:
             cursor.execute(
                 f"DELETE FROM {self.Migration._meta.db_table} WHERE app = %s AND name = %s",

@@ -10,9 +10,12 @@ from typing import Any
 NEEDS_ROWS = "its Python code reads or writes rows"
 _COMMENT = r"--[^\n]*|/\*.*?(?:\*/|\Z)"
 _TOKEN = re.compile(rf"""{_COMMENT}|'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|[?:@$]?\w+|\S""", re.S)
+#: The results of these functions depend on the connection. EXPLAIN names a function as `name(n)`.
 _CONNECTION_FUNCTIONS = ("changes(", "last_insert_rowid(", "maniac_", "total_changes(")
 #: The pragmas of a connection that affect the result of a script.
 SETTINGS = ("foreign_keys", "legacy_alter_table")
+#: The root page of the table `sqlite_master`.
+_SCHEMA_ROOT_PAGE = 1
 
 
 class NeedsDatabase(Exception):
@@ -38,26 +41,22 @@ class Draft:
 
     def __init__(self, db: sqlite3.Connection, bookkeeping: str) -> None:
         self.statements: list[str] = []
-        self._db, self._bookkeeping = db, bookkeeping
-        self._origin = schema, rows = self._read_origin()
+        self._db = db
+        self._bookkeeping = bookkeeping
+        self._origin = self._read_origin()
         attached = {name for _, name, _ in query(db, "PRAGMA database_list")} - {"main", "temp"}
         if attached or query(db, "SELECT 1 FROM sqlite_temp_master"):
             raise NeedsDatabase("the connection has temporary tables or attached databases")
+
         self._copy = sqlite3.connect(":memory:", isolation_level=None)
         self._copy.row_factory = db.row_factory
         self._unusable_functions = _CONNECTION_FUNCTIONS + self._declare_functions()
-        # A virtual table comes first, because it creates its shadow tables.
-        for kind, name, sql in sorted(
-            schema, key=lambda row: not row[2].startswith("CREATE VIRTUAL")
-        ):
-            if not query(
-                self._copy, "SELECT 1 FROM sqlite_master WHERE type = ? AND name = ?", kind, name
-            ):
-                self._create(name, sql)
+        schema, rows = self._origin
+        self._create_schema(schema)
         for row in rows:
-            query(
-                self._copy, f"INSERT INTO {bookkeeping} VALUES ({', '.join('?' * len(row))})", *row
-            )
+            placeholders = ", ".join("?" * len(row))
+            query(self._copy, f"INSERT INTO {bookkeeping} VALUES ({placeholders})", *row)
+
         self._settings = [
             f"PRAGMA {name} = {query(db, f'PRAGMA {name}')[0][0]}" for name in SETTINGS
         ]
@@ -67,7 +66,8 @@ class Draft:
         self._copy.close()
 
     def script(self) -> str:
-        # A statement may end in a comment.
+        """Returns the connection's settings and the statements, as one script."""
+        # A statement may end in a comment, so its semicolon then goes on the next line.
         return "".join(
             sql + ("\n;\n" if "--" in sql else ";\n") for sql in self._settings + self.statements
         )
@@ -81,17 +81,19 @@ class Draft:
             )
 
     def read(self, sql: str, parameters: Any) -> sqlite3.Cursor:
-        """Runs a query that reads nothing but the schema."""
-        for _, opcode, _, root, *_ in self._program(sql, parameters):
-            if opcode in ("OpenWrite", "Clear", "VOpen", "VUpdate") or (
-                opcode in ("OpenRead", "ReopenIdx") and root != 1
-            ):
+        """Runs a query that reads nothing but the schema. Raises `NeedsDatabase` for any other."""
+        for _, opcode, _, root_page, *_ in self._program(sql, parameters):
+            writes_table = opcode in ("OpenWrite", "Clear")
+            uses_virtual_table = opcode in ("VOpen", "VUpdate")
+            reads_table = opcode in ("OpenRead", "ReopenIdx") and root_page != _SCHEMA_ROOT_PAGE
+            if writes_table or uses_virtual_table or reads_table:
                 raise NeedsDatabase(NEEDS_ROWS)
         return self._copy.execute(sql, parameters)
 
     def add(self, sql: str, rows: list[Any]) -> sqlite3.Cursor:
         """Adds a statement once for each row of parameters. After an error, none is added."""
-        cursor, statements = self._copy.cursor(), [self._with_literals(sql, row) for row in rows]
+        cursor = self._copy.cursor()
+        statements = [self._with_literals(sql, row) for row in rows]
         for statement in statements:
             self._program(statement, ())
             cursor.execute(statement)
@@ -101,6 +103,7 @@ class Draft:
         return cursor
 
     def _read_origin(self) -> tuple[list[Any], list[Any]]:
+        """Returns the current schema of `db`, and the rows of its bookkeeping table."""
         schema = query(
             self._db, "SELECT type, name, sql FROM sqlite_master WHERE name NOT GLOB 'sqlite_*'"
         )
@@ -108,22 +111,33 @@ class Draft:
         columns = ", ".join(
             f'+"{row[1]}"' for row in query(self._db, f"PRAGMA table_info({self._bookkeeping})")
         )
-        return schema, query(
-            self._db, f"SELECT {columns} FROM {self._bookkeeping}"
-        ) if columns else []
+        if not columns:
+            return schema, []  # The tool has not created its table yet.
+        return schema, query(self._db, f"SELECT {columns} FROM {self._bookkeeping}")
 
     def _declare_functions(self) -> tuple[str, ...]:
-        """Declares the application's functions and collations, which its schema may mention."""
-        functions, collations = (
-            "SELECT name, narg, builtin FROM pragma_function_list",
-            "SELECT name FROM pragma_collation_list",
-        )
+        """Declares the application's functions and collations, which its schema may mention.
+
+        They are only stubs. Returns the functions' names, in the form of `_CONNECTION_FUNCTIONS`.
+        """
+        collations = "SELECT name FROM pragma_collation_list"
         for (name,) in set(query(self._db, collations)) - set(query(self._copy, collations)):
             self._copy.create_collation(name, lambda *_: 0)
-        own = set(query(self._db, functions)) - set(query(self._copy, functions))
-        for name, arguments, _ in own:
+
+        functions = "SELECT name, narg, builtin FROM pragma_function_list"
+        missing_functions = set(query(self._db, functions)) - set(query(self._copy, functions))
+        for name, arguments, _ in missing_functions:
             self._copy.create_function(name, arguments, lambda *_: None, deterministic=True)
-        return tuple(f"{name.lower()}(" for name, _, _ in own)
+        return tuple(f"{name.lower()}(" for name, _, _ in missing_functions)
+
+    def _create_schema(self, schema: list[Any]) -> None:
+        # A virtual table creates its own shadow tables. So create virtual tables first, and skip
+        # the objects that exist by then.
+        virtual_first = sorted(schema, key=lambda row: not row[2].startswith("CREATE VIRTUAL"))
+        exists = "SELECT 1 FROM sqlite_master WHERE type = ? AND name = ?"
+        for kind, name, sql in virtual_first:
+            if not query(self._copy, exists, kind, name):
+                self._create(name, sql)
 
     def _create(self, name: str, sql: str) -> None:
         try:
@@ -131,7 +145,8 @@ class Draft:
         except sqlite3.OperationalError:
             if not sql.startswith("CREATE VIRTUAL"):
                 raise
-            # Without its module, the table is still listed, and any use of it fails.
+            # The copy lacks the table's module. Write the table into the schema directly, so that
+            # it is still listed, and any use of it fails.
             self._copy.execute("PRAGMA writable_schema = ON")
             query(
                 self._copy,
@@ -145,20 +160,21 @@ class Draft:
     def _program(self, sql: str, parameters: Any) -> list[Any]:
         """Compiles a statement, and checks that it calls only functions that every connection has."""
         cursor = sqlite3.Cursor(self._copy)
-        # The operands include blobs as text.
+        # EXPLAIN shows blob operands as text, which need not be UTF-8, so decode it leniently.
         self._copy.text_factory = lambda text: text.decode(errors="replace")
         program = cursor.execute(f"EXPLAIN {sql}", parameters).fetchall()
         self._copy.text_factory = str
+
         for _, opcode, _, _, _, operand, *_ in program:
-            if opcode in ("Function", "PureFunc") and operand.lower().startswith(
-                self._unusable_functions
-            ):
+            is_call = opcode in ("Function", "PureFunc")
+            if is_call and operand.lower().startswith(self._unusable_functions):
                 raise NeedsDatabase(
                     f"it calls {operand.split('(')[0]}(), which needs the application's connection"
                 )
         return program
 
     def _with_literals(self, sql: str, parameters: Any) -> str:
+        """Replaces each `?` in a statement by a literal, because a script has no parameters."""
         if not parameters:
             return sql
         if isinstance(parameters, Mapping) or _TOKEN.findall(sql).count("?") != len(parameters):
@@ -167,6 +183,7 @@ class Draft:
         return _TOKEN.sub(lambda token: next(literals) if token[0] == "?" else token[0], sql)
 
     def _literal(self, value: Any) -> str:
+        """Returns the SQL literal of a value. Raises `NeedsDatabase` if it is not exact."""
         ((literal,),) = query(self._copy, "SELECT quote(?)", value)
         if query(self._copy, f"SELECT {literal} IS ?", value) != [(1,)]:
             raise NeedsDatabase("a parameter cannot be written as an SQL literal")

@@ -12,7 +12,9 @@ from collections.abc import Callable, Iterator
 
 from .draft import Draft, NeedsDatabase, query
 
+#: An error with one of these texts means that the script needs the application's connection.
 _MISSING_DEFINITIONS = ("unknown function", "no such function", "no such collation")
+#: The stores whose lock an enclosing step already holds.
 _LOCKED_STORES: contextvars.ContextVar[tuple[str, ...]] = contextvars.ContextVar(
     "locked_stores", default=()
 )
@@ -22,9 +24,11 @@ class Engine:
     """The online migration for one step of `tool`."""
 
     def __init__(self, db: sqlite3.Connection, tool: str, step: str) -> None:
-        self._db, self._prefix = db, f"{tool}/"
+        self._db = db
+        self._prefix = f"{tool}/"
         ((self._branch,),) = query(db, "SELECT maniac_branch()")
         # The tool decides whether a step is due, so a fork must not match its parent's migration.
+        # The name therefore includes the branch.
         scope = "" if self._branch == "main" else f"{self._branch}/"
         self.name = self._prefix + scope + step
 
@@ -36,16 +40,16 @@ class Engine:
         """
         store = query(self._db, "PRAGMA database_list")[0][2]
         with contextlib.ExitStack() as stack:
-            # The code of a step may migrate another branch.
+            # The code of a step may migrate another branch. It would wait for its own lock, so do
+            # not take that again.
             if store not in _LOCKED_STORES.get():
                 directory = os.open(store, os.O_RDONLY)
                 stack.callback(os.close, directory)
                 fcntl.flock(directory, fcntl.LOCK_EX)
-                # Closing does not suffice if the step has forked.
+                # A forked child shares the lock and keeps it past our close, so unlock explicitly.
                 stack.callback(fcntl.flock, directory, fcntl.LOCK_UN)
-                stack.callback(
-                    _LOCKED_STORES.reset, _LOCKED_STORES.set((*_LOCKED_STORES.get(), store))
-                )
+                token = _LOCKED_STORES.set((*_LOCKED_STORES.get(), store))
+                stack.callback(_LOCKED_STORES.reset, token)
             if not is_due():
                 raise sqlite3.OperationalError(
                     f"Another command has migrated the database since this one began, so this one did not run {self.name}. "
@@ -73,7 +77,8 @@ class Engine:
                     f"the replay needs the application's connection: {reason}"
                 ) from error
             if reason:
-                # The engine's advice about a held cutover does not apply to a dropped migration.
+                # The engine's advice about a held cutover does not apply to a dropped migration,
+                # so replace the message.
                 error.args = (
                     f"{self.name} was not applied: {reason}. Fix the cause, or migrate without online_migrations.",
                 )
@@ -83,6 +88,7 @@ class Engine:
             raise
 
     def drop(self) -> None:
+        """Drops this step's migration, if it exists."""
         if self.name in self._errors():
             query(self._db, "SELECT maniac_migration_drop(?)", self.name)
 
@@ -92,16 +98,16 @@ class Engine:
             query(self._db, "SELECT maniac_migration_drop(?)", name)
 
     def _start(self, draft: Draft) -> None:
+        """Starts the migration. Raises `NeedsDatabase` if the script cannot run online."""
         try:
             query(self._db, "SELECT maniac_migration_start(?, ?)", self.name, draft.script())
         except sqlite3.Error as error:
-            # A script that has been accepted is listed.
+            # A script that has been accepted is listed, so its error is not a refusal.
             if self.name in self._errors() or not str(error).startswith("maniac: input: "):
                 raise
-            statement, separator, reason = (
-                str(error).removeprefix("maniac: input: ").rpartition(" cannot run online: ")
-            )
-            # Further sentences advise the authors of scripts.
+            message = str(error).removeprefix("maniac: input: ")
+            statement, separator, reason = message.rpartition(" cannot run online: ")
+            # Keep only the reason's first sentence: the others advise the authors of scripts.
             raise NeedsDatabase(statement + separator + reason.split(". ")[0]) from error
 
     def _work_branch(self) -> str:

@@ -57,17 +57,27 @@ class Step:
         self.is_atomic = True
         #: Whether the tool would be in a transaction on an ordinary connection.
         self.has_begun = False
-        self._engine, self._bookkeeping, self._report = engine, bookkeeping, report
+        self._engine = engine
+        self._bookkeeping = bookkeeping
+        self._report = report
         self._draft: Draft | None = None
+        #: Once this is set, every further statement fails.
         self._failure: BaseException | None = None
-        self._is_deferring = self._is_blocking = self._has_written = self._is_split = (
-            self._has_warned
-        ) = False
+        self._is_deferring = False
+        #: Whether the step has begun an ordinary transaction, which blocks other writers.
+        self._is_blocking = False
+        #: Whether a statement that may write has run since the last commit.
+        self._has_written = False
+        #: Whether the migration commits in more than one part.
+        self._is_split = False
+        #: Whether the user has been told that the migration blocks writers.
+        self._has_warned = False
 
     @contextlib.contextmanager
     def deferring(self) -> Iterator[None]:
         """Marks statements whose results the caller does not use, so that they can run later."""
-        before, self._is_deferring = self._is_deferring, True
+        before = self._is_deferring
+        self._is_deferring = True
         try:
             yield
         finally:
@@ -79,15 +89,20 @@ class Step:
         words = words_of(sql)
         if not words:
             return self.db.cursor()
+        # The name of a pragma counts as its verb, so skip PRAGMA and a schema's name.
         if words[0] == "pragma" and len(words) > 1:
-            words = words[3:] if words[2:3] == ["."] else words[1:]
+            has_schema = words[2:3] == ["."]
+            words = words[3:] if has_schema else words[1:]
         verb = words[0]
-        if self._controls_transaction(words):
+
+        if self._run_transaction_control(words):
             return self.db.cursor()
         if verb in _HARMLESS_PRAGMAS or self._keeps_setting(words):
             return self.db.cursor().execute(sql, parameters)
+
         if verb in _OUTSIDE_TRANSACTIONS:
-            if not (self.has_begun if self.is_atomic else self.db.in_transaction):
+            in_transaction = self.has_begun if self.is_atomic else self.db.in_transaction
+            if not in_transaction:
                 self.commit()
             elif verb == "foreign_keys":
                 return self.db.cursor()  # SQLite ignores it in a transaction.
@@ -95,17 +110,23 @@ class Step:
                 self.block(f"it runs {verb.upper()}")
             if verb == "vacuum":
                 self._prepare_to_block("it runs VACUUM")
-        else:
-            self.has_begun |= verb in _ROW_WRITES and self.db.isolation_level is not None
-            parameters = list(parameters) if many and self._is_deferring else parameters
-            result = (
-                None if self.db.in_transaction else self._try_draft(verb, sql, parameters, many)
-            )
-            self._has_written |= verb not in ("select", *_SCHEMA_PRAGMAS)
-            if result:
-                return result
-        cursor = self.db.cursor()
-        return (cursor.executemany if many else cursor.execute)(sql, parameters)
+            return self._run_on_database(sql, parameters, many)
+
+        # On an ordinary connection, `sqlite3` would begin a transaction before this statement.
+        if verb in _ROW_WRITES and self.db.isolation_level is not None:
+            self.has_begun = True
+        # The draft would exhaust an iterator that the database may need again, so make a list.
+        if many and self._is_deferring:
+            parameters = list(parameters)
+
+        result = None
+        if not self.db.in_transaction:
+            result = self._try_draft(verb, sql, parameters, many)
+        if verb not in ("select", *_SCHEMA_PRAGMAS):
+            self._has_written = True
+        if result is not None:
+            return result
+        return self._run_on_database(sql, parameters, many)
 
     def block(self, reason: str) -> None:
         """Brings the database up to date with the draft, for code that is about to use it."""
@@ -121,22 +142,25 @@ class Step:
 
     def commit(self) -> None:
         """Commits a part of the migration, because its code asks for that."""
-        self._is_split |= self._has_written
+        if self._has_written:
+            self._is_split = True
         self.finish()
 
     def finish(self, check: Callable[[str | None], None] = lambda _: None) -> None:
         """Commits. `check` can reject the result, which is on the branch it gets, or else in `db`."""
         self._check_not_failed()
         with self._failing_for_good():
-            if not (
-                self._draft and self._draft.statements and self._try_online(self._draft, check)
-            ):
+            ran_online = False
+            if self._draft and self._draft.statements:
+                ran_online = self._try_online(self._draft, check)
+            if not ran_online:
                 check(None)
                 if self.db.in_transaction:
                     query(self.db, "COMMIT")
         self.close()
 
     def rollback(self) -> None:
+        """Rolls back for the migration's code. An atomic migration that has written then fails."""
         if self.is_atomic and self._has_written and not self._failure:
             self._failure = sqlite3.OperationalError("its code has rolled back its transaction")
         if self.is_atomic or self.db.in_transaction:
@@ -145,11 +169,20 @@ class Step:
     def close(self) -> None:
         """Discards whatever has not been committed."""
         self._discard_draft()
-        self.has_begun = self._is_blocking = self._has_written = False
+        self.has_begun = False
+        self._is_blocking = False
+        self._has_written = False
         if self.db.in_transaction:
             query(self.db, "ROLLBACK")
 
-    def _controls_transaction(self, words: list[str]) -> bool:
+    def _run_on_database(self, sql: str, parameters: Any, many: bool) -> sqlite3.Cursor:
+        cursor = self.db.cursor()
+        if many:
+            return cursor.executemany(sql, parameters)
+        return cursor.execute(sql, parameters)
+
+    def _run_transaction_control(self, words: list[str]) -> bool:
+        """Applies BEGIN, COMMIT or ROLLBACK to the step. Returns false if it was not handled."""
         if words[0] == "begin" and self.is_atomic:
             self.has_begun = True
         elif words[0] in ("commit", "end"):
@@ -164,33 +197,33 @@ class Step:
         """Returns true for a pragma that reads one of `SETTINGS`, or repeats its value."""
         if words[0] not in SETTINGS:
             return False
-        unchanged = (
-            ("1", "on", "yes", "true")
-            if query(self.db, f"PRAGMA {words[0]}")[0][0]
-            else ("0", "off", "no", "false")
-        )
+        is_on = query(self.db, f"PRAGMA {words[0]}")[0][0]
+        unchanged = ("1", "on", "yes", "true") if is_on else ("0", "off", "no", "false")
         return len(words) < 3 or words[2] in unchanged
 
     def _try_draft(self, verb: str, sql: str, parameters: Any, many: bool) -> _Result | None:
-        is_deferred = (self._is_deferring and verb in _ROW_WRITES + _SCHEMA_WRITES) or (
-            self.is_atomic and verb in _SAVEPOINTS
-        )
+        """Returns a statement's result on the draft, or None if it must run on the database.
+
+        In that case, the database is up to date with the draft when this returns.
+        """
+        is_deferred_write = self._is_deferring and verb in _ROW_WRITES + _SCHEMA_WRITES
+        is_deferred_savepoint = self.is_atomic and verb in _SAVEPOINTS
+        is_deferred = is_deferred_write or is_deferred_savepoint
         is_query = verb in ("select", "with", *_SCHEMA_PRAGMAS) and not many
         if is_query and self._has_warned and not self.is_atomic and not self._draft:
             return None
+
         try:
             if not is_deferred and not is_query:
-                raise NeedsDatabase(
-                    NEEDS_ROWS
-                    if verb in _ROW_WRITES
-                    else f"its code runs {verb.upper()} on the connection"
-                )
-            draft = self._draft = self._draft or Draft(self.db, self._bookkeeping)
-            return _Result(
-                draft.read(sql, parameters)
-                if is_query
-                else draft.add(sql, parameters if many else [parameters])
-            )
+                if verb in _ROW_WRITES:
+                    raise NeedsDatabase(NEEDS_ROWS)
+                raise NeedsDatabase(f"its code runs {verb.upper()} on the connection")
+            if self._draft is None:
+                self._draft = Draft(self.db, self._bookkeeping)
+            if is_query:
+                return _Result(self._draft.read(sql, parameters))
+            rows = parameters if many else [parameters]
+            return _Result(self._draft.add(sql, rows))
         except NeedsDatabase as error:
             reason = str(error)
         except sqlite3.Error as error:
@@ -199,22 +232,23 @@ class Step:
         return None
 
     def _try_online(self, draft: Draft, check: Callable[[str], None]) -> bool:
+        """Applies the draft online. If that is refused, replays it and returns false."""
         try:
             self._engine.run(draft, check)
         except NeedsDatabase as refusal:
             self._begin(str(refusal))
             return False
         if self._is_split:
-            # Rolling back one part would leave the migration half applied.
+            # Rolling back one part would leave the migration half applied, so drop the means to.
             self._engine.drop()
-        self._report(
-            logging.INFO,
-            "one part ran online" if self._is_split else f"ran online as {self._engine.name}",
-        )
+            self._report(logging.INFO, "one part ran online")
+        else:
+            self._report(logging.INFO, f"ran online as {self._engine.name}")
         self._has_warned = False
         return True
 
     def _begin(self, reason: str) -> None:
+        """Begins an ordinary transaction, and replays the draft in it."""
         with self._failing_for_good():
             self._prepare_to_block(reason)
             query(self.db, "BEGIN IMMEDIATE")
@@ -226,6 +260,7 @@ class Step:
             self._discard_draft()
 
     def _prepare_to_block(self, reason: str) -> None:
+        """Warns once that writers will be blocked, and drops the tool's online migrations."""
         if not self._has_warned:
             self._has_warned = True
             self._report(logging.WARNING, f"blocks writers: {reason}")
@@ -261,11 +296,9 @@ class _Result:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._rows = iter(cursor.fetchall())
-        self.description, self.rowcount, self.lastrowid = (
-            cursor.description,
-            cursor.rowcount,
-            cursor.lastrowid,
-        )
+        self.description = cursor.description
+        self.rowcount = cursor.rowcount
+        self.lastrowid = cursor.lastrowid
 
     def __next__(self) -> Any:
         return next(self._rows)

@@ -21,11 +21,17 @@ _LOCK_BRANCH = "django-migration-lock"
 @functools.cache
 def install() -> None:
     """Wraps the executor, because no hook of a backend includes the record of a migration."""
-    MigrationExecutor.apply_migration = _guarded(MigrationExecutor.apply_migration, False)
-    MigrationExecutor.unapply_migration = _guarded(MigrationExecutor.unapply_migration, True)
+    MigrationExecutor.apply_migration = _guarded(
+        MigrationExecutor.apply_migration, is_backwards=False
+    )
+    MigrationExecutor.unapply_migration = _guarded(
+        MigrationExecutor.unapply_migration, is_backwards=True
+    )
 
 
 def _guarded(method: Any, is_backwards: bool) -> Any:
+    """Wraps a method of the executor, so that it checks its plan and runs under one lock."""
+
     @functools.wraps(method)
     def run(executor: Any, state: Any, migration: Any, *arguments: Any, **options: Any) -> Any:
         connection = executor.connection
@@ -65,7 +71,7 @@ def excluding_other_commands(connection: Any) -> Iterator[None]:
     with contextlib.closing(connection.copy()) as holder:
         holder.settings_dict["OPTIONS"].update(branch=_LOCK_BRANCH, analytics=False)
         with connection.cursor() as cursor:
-            # A killed command leaves the branch behind, without its lock.
+            # A killed command leaves the branch behind without its lock, so reuse one that exists.
             cursor.execute(
                 "SELECT maniac_branch_create(%s) WHERE %s NOT IN (SELECT name FROM maniac_branches)",
                 [_LOCK_BRANCH, _LOCK_BRANCH],
@@ -86,9 +92,11 @@ def excluding_other_commands(connection: Any) -> Iterator[None]:
 
 
 def _check_plan(executor: Any, migration: Any, is_backwards: bool) -> None:
+    """Raises `OperationalError` if another command has already done what this one plans to do."""
     applied = executor.recorder.applied_migrations()
     for app, name in migration.replaces or [(migration.app_label, migration.name)]:
-        if ((app, name) in applied) != is_backwards:
+        is_applied = (app, name) in applied
+        if is_applied != is_backwards:
             raise OperationalError(
                 f"Another command has migrated the database since this one began, so this one did not run {migration}. "
                 "Run the command again."

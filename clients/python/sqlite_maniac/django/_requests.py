@@ -44,6 +44,7 @@ class RequestReads:
         self._run("PRAGMA maniac_read = 'linearizable'")
         self._request = None
         if request is not None:
+            # This read catches up with the cluster, so the request's other reads need not.
             self._run("SELECT maniac_head()")
             self._run("PRAGMA maniac_read = 'bounded'")
             self._request = request

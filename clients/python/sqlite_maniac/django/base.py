@@ -25,16 +25,19 @@ _NEEDS_PATH = "NAME must be the path of a store, such as BASE_DIR / 'db.maniac'.
 
 
 def _uri(settings: dict[str, Any]) -> str:
+    """Returns the URI of the store that an entry of DATABASES describes."""
     if not settings["NAME"]:
         raise ImproperlyConfigured(_NEEDS_PATH)
     options = {name: value for name, value in settings["OPTIONS"].items() if name in _STORE_OPTIONS}
-    # In a cluster, the next request of a session may reach another node. A bucket has its own default.
-    level = options.pop(
-        "maniac_read", None if "://" in os.fspath(settings["NAME"]) else "linearizable"
-    )
-    return sqlite_maniac.uri(settings["NAME"], **options) + (
-        f"&maniac_read={urllib.parse.quote(level)}" if level else ""
-    )
+
+    # In a cluster, the next request of a session may reach another node, so reads are linearizable
+    # by default. A bucket has its own default.
+    is_bucket = "://" in os.fspath(settings["NAME"])
+    level = options.pop("maniac_read", None if is_bucket else "linearizable")
+    uri = sqlite_maniac.uri(settings["NAME"], **options)
+    if level:
+        uri += f"&maniac_read={urllib.parse.quote(level)}"
+    return uri
 
 
 class DatabaseCreation(creation.DatabaseCreation):
@@ -42,9 +45,8 @@ class DatabaseCreation(creation.DatabaseCreation):
 
     def _get_test_db_name(self) -> str:
         settings = self.connection.settings_dict
-        directory, name = os.path.split(
-            os.path.normpath(settings["NAME"] or f"{self.connection.alias}.maniac")
-        )
+        path = os.path.normpath(settings["NAME"] or f"{self.connection.alias}.maniac")
+        directory, name = os.path.split(path)
         return os.fspath(settings["TEST"]["NAME"] or os.path.join(directory, f"test_{name}"))
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
@@ -59,7 +61,7 @@ class DatabaseCreation(creation.DatabaseCreation):
 
     def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:
         name = self.get_test_db_clone_settings(suffix)["NAME"]
-        # A clone that was kept may lack the newest migrations.
+        # A clone that was kept may lack the newest migrations, so replace it even with `keepdb`.
         self._destroy_test_db(name, verbosity)
         with self.connection.cursor() as cursor:
             cursor.execute("SELECT maniac_backup(%s)", [name])
@@ -88,22 +90,23 @@ class DatabaseClient(client.DatabaseClient):
 
     @classmethod
     def settings_to_cmd_args_env(cls, settings_dict: dict[str, Any], parameters: list[str]) -> Any:
-        load = '.load "{}"'.format(
-            sqlite_maniac.loadable_path().replace("\\", "\\\\").replace('"', '\\"')
-        )
+        extension = sqlite_maniac.loadable_path().replace("\\", "\\\\").replace('"', '\\"')
         uri = _uri(settings_dict).replace("&quiet=1", "")
-        return [
+        command = [
             cls.executable_name,
             "-cmd",
-            load,
+            f'.load "{extension}"',
             "-cmd",
             f".open {uri}",
             ":memory:",
             *parameters,
-        ], None
+        ]
+        return command, None
 
 
 class DatabaseWrapper(base.DatabaseWrapper):
+    """Django's connection to a store."""
+
     display_name = "SQLite with Maniac"
     client_class = DatabaseClient
     creation_class = DatabaseCreation
@@ -117,6 +120,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
             raise ImproperlyConfigured(_NEEDS_PATH)
         # A transaction that reads before it writes could otherwise fail despite the busy timeout.
         self.transaction_mode = getattr(self, "transaction_mode", None) or "IMMEDIATE"
+
+        # `sqlite3.connect` does not know this backend's options, so take them out.
         parameters = {
             name: value for name, value in parameters.items() if name not in _STORE_OPTIONS
         }
@@ -125,21 +130,27 @@ class DatabaseWrapper(base.DatabaseWrapper):
             from sqlite_maniac._online.django import install
 
             install()
-        sqlite_maniac._choose_factory(
-            self.settings_dict["NAME"], parameters.pop("analytics", False), parameters
-        )
+        analytics = parameters.pop("analytics", False)
+        sqlite_maniac._choose_factory(self.settings_dict["NAME"], analytics, parameters)
         return {**parameters, "database": _uri(self.settings_dict)}
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         with sqlite_maniac._opening():
             connection = super().get_new_connection(conn_params)
-        if self.settings_dict["OPTIONS"].get("analytics"):
+
+        path = self.settings_dict["NAME"]
+        options = self.settings_dict["OPTIONS"]
+        analytics = options.get("analytics")
+        if analytics:
             connection.create_function("_maniac_transitions", 1, transitions)
-        has_default_level = "maniac_read" not in self.settings_dict["OPTIONS"]
-        is_local = "://" not in os.fspath(self.settings_dict["NAME"])
+
+        has_default_level = "maniac_read" not in options
+        is_local = "://" not in os.fspath(path)
         self._request_reads = RequestReads(connection) if has_default_level and is_local else None
-        options = map(self.settings_dict["OPTIONS"].get, ["analytics", "at", "keyfile"])
-        return sqlite_maniac._with_mirror(connection, self.settings_dict["NAME"], *options)
+
+        return sqlite_maniac._with_mirror(
+            connection, path, analytics, at=options.get("at"), keyfile=options.get("keyfile")
+        )
 
     def create_cursor(self, name: str | None = None) -> Any:
         if self._request_reads:
