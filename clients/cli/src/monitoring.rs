@@ -324,7 +324,7 @@ pub(crate) fn describe(session: &Session, directory: &Path) -> Result<StoreStatu
     let status = StoreStatus::read(&SessionTables { session, directory });
     signals::check()?;
     match &status.failure {
-        Some(failure) if status.store.is_null() => {
+        Some(failure) if status.store.is_none() => {
             Err(Failure::new(failure.kind.clone(), &failure.message))
         }
         _ => Ok(status),

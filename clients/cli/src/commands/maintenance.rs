@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use maniac_base::Kind;
+use maniac_status::WriteLockRow;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::args::{Gc, Store};
 use crate::context::{Context, Session, source_name, utf8};
@@ -16,60 +19,65 @@ use crate::output::text;
 pub(crate) fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
-    let is_encrypted = Path::new(described.store["path"].as_str().unwrap_or_default())
-        .join("KEY")
-        .exists();
+    let Some(store) = &described.store else {
+        return Err(Failure::new(Kind::Internal, "maniac_store has no row"));
+    };
+    let capture = described.capture.as_ref();
+    let remote = described.remote.as_ref();
+    let is_encrypted = Path::new(&store.path).join("KEY").exists();
     let rebuilt = RebuildReport::read(database.path());
     let mut kept = kept::list(database.path());
-    if let Some(file) = described.capture["file"].as_str() {
-        kept.extend(kept::list(file.as_ref()));
+    if let Some(capture) = capture {
+        kept.extend(kept::list(capture.file.as_ref()));
     }
-    let status = json!({"store": described.store, "capture": described.capture, "remote": described.remote, "cluster": described.cluster, "write_locks": described.write_locks, "encrypted": is_encrypted, "rebuilt": rebuilt, "kept": kept});
+    let status = json!({
+        "store": store,
+        "capture": capture,
+        "remote": remote,
+        "cluster": described.cluster,
+        "write_locks": described.write_locks,
+        "encrypted": is_encrypted,
+        "rebuilt": rebuilt,
+        "kept": kept,
+    });
 
     // Describe the store itself.
-    let field = |table: &str, column: &str| text(&status[table][column]);
-    let megabytes = |columns: &[&str]| {
-        let bytes: f64 = columns
-            .iter()
-            .filter_map(|column| status["store"][column].as_f64())
-            .sum();
-        format!("{:.1} MB", bytes / 1e6)
-    };
-    let oldest = field("store", "oldest_version");
-    let since = field("store", "oldest_time");
-    let has_bucket = source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket
-        || !status["remote"].is_null();
-    let older = if has_bucket && status["store"]["oldest_version"] != 0 {
+    let megabytes = |bytes: i64| format!("{:.1} MB", bytes as f64 / 1e6);
+    let oldest = store.oldest_version;
+    let since = printable(store.oldest_time);
+    let has_bucket =
+        source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket || remote.is_some();
+    let older = if has_bucket && oldest != 0 {
         " locally, and older retained versions are read from the bucket"
     } else {
         ""
     };
     let mut lines = vec![
-        format!("Store:      {}", field("store", "path")),
-        format!("Version:    {} on main", field("store", "version")),
+        format!("Store:      {}", printable(&store.path)),
+        format!("Version:    {} on main", store.version),
         format!(
             "Size:       {}, of which history {}",
-            megabytes(&["history_bytes", "pack_bytes"]),
-            megabytes(&["history_bytes"])
+            megabytes(store.history_bytes + store.pack_bytes),
+            megabytes(store.history_bytes)
         ),
         format!(
             "History:    from version {oldest} at {since}{older}; the retention is {}",
-            field("store", "retention")
+            printable(&store.retention)
         ),
         format!("Encrypted:  {}", if is_encrypted { "yes" } else { "no" }),
     ];
 
     // Add a line for each optional part, and then the warnings.
-    if !status["capture"].is_null() {
-        let file = field("capture", "file");
-        let state = field("capture", "state");
-        let mode = field("capture", "journal_mode");
+    if let Some(capture) = capture {
+        let file = printable(&capture.file);
+        let state = printable(capture.state);
+        let mode = printable(&capture.journal_mode);
         lines.push(format!("Follows:    {file} ({state}, journal mode {mode})"));
     }
-    if !status["remote"].is_null() {
-        let url = field("remote", "url");
-        let version = field("remote", "version");
-        let lag = field("remote", "lag_versions");
+    if let Some(remote) = remote {
+        let url = printable(&remote.url);
+        let version = remote.version;
+        let lag = remote.lag_versions;
         lines.push(format!(
             "Bucket:     {url} has version {version}, {lag} behind"
         ));
@@ -87,16 +95,18 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
     if let Some(node) = described.local_node() {
         lines.push(format!(
             "Cluster:    node {} of {} members, {}",
-            describe_node(&node["node"], &node["name"]),
+            describe_node(node.node, node.name.as_deref()),
             described.cluster.len(),
-            text(&node["role"])
+            printable(&node.role)
         ));
     }
     lines.extend(described.write_locks.iter().filter_map(describe_write_lock));
-    for table in ["capture", "remote"] {
-        if let Some(warning) = status[table]["warning"].as_str() {
-            lines.push(format!("Warning:    {warning}"));
-        }
+    let warnings = [
+        capture.and_then(|capture| capture.warning.as_ref()),
+        remote.and_then(|remote| remote.warning.as_ref()),
+    ];
+    for warning in warnings.into_iter().flatten() {
+        lines.push(format!("Warning:    {warning}"));
     }
     for problem in described.unreachable_nodes() {
         lines.push(format!("Warning:    {problem}"));
@@ -104,7 +114,7 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
     context.output.done(&lines.join("\n"), &status)?;
 
     // A problem also makes the command fail, so that scripts can detect it.
-    if status["capture"].is_null() && described.failure.is_none() && args.store.is_file() {
+    if capture.is_none() && described.failure.is_none() && args.store.is_file() {
         let file = args.store.display();
         return Err(Failure::new(
             FailureKind::Problem,
@@ -112,7 +122,7 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
         ));
     }
     let mut problems = problems(&described);
-    if described.remote.is_null()
+    if remote.is_none()
         && let Some(note) = bucket_note::read(database.path())
     {
         problems.push(note);
@@ -126,26 +136,31 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
 
 /// Returns a line for a row of `maniac_write_locks`, unless its transaction is an ordinary short
 /// one.
-fn describe_write_lock(lock: &Value) -> Option<String> {
-    let seconds = lock["held_ms"].as_u64()? / 1000;
+fn describe_write_lock(lock: &WriteLockRow) -> Option<String> {
+    let seconds = lock.held_ms / 1000;
     if seconds == 0 {
         return None;
     }
-    let mut holder = format!("process {}", lock["process_id"]);
-    if !lock["node"].is_null() {
+    let mut holder = format!("process {}", lock.process_id);
+    if let Some(node) = lock.node {
         holder += &format!(
             " on node {}",
-            describe_node(&lock["node"], &lock["node_name"])
+            describe_node(node, lock.node_name.as_deref())
         );
     }
     Some(format!(
         "Write lock: {holder} has held that of {} for {seconds} s",
-        text(&lock["branch"])
+        printable(&lock.branch)
     ))
 }
 
-fn describe_node(id: &Value, name: &Value) -> String {
-    match name.as_str() {
+/// Formats a column as a printed table would: with control characters escaped, and NULL empty.
+fn printable(column: impl Serialize) -> String {
+    text(&json!(column))
+}
+
+fn describe_node(id: i64, name: Option<&str>) -> String {
+    match name {
         Some(name) => format!("{name} ({id})"),
         None => id.to_string(),
     }

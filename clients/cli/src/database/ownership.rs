@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use maniac_base::Kind;
+use maniac_status::RemoteRow;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -389,7 +390,7 @@ impl Ownership {
     }
 
     /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.
-    pub(crate) fn check(&self, session: &Session, remote: &Value) -> Result {
+    pub(crate) fn check(&self, session: &Session, remote: Option<&RemoteRow>) -> Result {
         let mut status = self.lease(session, LeaseAction::Status)?;
         if status.lease == Lease::Shared {
             // This makes no request while the other process lives.
@@ -416,7 +417,7 @@ impl Ownership {
             _ => {}
         }
 
-        match remote["last_error"].as_str() {
+        match remote.and_then(|remote| remote.last_error.as_ref()) {
             Some(_) if session.value("SELECT _maniac_remote_is_fenced()", [])? == 1 => {
                 let message = format!(
                     "{} does not have the root that this store wrote last",
@@ -426,7 +427,7 @@ impl Ownership {
             }
             // With corrupt settings, no upload starts, and so none reports an error. A wait of zero
             // seconds brings that error to light.
-            None if remote["lag_versions"].as_u64() > Some(0) => {
+            None if remote.is_some_and(|remote| remote.lag_versions > 0) => {
                 match session.value("SELECT maniac_wait_remote(0, '0 seconds')", []) {
                     Err(failure) if failure.is(Kind::Input) => {
                         Err(Failure::new(Kind::Unavailable, failure.message))

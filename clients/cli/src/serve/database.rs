@@ -8,6 +8,7 @@ use std::time::Duration;
 use maniac_base::Kind;
 use maniac_disk::threads;
 use maniac_monitor::{Observer, StoreStatus};
+use maniac_status::CaptureState;
 use serde_json::Value;
 
 use super::supervisor::Supervised;
@@ -52,10 +53,10 @@ fn upload_once(
     };
 
     let status = describe(&session, &directory)?;
-    if uploads && !status.remote.is_null() {
+    if uploads && status.remote.is_some() {
         session.wait_for_upload()?;
     }
-    if let Some(corruption) = status.capture["corruption"].as_str() {
+    if let Some(corruption) = status.capture.and_then(|capture| capture.corruption) {
         return Err(Failure::new(FailureKind::Problem, corruption));
     }
     let version = session.head()?;
@@ -355,12 +356,13 @@ impl DatabaseService {
         }
 
         // Check the capture.
-        if follows && status.capture["state"] == "stopped" {
+        let capture_state = status.capture.as_ref().map(|capture| capture.state);
+        if follows && capture_state == Some(CaptureState::Stopped) {
             // Follow again. A standby then takes over at once, and a capture that has ended starts
             // again or names the reason.
             return self.service.follow(session);
         }
-        if follows && status.capture.is_null() && status.failure.is_none() {
+        if follows && status.capture.is_none() && status.failure.is_none() {
             let advice = if self.rebuilder.is_some() {
                 ". To continue from the file, pass --rebuild-store"
             } else {
@@ -373,14 +375,14 @@ impl DatabaseService {
 
         // Check the uploads and the lease.
         if let Some(ownership) = &self.ownership {
-            if status.remote.is_null() && status.failure.is_none() {
+            if status.remote.is_none() && status.failure.is_none() {
                 self.stage = Stage::Connecting;
                 return Err(Failure::new(
                     Kind::NotFound,
                     "the store has lost the settings of its bucket",
                 ));
             }
-            if let Err(failure) = ownership.check(session, &status.remote) {
+            if let Err(failure) = ownership.check(session, status.remote.as_ref()) {
                 if !failure.is(Kind::Interrupted) {
                     self.stage = Stage::Connecting;
                 }
@@ -493,12 +495,14 @@ impl DatabaseService {
             Err(failure) => return Err(failure),
         }
         let remote = describe(&session, &directory)?.remote;
+        let uploaded_version = Value::from(remote.as_ref().map(|remote| remote.version));
+        let last_error = remote.and_then(|remote| remote.last_error);
         let message = format!(
             "the versions after {} are only in {}: {}. Keep that directory, and run the command again",
-            remote["version"],
+            uploaded_version,
             directory.display(),
-            remote["last_error"]
-                .as_str()
+            last_error
+                .as_deref()
                 .unwrap_or("the bucket does not answer"),
         );
         Err(Failure::new(Kind::Unavailable, message))
@@ -632,11 +636,17 @@ fn require_rebuild(rebuilder: &mut Rebuilder, reason: &str) -> Failure {
 /// Returns the current errors that a corrupt store can cause.
 fn store_errors(status: &StoreStatus) -> Vec<&str> {
     let mut errors = Vec::new();
-    if status.capture["state"] != "paused" {
-        errors.extend(status.capture["last_error"].as_str());
+    if let Some(capture) = &status.capture
+        && capture.state != CaptureState::Paused
+    {
+        errors.extend(capture.last_error.as_deref());
     }
-    errors.extend(status.store["checkpoint_error"].as_str());
-    errors.extend(status.remote["store_corruption"].as_str());
+    if let Some(store) = &status.store {
+        errors.extend(store.checkpoint_error.as_deref());
+    }
+    if let Some(remote) = &status.remote {
+        errors.extend(remote.store_corruption.as_deref());
+    }
     if let Some(failure) = &status.failure {
         errors.push(failure.message.as_str());
     }

@@ -146,7 +146,7 @@ impl<'a> Drill<'a> {
     fn store(&mut self, context: &Context, store: &Path) -> Result<bool> {
         let session = Session::new(context.locate(store)?.branch("main")?);
         let status = describe(&session, store)?;
-        let has_bucket = !status.remote.is_null();
+        let has_bucket = status.remote.is_some();
 
         // In a cluster, only the leader's process may write to the bucket, and it verifies daily. A
         // node's bucket is therefore not repaired here.
@@ -188,7 +188,8 @@ impl<'a> Drill<'a> {
             }
         }
 
-        match describe(&session, store)?.capture["corruption"].as_str() {
+        let capture = describe(&session, store)?.capture;
+        match capture.and_then(|capture| capture.corruption) {
             Some(corruption) => Err(Failure::new(FailureKind::Problem, corruption)),
             None => Ok(has_bucket),
         }

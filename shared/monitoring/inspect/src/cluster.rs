@@ -1,6 +1,7 @@
 //! `maniac_cluster`: a row per node.
 
-use maniac_history::relations::{Field, Relation, Rows, Type};
+use maniac_history::relations::{Relation, Rows, Type};
+use maniac_status::NodeRow;
 use maniac_store::{Store, StoreError};
 
 /// The declaration of `maniac_cluster`.
@@ -30,24 +31,24 @@ pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
     let head = store.head();
     let now_ms = store.now_ms();
     let nodes = maniac_cluster::nodes(store)?;
-    let number =
-        |number: Option<u64>| number.map_or(Field::Null, |number| Field::Integer(number as i64));
     let rows = nodes.into_iter().map(move |node| {
-        Ok(vec![
-            number(Some(node.id)),
-            Field::Text(node.role),
-            Field::Text(node.address),
-            number(Some(node.is_here.into())),
-            number(Some(node.term)),
-            number(node.version),
-            number(node.version.map(|version| head.0.saturating_sub(version))),
-            number(node.silent_ms),
-            node.certificate_expiry.map_or(Field::Null, |seconds| {
-                Field::Integer(seconds as i64 * 1000 - now_ms)
-            }),
-            node.problem.map_or(Field::Null, Field::Text),
-            node.name.map_or(Field::Null, Field::Text),
-        ])
+        Ok(CLUSTER.row(&NodeRow {
+            node: node.id as i64,
+            role: node.role,
+            address: node.address,
+            is_local: node.is_here,
+            term: node.term as i64,
+            version: node.version.map(|version| version as i64),
+            lag_versions: node
+                .version
+                .map(|version| head.0.saturating_sub(version) as i64),
+            last_contact_ms: node.silent_ms.map(|ms| ms as i64),
+            certificate_expires_in_ms: node
+                .certificate_expiry
+                .map(|seconds| seconds as i64 * 1000 - now_ms),
+            problem: node.problem,
+            name: node.name,
+        }))
     });
     Ok(Box::new(rows))
 }

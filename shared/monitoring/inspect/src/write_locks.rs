@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use maniac_base::BranchId;
-use maniac_history::relations::{Field, Relation, Rows, Type};
+use maniac_history::relations::{Relation, Rows, Type};
+use maniac_status::WriteLockRow;
 use maniac_store::{Store, StoreError};
 
 /// The declaration of `maniac_write_locks`.
@@ -41,14 +42,13 @@ pub fn write_locks(store: &Arc<Store>) -> Result<Rows, StoreError> {
         // This node may not have received a new branch yet. Its name is then NULL.
         let branch = branches.iter().find(|branch| branch.id == holder.branch);
         let node = holder.node.as_ref();
-        Ok(vec![
-            branch.map_or(Field::Null, |branch| Field::Text(branch.name.clone())),
-            node.map_or(Field::Null, |node| Field::Integer(node.id as i64)),
-            node.and_then(|node| node.name.clone())
-                .map_or(Field::Null, Field::Text),
-            Field::Integer(holder.process.into()),
-            Field::Integer(holder.held_for.as_millis() as i64),
-        ])
+        Ok(WRITE_LOCKS.row(&WriteLockRow {
+            branch: branch.map(|branch| branch.name.clone()),
+            node: node.map(|node| node.id as i64),
+            node_name: node.and_then(|node| node.name.clone()),
+            process_id: holder.process.into(),
+            held_ms: holder.held_for.as_millis() as i64,
+        }))
     });
     Ok(Box::new(rows))
 }

@@ -293,8 +293,8 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
         backup_failure,
         ..
     } = StoreStatus::read(reader);
-    let branches = rows_or_record(reader, &Query::Branches, &mut failure);
-    let mut migrations = rows_or_record(reader, &Query::Migrations, &mut failure);
+    let branches = rows_or_record(reader.rows(&Query::Branches), &mut failure);
+    let mut migrations = rows_or_record(reader.rows(&Query::Migrations), &mut failure);
     for row in &mut migrations {
         let has_error = !row["error"].is_null();
         if !shows_values {

@@ -2,6 +2,7 @@
 //!
 //! Names and units follow the "Metric and label naming" page of Prometheus's manual.
 
+use maniac_status::{NodeRow, WriteLockRow};
 use prometheus::TextEncoder;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use serde_json::Value;
@@ -28,101 +29,317 @@ impl Sample {
     }
 }
 
-/// A name, a help text, and the function that returns the value if there is one.
-type Definition<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
+/// A metric that each subject of the type `T` may have.
+struct Definition<T> {
+    name: &'static str,
+    description: &'static str,
+    /// Returns the subject's value, if it has one.
+    value: fn(&T) -> Option<f64>,
+}
 
-#[rustfmt::skip]
 const MIRROR: &[Definition<Value>] = &[
-    ("maniac_mirror_up", "1 unless the mirror, or one of its tables or views, has failed.", |row| flag(mirror_problems(row).is_empty())),
-    ("maniac_mirror_paused", "1 if the mirror is paused.", |row| flag(row["state"] == "Paused")),
-    ("maniac_mirror_starved", "1 if another writer of the lake keeps the mirror from committing.", |row| flag(row["starvation"].is_string())),
-    ("maniac_replication_lag_seconds", "The age of the oldest transaction that is not applied.", |row| seconds(&row["lag_ms"])),
-    ("maniac_batch_interval_seconds", "The time for which a transaction may wait for its batch, or 0.", |row| seconds(&row["batch_interval_ms"]).or(Some(0.0))),
-    ("maniac_changesets_pending", "The transactions that are not applied, counted up to 10,000.", |row| row["lag_transactions"].as_f64()),
-    ("maniac_changesets_applied_total", "The transactions applied since the attach.", |row| row["transactions"].as_f64()),
-    ("maniac_apply_rate", "The transactions applied per second, over ten seconds.", |row| row["transactions_per_second"].as_f64()),
-    ("maniac_transform_errors_total", "The failures of the expressions of mappings.", |row| row["transform_errors"].as_f64()),
-    ("maniac_rejected_values_total", "The values that did not fit their column.", |row| row["rejected_values"].as_f64()),
-    ("maniac_rows_applied_total", "The rows written or deleted since the attach.", |row| row["rows"].as_f64()),
-    ("maniac_mirror_errors_total", "The errors, including those that a retry has overcome.", |row| row["errors"].as_f64()),
-    ("maniac_mirror_applied_version", "The version of the last applied transaction.", |row| row["applied_version"].as_f64()),
-    ("maniac_mirror_unflushed_rows", "The changed rows that only the hot tier has.", |row| row["unflushed_rows"].as_f64()),
-    ("maniac_mirror_restarts_total", "The times that the service has restarted the mirror.", |row| row["restarts"].as_f64()),
-    ("maniac_iceberg_lag_versions", "The applied version minus the one published to Iceberg.", |row| Some(row["applied_version"].as_f64()? - row["iceberg_version"].as_f64()?)),
+    Definition {
+        name: "maniac_mirror_up",
+        description: "1 unless the mirror, or one of its tables or views, has failed.",
+        value: |row| flag(mirror_problems(row).is_empty()),
+    },
+    Definition {
+        name: "maniac_mirror_paused",
+        description: "1 if the mirror is paused.",
+        value: |row| flag(row["state"] == "Paused"),
+    },
+    Definition {
+        name: "maniac_mirror_starved",
+        description: "1 if another writer of the lake keeps the mirror from committing.",
+        value: |row| flag(row["starvation"].is_string()),
+    },
+    Definition {
+        name: "maniac_replication_lag_seconds",
+        description: "The age of the oldest transaction that is not applied.",
+        value: |row| Some(row["lag_ms"].as_f64()? / 1000.0),
+    },
+    Definition {
+        name: "maniac_batch_interval_seconds",
+        description: "The time for which a transaction may wait for its batch, or 0.",
+        value: |row| seconds(row["batch_interval_ms"].as_i64()).or(Some(0.0)),
+    },
+    Definition {
+        name: "maniac_changesets_pending",
+        description: "The transactions that are not applied, counted up to 10,000.",
+        value: |row| row["lag_transactions"].as_f64(),
+    },
+    Definition {
+        name: "maniac_changesets_applied_total",
+        description: "The transactions applied since the attach.",
+        value: |row| row["transactions"].as_f64(),
+    },
+    Definition {
+        name: "maniac_apply_rate",
+        description: "The transactions applied per second, over ten seconds.",
+        value: |row| row["transactions_per_second"].as_f64(),
+    },
+    Definition {
+        name: "maniac_transform_errors_total",
+        description: "The failures of the expressions of mappings.",
+        value: |row| row["transform_errors"].as_f64(),
+    },
+    Definition {
+        name: "maniac_rejected_values_total",
+        description: "The values that did not fit their column.",
+        value: |row| row["rejected_values"].as_f64(),
+    },
+    Definition {
+        name: "maniac_rows_applied_total",
+        description: "The rows written or deleted since the attach.",
+        value: |row| row["rows"].as_f64(),
+    },
+    Definition {
+        name: "maniac_mirror_errors_total",
+        description: "The errors, including those that a retry has overcome.",
+        value: |row| row["errors"].as_f64(),
+    },
+    Definition {
+        name: "maniac_mirror_applied_version",
+        description: "The version of the last applied transaction.",
+        value: |row| row["applied_version"].as_f64(),
+    },
+    Definition {
+        name: "maniac_mirror_unflushed_rows",
+        description: "The changed rows that only the hot tier has.",
+        value: |row| row["unflushed_rows"].as_f64(),
+    },
+    Definition {
+        name: "maniac_mirror_restarts_total",
+        description: "The times that the service has restarted the mirror.",
+        value: |row| row["restarts"].as_f64(),
+    },
+    Definition {
+        name: "maniac_iceberg_lag_versions",
+        description: "The applied version minus the one published to Iceberg.",
+        value: |row| Some(row["applied_version"].as_f64()? - row["iceberg_version"].as_f64()?),
+    },
 ];
 
-#[rustfmt::skip]
 const PUBLISHER: &[Definition<Value>] = &[
-    ("maniac_publisher_up", "1 unless the publisher is starting or has failed.", |row| flag(row["error_kind"].is_null())),
-    ("maniac_publisher_version", "The newest version whose events the sink has.", |row| row["version"].as_f64()),
-    ("maniac_publisher_lag_seconds", "The age of the oldest commit that the sink lacks.", |row| seconds(&row["lag_ms"])),
-    ("maniac_publisher_events_total", "The events that the sink has confirmed.", |row| row["events"].as_f64()),
-    ("maniac_publisher_errors_total", "The failed attempts to publish.", |row| row["errors"].as_f64()),
+    Definition {
+        name: "maniac_publisher_up",
+        description: "1 unless the publisher is starting or has failed.",
+        value: |row| flag(row["error_kind"].is_null()),
+    },
+    Definition {
+        name: "maniac_publisher_version",
+        description: "The newest version whose events the sink has.",
+        value: |row| row["version"].as_f64(),
+    },
+    Definition {
+        name: "maniac_publisher_lag_seconds",
+        description: "The age of the oldest commit that the sink lacks.",
+        value: |row| Some(row["lag_ms"].as_f64()? / 1000.0),
+    },
+    Definition {
+        name: "maniac_publisher_events_total",
+        description: "The events that the sink has confirmed.",
+        value: |row| row["events"].as_f64(),
+    },
+    Definition {
+        name: "maniac_publisher_errors_total",
+        description: "The failed attempts to publish.",
+        value: |row| row["errors"].as_f64(),
+    },
 ];
 
-#[rustfmt::skip]
 const VERIFICATION: &[Definition<Value>] = &[
-    ("maniac_verify_up", "1 unless the last verification has failed.", |row| flag(row["last_error"].is_null())),
-    ("maniac_verify_last_success_timestamp_seconds", "The time of the last successful verification, or 0.", |row| row["last_success"].as_f64()),
+    Definition {
+        name: "maniac_verify_up",
+        description: "1 unless the last verification has failed.",
+        value: |row| flag(row["last_error"].is_null()),
+    },
+    Definition {
+        name: "maniac_verify_last_success_timestamp_seconds",
+        description: "The time of the last successful verification, or 0.",
+        value: |row| row["last_success"].as_f64(),
+    },
 ];
 
-#[rustfmt::skip]
 const STORAGE: &[Definition<Value>] = &[
-    ("maniac_storage_bytes", "The size of a database or lake that holds mirrors.", |row| row["bytes"].as_f64()),
-    ("maniac_lake_snapshots", "The snapshots of a lake, including those of other writers.", |row| row["snapshots"].as_f64()),
+    Definition {
+        name: "maniac_storage_bytes",
+        description: "The size of a database or lake that holds mirrors.",
+        value: |row| row["bytes"].as_f64(),
+    },
+    Definition {
+        name: "maniac_lake_snapshots",
+        description: "The snapshots of a lake, including those of other writers.",
+        value: |row| row["snapshots"].as_f64(),
+    },
 ];
 
-#[rustfmt::skip]
 const STORE: &[Definition<StoreStatus>] = &[
-    ("maniac_store_up", "1 if the store runs as configured, and its checkpoints succeed.", |status| is_up(status, "store")),
-    ("maniac_store_version", "The newest version of any branch.", |status| status.store["latest_version"].as_f64()),
-    ("maniac_store_log_bytes", "The size of the log.", |status| status.store["log_bytes"].as_f64()),
-    ("maniac_store_pack_bytes", "The size of the newest checkpoint.", |status| status.store["pack_bytes"].as_f64()),
-    ("maniac_store_free_bytes", "The free space of the store's file system.", |status| status.store["free_bytes"].as_f64()),
-    ("maniac_store_min_free_bytes", "The free space below which history is pruned.", |status| status.store["min_free_bytes"].as_f64()),
-    ("maniac_history_bytes", "The size of the history.", |status| status.store["history_bytes"].as_f64()),
-    ("maniac_history_max_bytes", "The size above which history is pruned.", |status| status.store["max_history_bytes"].as_f64()),
-    ("maniac_history_start_timestamp_seconds", "The time of the oldest retained version.", |status| unix_time(&status.store["oldest_time"])),
-    ("maniac_capture_up", "1 if the store's plain file is being followed.", |status| if status.capture.is_null() { None } else { is_up(status, "capture") }),
-    ("maniac_backup_up", "1 unless uploads to the bucket fail or have stopped.", |status| if status.has_backup() { is_up(status, "backup") } else { None }),
-    ("maniac_backup_diverged_histories", "The diverged histories in the bucket that no operator has acknowledged.", |status| status.remote["diverged_histories"].as_f64()),
-    ("maniac_backup_version", "The newest version in the bucket.", |status| status.remote["version"].as_f64()),
-    ("maniac_backup_lag_seconds", "The age of the oldest commit that is not in the bucket.", |status| seconds(&status.remote["lag_ms"])),
-    ("maniac_backup_lag_bytes", "The size of the log and the packs that are not in the bucket.", |status| status.remote["lag_bytes"].as_f64()),
-    ("maniac_backup_requests_total", "The requests to the bucket.", |status| status.remote["requests"].as_f64()),
-    ("maniac_backup_sent_bytes_total", "The bytes sent to the bucket.", |status| status.remote["sent_bytes"].as_f64()),
-    ("maniac_backup_failures_total", "The failed attempts to upload.", |status| status.remote["failures"].as_f64()),
-    ("maniac_cluster_has_leader", "1 if this node is a member, and its leader is live.", |status| flag(status.has_leader()?)),
-    ("maniac_cluster_is_healthy", "1 if this node runs, has caught up and is sound.", |status| flag(status.has_leader()? && status.local_node()?["problem"].is_null())),
-    ("maniac_cluster_certificate_expires_in_seconds", "The time until the loaded certificate expires.", |status| seconds(&status.local_node()?["certificate_expires_in_ms"])),
-    ("maniac_cluster_term", "This node's Raft term.", |status| status.cluster.first()?["term"].as_f64()),
+    Definition {
+        name: "maniac_store_up",
+        description: "1 if the store runs as configured, and its checkpoints succeed.",
+        value: |status| is_up(status, "store"),
+    },
+    Definition {
+        name: "maniac_store_version",
+        description: "The newest version of any branch.",
+        value: |status| number(status.store.as_ref()?.latest_version),
+    },
+    Definition {
+        name: "maniac_store_log_bytes",
+        description: "The size of the log.",
+        value: |status| number(status.store.as_ref()?.log_bytes),
+    },
+    Definition {
+        name: "maniac_store_pack_bytes",
+        description: "The size of the newest checkpoint.",
+        value: |status| number(status.store.as_ref()?.pack_bytes),
+    },
+    Definition {
+        name: "maniac_store_free_bytes",
+        description: "The free space of the store's file system.",
+        value: |status| number(status.store.as_ref()?.free_bytes),
+    },
+    Definition {
+        name: "maniac_store_min_free_bytes",
+        description: "The free space below which history is pruned.",
+        value: |status| number(status.store.as_ref()?.min_free_bytes),
+    },
+    Definition {
+        name: "maniac_history_bytes",
+        description: "The size of the history.",
+        value: |status| number(status.store.as_ref()?.history_bytes),
+    },
+    Definition {
+        name: "maniac_history_max_bytes",
+        description: "The size above which history is pruned.",
+        value: |status| number(status.store.as_ref()?.max_history_bytes),
+    },
+    Definition {
+        name: "maniac_history_start_timestamp_seconds",
+        description: "The time of the oldest retained version.",
+        value: |status| seconds(status.store.as_ref()?.oldest_time.unix_ms),
+    },
+    Definition {
+        name: "maniac_capture_up",
+        description: "1 if the store's plain file is being followed.",
+        value: |status| {
+            if status.capture.is_none() {
+                None
+            } else {
+                is_up(status, "capture")
+            }
+        },
+    },
+    Definition {
+        name: "maniac_backup_up",
+        description: "1 unless uploads to the bucket fail or have stopped.",
+        value: |status| {
+            if status.has_backup() {
+                is_up(status, "backup")
+            } else {
+                None
+            }
+        },
+    },
+    Definition {
+        name: "maniac_backup_diverged_histories",
+        description: "The diverged histories in the bucket that no operator has acknowledged.",
+        value: |status| number(status.remote.as_ref()?.diverged_histories),
+    },
+    Definition {
+        name: "maniac_backup_version",
+        description: "The newest version in the bucket.",
+        value: |status| number(status.remote.as_ref()?.version),
+    },
+    Definition {
+        name: "maniac_backup_lag_seconds",
+        description: "The age of the oldest commit that is not in the bucket.",
+        value: |status| seconds(status.remote.as_ref()?.lag_ms),
+    },
+    Definition {
+        name: "maniac_backup_lag_bytes",
+        description: "The size of the log and the packs that are not in the bucket.",
+        value: |status| number(status.remote.as_ref()?.lag_bytes),
+    },
+    Definition {
+        name: "maniac_backup_requests_total",
+        description: "The requests to the bucket.",
+        value: |status| number(status.remote.as_ref()?.requests),
+    },
+    Definition {
+        name: "maniac_backup_sent_bytes_total",
+        description: "The bytes sent to the bucket.",
+        value: |status| number(status.remote.as_ref()?.sent_bytes),
+    },
+    Definition {
+        name: "maniac_backup_failures_total",
+        description: "The failed attempts to upload.",
+        value: |status| number(status.remote.as_ref()?.failures),
+    },
+    Definition {
+        name: "maniac_cluster_has_leader",
+        description: "1 if this node is a member, and its leader is live.",
+        value: |status| flag(status.has_leader()?),
+    },
+    Definition {
+        name: "maniac_cluster_is_healthy",
+        description: "1 if this node runs, has caught up and is sound.",
+        value: |status| flag(status.has_leader()? && status.local_node()?.problem.is_none()),
+    },
+    Definition {
+        name: "maniac_cluster_certificate_expires_in_seconds",
+        description: "The time until the loaded certificate expires.",
+        value: |status| seconds(status.local_node()?.certificate_expires_in_ms),
+    },
+    Definition {
+        name: "maniac_cluster_term",
+        description: "This node's Raft term.",
+        value: |status| number(status.cluster.first()?.term),
+    },
 ];
 
-#[rustfmt::skip]
-const NODE: &[Definition<Value>] = &[
-    ("maniac_cluster_node_is_leader", "1 if the node is the leader.", |row| flag(row["role"] == "leader")),
-    ("maniac_cluster_node_is_reachable", "1 unless the last probe of the node has failed.", |row| flag(row["is_local"] == 1 || row["problem"].is_null())),
-    ("maniac_cluster_node_lag_versions", "The versions that the node lacks, as the leader knows it.", |row| row["lag_versions"].as_f64()),
-    ("maniac_cluster_node_last_contact_seconds", "The time since the node's last message.", |row| seconds(&row["last_contact_ms"])),
+const NODE: &[Definition<NodeRow>] = &[
+    Definition {
+        name: "maniac_cluster_node_is_leader",
+        description: "1 if the node is the leader.",
+        value: |row| flag(row.is_leader()),
+    },
+    Definition {
+        name: "maniac_cluster_node_is_reachable",
+        description: "1 unless the last probe of the node has failed.",
+        value: |row| flag(row.is_local || row.problem.is_none()),
+    },
+    Definition {
+        name: "maniac_cluster_node_lag_versions",
+        description: "The versions that the node lacks, as the leader knows it.",
+        value: |row| number(row.lag_versions),
+    },
+    Definition {
+        name: "maniac_cluster_node_last_contact_seconds",
+        description: "The time since the node's last message.",
+        value: |row| seconds(row.last_contact_ms),
+    },
 ];
 
-#[rustfmt::skip]
-const WRITE_LOCK: &[Definition<Value>] = &[
-    ("maniac_write_lock_held_seconds", "The time for which a transaction has held the write lock of a branch.", |row| seconds(&row["held_ms"])),
-];
+const WRITE_LOCK: &[Definition<WriteLockRow>] = &[Definition {
+    name: "maniac_write_lock_held_seconds",
+    description: "The time for which a transaction has held the write lock of a branch.",
+    value: |row| seconds(row.held_ms),
+}];
 
 fn flag(is_set: bool) -> Option<f64> {
     Some(f64::from(u8::from(is_set)))
 }
 
-fn seconds(ms: &Value) -> Option<f64> {
-    Some(ms.as_f64()? / 1000.0)
+/// Converts an integer column, which may be NULL.
+fn number(column: impl Into<Option<i64>>) -> Option<f64> {
+    Some(column.into()? as f64)
 }
 
-/// Converts an ISO 8601 time to seconds since the Unix epoch.
-fn unix_time(time: &Value) -> Option<f64> {
-    let timestamp: jiff::Timestamp = time.as_str()?.parse().ok()?;
-    Some(timestamp.as_millisecond() as f64 / 1000.0)
+/// Converts a column of milliseconds, which may be NULL.
+fn seconds(ms: impl Into<Option<i64>>) -> Option<f64> {
+    Some(number(ms)? / 1000.0)
 }
 
 /// Returns 1 if this component of a store has no problem.
@@ -165,14 +382,13 @@ pub fn samples(observation: &Observation) -> Vec<Sample> {
     for status in &observation.stores {
         stores.push((vec![store_label(status)], status));
         for node in &status.cluster {
-            let labels = vec![store_label(status), ("node", node["node"].to_string())];
+            let labels = vec![store_label(status), ("node", node.node.to_string())];
             nodes.push((labels, node));
         }
         for lock in &status.write_locks {
-            let node = lock["node"]
-                .as_u64()
-                .map_or(String::new(), |id| id.to_string());
-            let labels = vec![store_label(status), label("branch", lock), ("node", node)];
+            let node = lock.node.map_or(String::new(), |id| id.to_string());
+            let branch = lock.branch.clone().unwrap_or_default();
+            let labels = vec![store_label(status), ("branch", branch), ("node", node)];
             write_locks.push((labels, lock));
         }
     }
@@ -194,12 +410,12 @@ fn evaluate<'a, T: 'a>(
 ) -> Vec<Sample> {
     let subjects: Vec<_> = subjects.into_iter().collect();
     let mut samples = Vec::new();
-    for &(name, description, value_of) in definitions {
+    for definition in definitions {
         for (labels, subject) in &subjects {
-            if let Some(value) = value_of(subject) {
+            if let Some(value) = (definition.value)(subject) {
                 samples.push(Sample {
-                    name,
-                    description,
+                    name: definition.name,
+                    description: definition.description,
                     labels: labels.clone(),
                     value,
                 });

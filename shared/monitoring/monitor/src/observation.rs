@@ -1,10 +1,12 @@
 //! Defines what a host supplies to the monitor.
 
 use maniac_base::Kind;
+use maniac_status::{CaptureRow, NodeRow, RemoteRow, StoreRow, WriteLockRow};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// A node that has been silent for this long counts as down.
-const MAX_SILENCE_MS: u64 = 10_000;
+const MAX_SILENCE_MS: i64 = 10_000;
 
 /// An error of a host, reduced to what the monitor shows.
 #[derive(Clone, Debug)]
@@ -119,20 +121,21 @@ pub trait Observer: Send + Sync + 'static {
     }
 }
 
-/// The state of one store. A table without a row, or one that could not be read, is null.
+/// The state of one store. A table without a row, or one that could not be read, is `None` or
+/// empty.
 pub struct StoreStatus {
     /// The store's directory.
     pub location: String,
     /// The row of `maniac_store`.
-    pub store: Value,
+    pub store: Option<StoreRow>,
     /// The row of `maniac_capture`.
-    pub capture: Value,
+    pub capture: Option<CaptureRow>,
     /// The row of `maniac_remote`.
-    pub remote: Value,
+    pub remote: Option<RemoteRow>,
     /// The rows of `maniac_cluster`.
-    pub cluster: Vec<Value>,
+    pub cluster: Vec<NodeRow>,
     /// The rows of `maniac_write_locks`.
-    pub write_locks: Vec<Value>,
+    pub write_locks: Vec<WriteLockRow>,
     is_node: bool,
     /// The first error that occurred.
     pub failure: Option<Failure>,
@@ -144,16 +147,16 @@ impl StoreStatus {
     /// Reads the tables that can be read, and records the first error.
     pub fn read(reader: &dyn StoreReader) -> StoreStatus {
         let mut failure = reader.startup_failure();
-        let mut rows = |query| rows_or_record(reader, &query, &mut failure);
-        let store = rows(Query::Store).pop().unwrap_or_default();
-        let capture = rows(Query::Capture).pop().unwrap_or_default();
-        let remote = rows(Query::Remote).pop().unwrap_or_default();
-        let cluster = rows(Query::Cluster);
+        let store = rows_or_record(read(reader, &Query::Store), &mut failure).pop();
+        let capture = rows_or_record(read(reader, &Query::Capture), &mut failure).pop();
+        let remote = rows_or_record(read(reader, &Query::Remote), &mut failure).pop();
+        let cluster = rows_or_record(read(reader, &Query::Cluster), &mut failure);
 
         // A node that does not answer would make this query wait as long as the last one, so skip
         // it after a failure.
         let write_locks = if failure.is_none() {
-            reader.rows(&Query::WriteLocks).unwrap_or_default()
+            let rows = reader.rows(&Query::WriteLocks).unwrap_or_default();
+            rows_or_record(parse(rows), &mut failure)
         } else {
             Vec::new()
         };
@@ -172,20 +175,20 @@ impl StoreStatus {
 
     /// Returns true if the store has a bucket, or is meant to have one.
     pub(crate) fn has_backup(&self) -> bool {
-        !self.remote.is_null() || self.backup_failure.is_some()
+        self.remote.is_some() || self.backup_failure.is_some()
     }
 
     /// Returns a message for each member that this node cannot reach.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &str> {
         self.cluster
             .iter()
-            .filter(|node| node["is_local"] != 1)
-            .filter_map(|node| node["problem"].as_str())
+            .filter(|node| !node.is_local)
+            .filter_map(|node| node.problem.as_deref())
     }
 
     /// Returns this node's row of `maniac_cluster`.
-    pub fn local_node(&self) -> Option<&Value> {
-        self.cluster.iter().find(|node| node["is_local"] == 1)
+    pub fn local_node(&self) -> Option<&NodeRow> {
+        self.cluster.iter().find(|node| node.is_local)
     }
 
     /// Returns whether the store is a member with a live leader, or `None` if it is not a node.
@@ -196,20 +199,16 @@ impl StoreStatus {
             return None;
         }
 
-        let is_local = |node: &Value| node["is_local"] == 1;
-        let is_live = |node: &&Value| {
-            is_local(node)
-                || node["last_contact_ms"]
-                    .as_u64()
-                    .is_some_and(|ms| ms < MAX_SILENCE_MS)
+        let is_live = |node: &&NodeRow| {
+            node.is_local || matches!(node.last_contact_ms, Some(0..MAX_SILENCE_MS))
         };
-        let voters = || self.cluster.iter().filter(|node| node["role"] != "learner");
-        let has_leader = match voters().find(|node| node["role"] == "leader") {
+        let voters = || self.cluster.iter().filter(|node| node.is_voter());
+        let has_leader = match voters().find(|node| node.is_leader()) {
             // This node leads only while it hears from a majority of the voters.
-            Some(leader) if is_local(leader) => {
+            Some(leader) if leader.is_local => {
                 2 * voters().filter(is_live).count() > voters().count()
             }
-            Some(leader) => is_live(&leader) && self.cluster.iter().any(is_local),
+            Some(leader) => is_live(&leader) && self.local_node().is_some(),
             None => false,
         };
         Some(has_leader)
@@ -257,14 +256,31 @@ impl Observation {
     }
 }
 
-/// Returns the rows of a query. If it fails, there are none, and `first_failure` gets the error
-/// unless it has one.
-pub(crate) fn rows_or_record(
+/// Returns the rows of a query as structs.
+pub(crate) fn read<T: DeserializeOwned>(
     reader: &dyn StoreReader,
     query: &Query<'_>,
+) -> Result<Vec<T>, Failure> {
+    parse(reader.rows(query)?)
+}
+
+fn parse<T: DeserializeOwned>(rows: Vec<Value>) -> Result<Vec<T>, Failure> {
+    serde_json::from_value(Value::Array(rows)).map_err(|error| {
+        let row_type = std::any::type_name::<T>();
+        Failure::new(
+            Kind::Internal,
+            format!("a row is not a {row_type}: {error}"),
+        )
+    })
+}
+
+/// Returns the rows of a query. If it has failed, there are none, and `first_failure` gets the
+/// error unless it has one.
+pub(crate) fn rows_or_record<T>(
+    result: Result<Vec<T>, Failure>,
     first_failure: &mut Option<Failure>,
-) -> Vec<Value> {
-    match reader.rows(query) {
+) -> Vec<T> {
+    match result {
         Ok(rows) => rows,
         Err(failure) => {
             first_failure.get_or_insert(failure);

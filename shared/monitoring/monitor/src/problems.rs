@@ -2,12 +2,13 @@
 
 use maniac_base::CODES;
 use maniac_disk::threads;
+use maniac_status::{CaptureState, RemoteRow};
 use serde_json::Value;
 
 use crate::observation::{Observation, StoreStatus, text};
 
 /// An upload counts as stalled when its lag exceeds its interval by this much.
-const MAX_OVERDUE_MS: u64 = 600_000;
+const MAX_OVERDUE_MS: i64 = 600_000;
 
 /// Something that has stopped, or keeps failing.
 pub struct Problem {
@@ -48,7 +49,8 @@ fn unreported_panic(stores: &[StoreStatus]) -> Option<Problem> {
     let panic = threads::first_panic()?;
     if stores
         .iter()
-        .any(|status| status.store["thread_error"] == panic)
+        .filter_map(|status| status.store.as_ref())
+        .any(|store| store.thread_error.as_deref() == Some(panic))
     {
         return None;
     }
@@ -180,21 +182,28 @@ fn check_store(status: &StoreStatus, add: AddProblem<'_>) {
     if let Some(failure) = &status.failure {
         add("store", &failure.message, &advice_for(&failure.kind));
     }
-    if let Some(error) = status.store["checkpoint_error"].as_str() {
+    let Some(store) = &status.store else {
+        return;
+    };
+    if let Some(error) = &store.checkpoint_error {
         add(
             "store",
             error,
             "Checkpoints fail, so the log grows. Check the disk, then call maniac_checkpoint.",
         );
     }
-    if let Some(error) = status.store["thread_error"].as_str() {
+    if let Some(error) = &store.thread_error {
         add("store", error, &advice_for("internal"));
     }
 }
 
 fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
-    if let Some(count @ 1..) = status.remote["diverged_histories"].as_u64() {
-        let url = text(&status.remote["url"]);
+    let remote = status.remote.as_ref();
+    if let Some(remote) = remote
+        && remote.diverged_histories > 0
+    {
+        let count = remote.diverged_histories;
+        let url = &remote.url;
         let histories = if count == 1 {
             "a diverged history".to_owned()
         } else {
@@ -213,13 +222,13 @@ fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
 
     if let Some(failure) = &status.backup_failure {
         add("backup", &failure.message, &advice_for(&failure.kind));
-    } else if let Some(error) = status.remote["last_error"].as_str() {
+    } else if let Some(error) = remote.and_then(|remote| remote.last_error.as_ref()) {
         add(
             "backup",
             error,
             "Check the bucket, its credentials and the network, then call maniac_wait_remote.",
         );
-    } else if is_stalled(&status.remote) {
+    } else if remote.is_some_and(is_stalled) {
         let advice = "Resume or restart the process that uploads, and check its bandwidth.";
         add(
             "backup",
@@ -230,24 +239,28 @@ fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
 }
 
 fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
-    let file = text(&status.capture["file"]);
-    match text(&status.capture["state"]) {
-        "error" => add(
+    let Some(capture) = &status.capture else {
+        return;
+    };
+    let file = &capture.file;
+    let last_error = capture.last_error.as_deref().unwrap_or_default();
+    match capture.state {
+        CaptureState::Error => add(
             "capture",
-            text(&status.capture["last_error"]),
+            last_error,
             "Correct the cause. The capture retries.",
         ),
-        "paused" => add(
+        CaptureState::Paused => add(
             "capture",
-            text(&status.capture["last_error"]),
+            last_error,
             "Free disk space. The capture resumes.",
         ),
-        "stopped" => add(
+        CaptureState::Stopped => add(
             "capture",
             &format!("no process is following {file}"),
             "Run `maniac follow` on the file.",
         ),
-        "waiting" => {
+        CaptureState::Waiting => {
             let summary = format!(
                 "a large commit of {file} waits for the process that holds the checkpoint lock"
             );
@@ -257,7 +270,7 @@ fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
                 "Let the backup, check or checkpoint finish. If it is suspended, resume or end it.",
             );
         }
-        "unresponsive" => {
+        CaptureState::Unresponsive => {
             let summary = format!("the process that follows {file} is suspended or blocked");
             add(
                 "capture",
@@ -265,9 +278,9 @@ fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
                 "Resume or restart that process, and check its disk.",
             );
         }
-        _ => {}
+        CaptureState::Comparing | CaptureState::Corrupt | CaptureState::Following => {}
     }
-    if let Some(corruption) = status.capture["corruption"].as_str() {
+    if let Some(corruption) = &capture.corruption {
         add(
             "capture",
             corruption,
@@ -291,10 +304,7 @@ fn check_cluster(status: &StoreStatus, add: AddProblem<'_>) {
             "Start a majority of the nodes, and check their network and maniac_cluster.",
         );
     }
-    if let Some(problem) = status
-        .local_node()
-        .and_then(|node| node["problem"].as_str())
-    {
+    if let Some(problem) = status.local_node().and_then(|node| node.problem.as_ref()) {
         add(
             "cluster",
             problem,
@@ -305,14 +315,11 @@ fn check_cluster(status: &StoreStatus, add: AddProblem<'_>) {
 
 /// An upload that is suspended midway reports no error, so only its lag shows that it has stopped.
 /// The interval is unknown until the first upload has ended, which may take hours.
-fn is_stalled(remote: &Value) -> bool {
-    let Some(lag) = remote["lag_ms"].as_u64() else {
+fn is_stalled(remote: &RemoteRow) -> bool {
+    let Some(interval @ 0..) = remote.upload_interval_ms else {
         return false;
     };
-    let Some(interval) = remote["upload_interval_ms"].as_u64() else {
-        return false;
-    };
-    lag.saturating_sub(interval) > MAX_OVERDUE_MS
+    remote.lag_ms.saturating_sub(interval) > MAX_OVERDUE_MS
 }
 
 /// Returns the advice of `docs/reference/errors.md` as a sentence.
@@ -326,6 +333,7 @@ fn advice_for(kind: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use maniac_status::StoreRow;
     use serde_json::json;
 
     use super::*;
@@ -365,9 +373,22 @@ mod tests {
                 .is_err()
         );
         assert_eq!(components(vec![]), ["process"]);
-        let mut status = StoreStatus::read(&Bucket(Value::Null));
-        status.store = json!({"thread_error": threads::first_panic()});
+        let mut status = StoreStatus::read(&Bucket(json!(RemoteRow::default())));
+        status.store = Some(StoreRow {
+            thread_error: threads::first_panic().map(String::from),
+            ..StoreRow::default()
+        });
         assert_eq!(components(vec![status]), ["store"]);
+    }
+
+    #[test]
+    fn a_row_with_other_columns_is_a_problem() {
+        let status = StoreStatus::read(&Bucket(json!({"delay_ms": 5})));
+
+        let problems = store_problems(&status);
+
+        assert_eq!(problems.len(), 1);
+        assert!(problems[0].summary.contains("unknown field `delay_ms`"));
     }
 
     #[test]
@@ -379,9 +400,12 @@ mod tests {
             (hour, Some(hour), 0),
             (hour, None, 0),
         ] {
-            let status = StoreStatus::read(&Bucket(
-                json!({"lag_ms": lag, "upload_interval_ms": interval}),
-            ));
+            let remote = RemoteRow {
+                lag_ms: lag,
+                upload_interval_ms: interval,
+                ..RemoteRow::default()
+            };
+            let status = StoreStatus::read(&Bucket(json!(remote)));
             assert_eq!(
                 store_problems(&status).len(),
                 expected,

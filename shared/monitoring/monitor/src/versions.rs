@@ -1,9 +1,10 @@
 //! Reads a branch's recent versions and their changes, within limits that suit a page.
 
 use maniac_base::Kind;
+use maniac_status::StoreRow;
 use serde_json::{Value, json};
 
-use crate::observation::{Failure, Query, StoreReader};
+use crate::observation::{Failure, Query, StoreReader, read};
 
 const MAX_VERSIONS: usize = 15;
 /// The search for a branch's versions ends this many versions before its head.
@@ -18,10 +19,9 @@ fn local_start(store: &dyn StoreReader) -> Result<i64, Failure> {
     if store.rows(&Query::Remote)?.is_empty() {
         return Ok(0);
     }
-    let oldest = store
-        .rows(&Query::Store)?
+    let oldest = read::<StoreRow>(store, &Query::Store)?
         .first()
-        .and_then(|row| row["oldest_version"].as_i64());
+        .map(|row| row.oldest_version);
     // Reading a range of the log also checks the entry before it, so start one version later.
     Ok(match oldest {
         Some(oldest) if oldest > 0 => oldest + 1,

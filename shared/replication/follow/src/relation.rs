@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use maniac_base::Kind;
 use maniac_disk::Open;
-use maniac_history::relations::{Field, Relation, Rows, Type};
+use maniac_history::relations::{Relation, Rows, Type};
+use maniac_status::{CaptureRow, CaptureState};
 use maniac_store::{Store, Task, TaskLock};
 
 use crate::capture::is_running;
@@ -47,34 +48,33 @@ pub fn capture(store: &Arc<Store>) -> Result<Rows, FollowError> {
             .saturating_sub(status.heartbeat_ns)
     };
     let state = if !is_running(store)? {
-        "stopped"
+        CaptureState::Stopped
     } else if let Some(error) = &status.error {
         if error.kind() == Kind::Full {
-            "paused"
+            CaptureState::Paused
         } else {
-            "error"
+            CaptureState::Error
         }
     } else if heartbeat_age_ns() > HEARTBEAT_TIMEOUT_NS {
-        "unresponsive"
+        CaptureState::Unresponsive
     } else if TaskLock::is_taken(&**store.disk(), store.path(), Task::AwaitCheckpoint)? {
-        "waiting"
+        CaptureState::Waiting
     } else if status.compared.done < status.compared.total {
-        "comparing"
+        CaptureState::Comparing
     } else if corruption.is_some() {
-        "corrupt"
+        CaptureState::Corrupt
     } else {
-        "following"
+        CaptureState::Following
     };
 
-    let error = status.error.map(|error| error.to_string());
     let journal_mode = if status.is_wal { "wal" } else { "rollback" };
-    let row = vec![
-        Field::text(file.display().to_string()),
-        Field::text(state),
-        Field::text(journal_mode),
-        error.into(),
-        corruption.into(),
-        file_system_warning(&file).into(),
-    ];
-    Ok(Box::new(std::iter::once(Ok(row))))
+    let row = CaptureRow {
+        file: file.display().to_string(),
+        state,
+        journal_mode: journal_mode.to_owned(),
+        last_error: status.error.map(|error| error.to_string()),
+        corruption,
+        warning: file_system_warning(&file),
+    };
+    Ok(Box::new(std::iter::once(Ok(CAPTURE.row(&row)))))
 }

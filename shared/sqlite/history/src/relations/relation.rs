@@ -2,6 +2,10 @@
 
 use std::hash::{Hash, Hasher};
 
+use maniac_status::{Time, column_values};
+use serde::Serialize;
+use serde_json::Value;
+
 use crate::HistoryError;
 
 /// The type of a column. JSON is text.
@@ -69,6 +73,36 @@ pub struct Relation {
     pub description: &'static str,
     /// The names and types of the columns.
     pub columns: &'static [(&'static str, Type)],
+}
+
+impl Relation {
+    /// Converts a struct of `maniac-status` to a row of this table.
+    ///
+    /// # Panics
+    /// Panics unless the struct's fields have the names and the types of the columns.
+    pub fn row(&self, status: &impl Serialize) -> Row {
+        let values = column_values(status, self.columns);
+        let mut row = Row::with_capacity(values.len());
+        for (&(column, column_type), value) in self.columns.iter().zip(values) {
+            match typed_field(value, column_type) {
+                Some(field) => row.push(field),
+                None => panic!("a value of {}.{column} has the wrong type", self.name),
+            }
+        }
+        row
+    }
+}
+
+/// Returns `None` if the value does not have the column's type.
+fn typed_field(value: Value, column_type: Type) -> Option<Field> {
+    match (value, column_type) {
+        (Value::Null, _) => Some(Field::Null),
+        (Value::Number(number), Type::Integer) => number.as_i64().map(Field::Integer),
+        (Value::Number(number), Type::Real) => number.as_f64().map(Field::Real),
+        (Value::String(text), Type::Text) => Some(Field::Text(text)),
+        (Value::String(text), Type::Time) => Some(Field::Time(Time::try_from(text).ok()?.unix_ms)),
+        _ => None,
+    }
 }
 
 /// The values of a row, in the order of the relation's columns.

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maniac_base::Version;
+use maniac_status::{RemoteRow, Time};
 use maniac_store::{DivergedCount, LogPosition, Store, StoreError, Task, TaskLock};
 
-use super::{Field, Relation, Rows, Type};
+use super::{Relation, Rows, Type};
 use crate::HistoryError;
 
 /// The declaration of `maniac_remote`.
@@ -90,31 +91,29 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         .cloned()
         .reduce(|one, other| format!("{one}; {other}"));
 
-    let row = vec![
-        Field::Text(remote.url),
-        Field::count(progress.version.0),
-        if progress.time_ms == 0 {
-            Field::Null
-        } else {
-            Field::Time(progress.time_ms)
+    let row = RemoteRow {
+        url: remote.url,
+        version: progress.version.0 as i64,
+        committed_at: match progress.time_ms {
+            0 => None,
+            unix_ms => Some(Time { unix_ms }),
         },
-        Field::count(versions),
-        Field::count(store.upload_state().bytes_behind(&progress)? + pack_bytes),
-        Field::Integer(lag_ms.max(0)),
-        Field::count(progress.requests),
-        Field::count(progress.bytes),
-        Field::count(progress.failures),
-        progress.corruption.or(progress.error).or(stopped).into(),
-        if progress.interval_ms == 0 {
-            Field::Null
-        } else {
-            Field::count(progress.interval_ms)
+        lag_versions: versions as i64,
+        lag_bytes: (store.upload_state().bytes_behind(&progress)? + pack_bytes) as i64,
+        lag_ms: lag_ms.max(0),
+        requests: progress.requests as i64,
+        sent_bytes: progress.bytes as i64,
+        failures: progress.failures as i64,
+        last_error: progress.corruption.or(progress.error).or(stopped),
+        upload_interval_ms: match progress.interval_ms {
+            0 => None,
+            interval_ms => Some(interval_ms as i64),
         },
-        store_corruption.into(),
-        warning.into(),
-        Field::count(DivergedCount::read(&**store.disk(), store.path()).0),
-    ];
-    Ok(Box::new(std::iter::once(Ok(row))))
+        store_corruption,
+        warning,
+        diverged_histories: DivergedCount::read(&**store.disk(), store.path()).0 as i64,
+    };
+    Ok(Box::new(std::iter::once(Ok(REMOTE.row(&row)))))
 }
 
 /// Returns the size of the packs that the bulk transactions after `uploaded` have added.

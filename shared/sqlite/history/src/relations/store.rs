@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
+use maniac_status::{StoreRow, Time};
 use maniac_store::{FORMAT, Store};
 
-use super::{Field, Relation, Rows, Type};
+use super::{Relation, Rows, Type};
 use crate::HistoryError;
 
 /// The declaration of `maniac_store`.
@@ -48,37 +49,39 @@ pub const STORE: Relation = Relation {
 /// `Store` if the branch does not exist or the store cannot be read.
 pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<Rows, HistoryError> {
     let status = store.status()?;
-    let row = vec![
-        Field::text(store.path().display().to_string()),
-        Field::count(FORMAT),
-        Field::text(store.refs().branch_by_id(branch)?.name),
-        Field::count(version.0),
-        Field::count(status.head.0),
-        Field::count(status.durable.0),
-        Field::count(store.page_size()),
-        Field::count(status.log_bytes),
-        Field::count(status.segments),
-        Field::count(status.index_bytes),
-        Field::count(status.page_images),
-        if status.checkpoint == Version(0) {
-            Field::Null
+    let row = StoreRow {
+        path: store.path().display().to_string(),
+        format: FORMAT.into(),
+        branch: store.refs().branch_by_id(branch)?.name,
+        version: version.0 as i64,
+        latest_version: status.head.0 as i64,
+        durable_version: status.durable.0 as i64,
+        page_size: store.page_size().into(),
+        log_bytes: status.log_bytes as i64,
+        segments: status.segments as i64,
+        index_bytes: status.index_bytes as i64,
+        page_images: status.page_images as i64,
+        checkpoint_version: if status.checkpoint == Version(0) {
+            None
         } else {
-            Field::count(status.checkpoint.0)
+            Some(status.checkpoint.0 as i64)
         },
-        Field::count(status.pack_bytes),
-        Field::count(status.plain_bytes),
-        Field::count(status.packs),
-        Field::text(status.retention.to_string()),
-        Field::text(status.compression.to_string()),
-        status.older_key_bytes.map_or(Field::Null, Field::count),
-        status.checkpoint_error.map_or(Field::Null, Field::text),
-        Field::count(status.history.bytes),
-        Field::count(status.history.max_bytes),
-        Field::count(status.history.free_bytes),
-        Field::count(status.history.min_free_bytes),
-        Field::count(status.history.oldest_version.0),
-        Field::Time(status.history.oldest_ms),
-        status.thread_error.map_or(Field::Null, Field::text),
-    ];
-    Ok(Box::new(std::iter::once(Ok(row))))
+        pack_bytes: status.pack_bytes as i64,
+        plain_bytes: status.plain_bytes as i64,
+        packs: status.packs as i64,
+        retention: status.retention.to_string(),
+        compression: status.compression.to_string(),
+        older_key_bytes: status.older_key_bytes.map(|bytes| bytes as i64),
+        checkpoint_error: status.checkpoint_error,
+        history_bytes: status.history.bytes as i64,
+        max_history_bytes: status.history.max_bytes as i64,
+        free_bytes: status.history.free_bytes as i64,
+        min_free_bytes: status.history.min_free_bytes as i64,
+        oldest_version: status.history.oldest_version.0 as i64,
+        oldest_time: Time {
+            unix_ms: status.history.oldest_ms,
+        },
+        thread_error: status.thread_error.map(String::from),
+    };
+    Ok(Box::new(std::iter::once(Ok(STORE.row(&row)))))
 }
