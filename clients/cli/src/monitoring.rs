@@ -9,6 +9,7 @@ use maniac_base::Kind;
 use maniac_http::{ListenOptions, Request, Response, Server};
 use maniac_monitor::{DEFAULT_PORT, Observer, Query, StoreReader};
 use maniac_monitor::{StoreStatus, store_problems};
+use maniac_status::{MirrorRow, PublisherRow, StorageRow, TierRow, VerificationRow};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sqlite_maniac::Database;
@@ -289,23 +290,23 @@ impl Observer for Observers {
             .collect()
     }
 
-    fn mirrors(&self) -> Vec<Value> {
+    fn mirrors(&self) -> Vec<MirrorRow> {
         self.collect(Observer::mirrors)
     }
 
-    fn storage(&self) -> Vec<Value> {
+    fn storage(&self) -> Vec<StorageRow> {
         self.collect(Observer::storage)
     }
 
-    fn publishers(&self) -> Vec<Value> {
+    fn publishers(&self) -> Vec<PublisherRow> {
         self.collect(Observer::publishers)
     }
 
-    fn verifications(&self) -> Vec<Value> {
+    fn verifications(&self) -> Vec<VerificationRow> {
         self.collect(Observer::verifications)
     }
 
-    fn tiers(&self) -> Vec<Value> {
+    fn tiers(&self) -> Vec<TierRow> {
         self.collect(Observer::tiers)
     }
 }

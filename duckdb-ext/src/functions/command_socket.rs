@@ -23,6 +23,7 @@ use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 use maniac_model::sql::{Sql, ident, sql};
 use maniac_monitor::Observer;
 use maniac_route::protocol::{Command, CommandOutcome, Format, Reply, receive, send};
+use maniac_status::{ReportedState, StatusReply};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -126,12 +127,17 @@ impl CommandServer {
                 }
                 let mirrors = self.observer.mirrors();
                 let lacks_memory = mirrors.iter().any(|row| {
-                    row["state"] == "Error"
-                        && row["last_error"].as_str().is_some_and(is_out_of_memory)
+                    row.state == ReportedState::Error
+                        && row.last_error.as_deref().is_some_and(is_out_of_memory)
                 });
-                json!({"mirrors": mirrors, "lacks_memory": lacks_memory, "tiers": self.observer.tiers()})
+                let tiers = self.observer.tiers();
+                json!(StatusReply {
+                    mirrors,
+                    lacks_memory,
+                    tiers
+                })
             }
-            Command::Storage => self.observer.storage().into(),
+            Command::Storage => json!(self.observer.storage()),
             Command::Execute(sql) => {
                 let mut session = instance.sessions.lease()?;
                 cancellable(&mut session, stream, |session| {

@@ -6,15 +6,15 @@ use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use maniac_disk::threads;
-use maniac_duckdb_host::{Field, Function, Session, busy};
+use maniac_duckdb_host::{Function, Session, busy};
 use maniac_inspect::StoreTables;
 use maniac_mirror::Mirror;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 use maniac_monitor::{DEFAULT_PORT, Dashboard, Observation, Observer, StoreReader};
 use maniac_sink::Target;
+use maniac_status::{MirrorRow, StorageRow, TierRow};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::{history, listen, status, tenants, tiers};
 use crate::instance::Instance;
@@ -70,7 +70,7 @@ pub(crate) struct InstanceObserver {
 /// The last result of `storage`.
 #[derive(Default)]
 struct Sizes {
-    rows: Vec<Value>,
+    rows: Vec<StorageRow>,
     measured_at: Option<Instant>,
 }
 
@@ -90,7 +90,7 @@ impl InstanceObserver {
     }
 
     /// Omits a target whose size cannot be read. Its mirrors report that error.
-    fn measure_storage(&self) -> Option<Vec<Value>> {
+    fn measure_storage(&self) -> Option<Vec<StorageRow>> {
         let mirrors = self.attached();
         let targets = mirrors
             .iter()
@@ -107,7 +107,11 @@ impl InstanceObserver {
         for (name, target) in targets {
             if let Ok(bytes) = size(&session, target) {
                 let snapshots = snapshots(&session, target);
-                rows.push(json!({"database": name, "bytes": bytes, "snapshots": snapshots}));
+                rows.push(StorageRow {
+                    database: name.to_owned(),
+                    bytes,
+                    snapshots,
+                });
             }
         }
         Some(rows)
@@ -131,8 +135,7 @@ impl Observer for InstanceObserver {
             .collect()
     }
 
-    fn mirrors(&self) -> Vec<Value> {
-        let names = || status::STATUS.columns.iter().map(|(name, _)| *name);
+    fn mirrors(&self) -> Vec<MirrorRow> {
         let attached = self
             .attached()
             .into_iter()
@@ -142,12 +145,12 @@ impl Observer for InstanceObserver {
             .upgrade()
             .map(|instance| instance.tenant_sets())
             .unwrap_or_default();
-        let rows = attached.chain(sets.iter().flat_map(|set| tenants::failures_as_status(set)));
-        rows.map(|row| names().zip(row.into_iter().map(json)).collect())
+        attached
+            .chain(sets.iter().flat_map(|set| tenants::failures_as_status(set)))
             .collect()
     }
 
-    fn storage(&self) -> Vec<Value> {
+    fn storage(&self) -> Vec<StorageRow> {
         // The request that finds the sizes outdated measures them. Others do not wait for it.
         let cache = self.storage.lock();
         let is_being_measured = Arc::strong_count(&self.storage) > 1;
@@ -176,7 +179,7 @@ impl Observer for InstanceObserver {
         self.storage.lock().rows.clone()
     }
 
-    fn tiers(&self) -> Vec<Value> {
+    fn tiers(&self) -> Vec<TierRow> {
         let mut rows = Vec::new();
         for mirror in self.attached() {
             let Some((link, _)) = mirror.tiers() else {
@@ -190,15 +193,13 @@ impl Observer for InstanceObserver {
                 let used = [("warm", warm), ("cold", cold)]
                     .into_iter()
                     .filter(|(_, files)| !files.is_empty());
-                rows.extend(used.map(|(tier, files)| {
-                    json!({
-                        "mirror": mirror.name,
-                        "table": lake.table.name,
-                        "tier": tier,
-                        "rows": files.iter().map(|file| file.live()).sum::<u64>(),
-                        "bytes": files.iter().map(|file| file.bytes).sum::<u64>(),
-                        "files": files.len(),
-                    })
+                rows.extend(used.map(|(tier, files)| TierRow {
+                    mirror: mirror.name.clone(),
+                    table: lake.table.name.clone(),
+                    tier: tier.to_owned(),
+                    rows: files.iter().map(|file| file.live()).sum(),
+                    bytes: files.iter().map(|file| file.bytes).sum(),
+                    files: files.len(),
                 }));
             }
         }
@@ -238,14 +239,4 @@ fn snapshots(session: &Session, target: &Target) -> Option<u64> {
     }
     let catalog = target.metadata();
     session.count(&sql!("{catalog}.ducklake_snapshot")).ok()
-}
-
-fn json(field: Field) -> Value {
-    match field {
-        Field::Text(text) => text.into(),
-        Field::Integer(number) => number.into(),
-        Field::Double(number) => number.into(),
-        Field::Boolean(is_true) => is_true.into(),
-        Field::Null | Field::Texts(_) | Field::Values(_) => Value::Null,
-    }
 }

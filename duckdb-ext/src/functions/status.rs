@@ -6,6 +6,8 @@ use maniac_disk::threads;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, MirrorState};
 use maniac_model::error::Result;
+use maniac_status::{MirrorRow, ReportedState, column_values};
+use serde_json::Value;
 
 use super::stored_status;
 use crate::instance::Instance;
@@ -66,7 +68,7 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         for mirror in mirrors {
             let mut row = row(mirror);
             if !mirror.target.lake {
-                set(&mut row, "duckdb_warning", Field::optional(duckdb_warning));
+                row.duckdb_warning = duckdb_warning.map(str::to_owned);
             }
             rows.push(row);
         }
@@ -76,54 +78,58 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     }
     match running {
         Err(error) if rows.is_empty() => Err(error),
-        _ => Ok(Box::new(rows.into_iter().map(Ok))),
+        _ => Ok(Box::new(rows.into_iter().map(|row| Ok(fields(&row))))),
     }
 }
 
 /// Adds the rows of the mirrors that do not run in this process, or says why they are missing.
-fn add_stored(instance: &Instance, name: Option<&str>, rows: &mut Vec<Vec<Field>>) {
+fn add_stored(instance: &Instance, name: Option<&str>, rows: &mut Vec<MirrorRow>) {
     let stored = stored_status::read(instance, name);
     if let Some(reason) = stored.omission {
         // A failed lake or connection already shows in the status of the mirrors that it affects.
         if rows.is_empty() {
-            let failure = vec![
-                ("state", Field::text(MirrorState::Error.to_string())),
-                ("last_error", Field::text(&reason)),
-            ];
-            rows.push(sparse_row(failure));
+            rows.push(MirrorRow {
+                state: ReportedState::Error,
+                last_error: Some(reason),
+                ..MirrorRow::default()
+            });
         } else {
             for row in rows.iter_mut() {
                 add_warning(row, &reason);
             }
         }
     }
-    rows.extend(stored.rows.into_iter().map(sparse_row));
+    rows.extend(stored.rows);
 }
 
-/// Returns a row that is NULL in all other columns.
-fn sparse_row(fields: Vec<(&str, Field)>) -> Vec<Field> {
-    let mut row = vec![Field::Null; STATUS.columns.len()];
-    for (column, field) in fields {
-        set(&mut row, column, field);
+fn add_warning(row: &mut MirrorRow, warning: &str) {
+    row.warnings = Some(match &row.warnings {
+        Some(earlier) => format!("{earlier}; {warning}"),
+        None => warning.to_owned(),
+    });
+}
+
+/// Returns a row's values in the order of `STATUS.columns`. Panics unless the fields of
+/// [`MirrorRow`] have the names and the types of these columns.
+fn fields(row: &MirrorRow) -> Vec<Field> {
+    let values = column_values(row, STATUS.columns);
+    let mut fields = Vec::with_capacity(values.len());
+    for ((column, kind), value) in STATUS.columns.iter().zip(values) {
+        let field = match (value, kind) {
+            (Value::Null, _) => Some(Field::Null),
+            (Value::String(text), Kind::Text) => Some(Field::Text(text)),
+            (Value::Number(number), Kind::Integer | Kind::Timestamp) => {
+                number.as_i64().map(Field::Integer)
+            }
+            (Value::Number(number), Kind::Double) => number.as_f64().map(Field::Double),
+            _ => None,
+        };
+        match field {
+            Some(field) => fields.push(field),
+            None => panic!("a value of maniac_status.{column} has the wrong type"),
+        }
     }
-    row
-}
-
-fn position(column: &str) -> usize {
-    let position = STATUS.columns.iter().position(|(name, _)| *name == column);
-    position.expect("maniac_status has this column")
-}
-
-fn set(row: &mut [Field], column: &str, field: Field) {
-    row[position(column)] = field;
-}
-
-fn add_warning(row: &mut [Field], warning: &str) {
-    let warnings = match &row[position("warnings")] {
-        Field::Text(earlier) => format!("{earlier}; {warning}"),
-        _ => warning.to_owned(),
-    };
-    set(row, "warnings", Field::Text(warnings));
+    fields
 }
 
 /// Describes a fault of DuckDB 1.5 with native tables, unless its remedy is set. See
@@ -146,8 +152,8 @@ const MAX_OVERDUE: std::time::Duration = std::time::Duration::from_secs(30);
 /// The cap on `lag_transactions`, which bounds the cost of counting.
 const MAX_COUNTED_LAG: usize = 10_000;
 
-/// Returns the row of a running mirror, in the order of `STATUS.columns`.
-pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
+/// Returns the row of a running mirror.
+pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
     let report = mirror.report();
     let (mut state, mut retry_ms) = report.visible_state();
     let mut last_error = report.last_error_kind.zip(report.last_error.clone());
@@ -216,60 +222,70 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
         .as_ref()
         .map(|(table, counter)| format!("{table}: {} rows", counter.rows()));
 
-    vec![
-        Field::text(mirror.name.clone()),
-        Field::text(mirror.location.clone()),
-        Field::text(mirror.source.identity().branch),
-        Field::text(mirror.target.display_name()),
-        Field::text(state.to_string()),
-        committed.map_or(Field::Null, |version| Field::Integer(version.0 as i64)),
-        Field::Integer(report.applied.0 as i64),
-        Field::Integer(pending as i64),
-        Field::Integer(lag_ms),
-        Field::Integer(report.transactions as i64),
-        Field::Integer(report.batches as i64),
-        Field::Integer(report.rows as i64),
-        Field::Double(report.rate()),
-        Field::Integer(report.widened as i64),
-        Field::optional(widened(&report.altered_columns)),
-        Field::Integer(report.rounded as i64),
-        Field::Integer(report.rejected as i64),
-        Field::Integer(report.failed as i64),
-        Field::optional(report.stop_reasons()),
-        Field::optional(stopped_views),
-        Field::optional(
-            running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis())),
-        ),
-        Field::Integer(report.repaired as i64),
-        Field::Integer((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
-        Field::optional(last_error.as_ref().map(|(kind, _)| kind.codes().name)),
-        Field::optional(last_error.map(|(_, message)| message)),
-        retry_ms.map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
-        Field::optional(copying),
-        lake.as_ref()
+    MirrorRow {
+        mirror: Some(mirror.name.clone()),
+        source: Some(mirror.location.clone()),
+        branch: Some(mirror.source.identity().branch),
+        target: Some(mirror.target.display_name()),
+        state: reported_state(state),
+        committed_version: committed.ok().map(|version| version.0 as i64),
+        applied_version: Some(report.applied.0 as i64),
+        lag_transactions: Some(pending as i64),
+        lag_ms: Some(lag_ms),
+        transactions: Some(report.transactions as i64),
+        batches: Some(report.batches as i64),
+        rows: Some(report.rows as i64),
+        transactions_per_second: Some(report.rate()),
+        widened_columns: Some(report.widened as i64),
+        widened: widened(&report.altered_columns),
+        rounded_values: Some(report.rounded as i64),
+        rejected_values: Some(report.rejected as i64),
+        transform_errors: Some(report.failed as i64),
+        stopped_tables: report.stop_reasons(),
+        stopped_views,
+        running_view: running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis())),
+        repaired_tables: Some(report.repaired as i64),
+        errors: Some((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
+        error_kind: last_error
+            .as_ref()
+            .map(|(kind, _)| kind.codes().name.to_owned()),
+        last_error: last_error.map(|(_, message)| message),
+        retry_at: retry_ms.map(|ms| ms * 1000),
+        copying,
+        maintained_at: lake
+            .as_ref()
             .map_or(&report, |(_, lake)| lake)
             .maintained_ms
-            .map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
-        mirror.batch_interval().map_or(Field::Null, |interval| {
-            Field::Integer(interval.as_millis() as i64)
-        }),
-        lake.as_ref().map_or(Field::Null, |(_, lake)| {
-            Field::Integer(lake.applied.0 as i64)
-        }),
-        lake.as_ref().map_or(Field::Null, |(link, _)| {
-            Field::Integer(link.unflushed().0 as i64)
-        }),
-        Field::optional(back_pressure(mirror, state, pending, lag_ms)),
-        mirror
+            .map(|ms| ms * 1000),
+        batch_interval_ms: mirror
+            .batch_interval()
+            .map(|interval| interval.as_millis() as i64),
+        flushed_version: lake.as_ref().map(|(_, lake)| lake.applied.0 as i64),
+        unflushed_rows: lake.as_ref().map(|(link, _)| link.unflushed().0 as i64),
+        back_pressure: back_pressure(mirror, state, pending, lag_ms),
+        iceberg_version: mirror
             .iceberg()
             .and_then(|iceberg| iceberg.version)
-            .map_or(Field::Null, |at| Field::Integer(at.0 as i64)),
-        Field::optional(report.warnings_of(None)),
-        Field::optional(starvation),
-        // Only a stored mirror has `last_commit_at`, and only `status` asks for `duckdb_warning`.
-        Field::Null,
-        Field::Null,
-    ]
+            .map(|version| version.0 as i64),
+        warnings: report.warnings_of(None),
+        starvation,
+        // Only a stored mirror has `last_commit_at`, only `status` asks for `duckdb_warning`, and
+        // only the command counts restarts.
+        last_commit_at: None,
+        duckdb_warning: None,
+        restarts: None,
+    }
+}
+
+fn reported_state(state: MirrorState) -> ReportedState {
+    match state {
+        MirrorState::Copying => ReportedState::Copying,
+        MirrorState::Streaming => ReportedState::Streaming,
+        MirrorState::CatchingUp => ReportedState::CatchingUp,
+        MirrorState::Paused => ReportedState::Paused,
+        MirrorState::Error => ReportedState::Error,
+        MirrorState::Detached => ReportedState::Detached,
+    }
 }
 
 fn is_advancing(state: MirrorState) -> bool {

@@ -2,21 +2,18 @@
 
 use std::collections::HashMap;
 
-use maniac_duckdb_host::Field;
 use maniac_mirror::stored::StoredMirror;
 use maniac_model::config::Attachment;
 use maniac_sink::state::StateRow;
 use maniac_sink::{Owner, new_owner};
+use maniac_status::{MirrorRow, ReportedState};
 
 use crate::instance::Instance;
-
-/// Some columns of `maniac_status`, with their names.
-type SparseRow = Vec<(&'static str, Field)>;
 
 /// The part of `maniac_status` about mirrors that do not run in this process.
 #[derive(Default)]
 pub(crate) struct StoredStatus {
-    pub rows: Vec<SparseRow>,
+    pub rows: Vec<MirrorRow>,
     /// Says which mirrors could not be listed, if there may be any.
     pub omission: Option<String>,
 }
@@ -55,7 +52,7 @@ pub(crate) fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
         let mut row = describe(mirror, generations[&mirror.name.to_lowercase()]);
         let lake = mirrors.iter().find(|lake| are_tiers(mirror, lake));
         if let Some(Ok(state)) = lake.map(|lake| &lake.state) {
-            row.push(("flushed_version", Field::Integer(state.version.0 as i64)));
+            row.flushed_version = Some(state.version.0 as i64);
         }
         rows.push(row);
     }
@@ -95,37 +92,40 @@ fn are_tiers(hot: &StoredMirror, lake: &StoredMirror) -> bool {
     hot.options.is_tiered() && lake.options.is_tiered() && hot.generation == lake.generation
 }
 
-fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
+fn describe(mirror: &StoredMirror, last_generation: u32) -> MirrorRow {
     let target = format!("{}.{}", mirror.database.name, mirror.name);
-    let mut row = vec![
-        ("mirror", Field::text(&mirror.name)),
-        ("target", Field::text(target)),
-    ];
+    let row = MirrorRow {
+        mirror: Some(mirror.name.clone()),
+        target: Some(target),
+        ..MirrorRow::default()
+    };
     let state = match &mirror.state {
         Ok(state) => state,
         Err(error) => {
-            row.push(("state", Field::text("Error")));
-            row.push(("error_kind", Field::text(error.kind().codes().name)));
-            row.push(("last_error", Field::text(error.to_string())));
-            return row;
+            return MirrorRow {
+                state: ReportedState::Error,
+                error_kind: Some(error.kind().codes().name.to_owned()),
+                last_error: Some(error.to_string()),
+                ..row
+            };
         }
     };
 
     let attachment = attachment_of(mirror);
     let has_moved = attachment.moved_to.is_some() || attachment.generation < last_generation;
-    let (name, warning) = if has_moved {
+    let (reported_state, warning) = if has_moved {
         (
-            "Moved",
+            ReportedState::Moved,
             "the mirror has moved to another database, and these tables no longer change",
         )
     } else if may_run_elsewhere(mirror, state) {
         (
-            "Elsewhere",
+            ReportedState::Elsewhere,
             "another process has attached the mirror, and the tables change while it runs",
         )
     } else {
         (
-            "Detached",
+            ReportedState::Detached,
             "the tables do not change until the mirror is attached",
         )
     };
@@ -134,20 +134,15 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
     } else {
         attachment.source
     };
-    row.extend([
-        ("source", Field::Text(source)),
-        ("branch", Field::text(&state.branch)),
-        ("state", Field::text(name)),
-        ("applied_version", Field::Integer(state.version.0 as i64)),
-        (
-            "last_commit_at",
-            state
-                .committed_ms
-                .map_or(Field::Null, |ms| Field::Integer(ms * 1000)),
-        ),
-        ("warnings", Field::text(warning)),
-    ]);
-    row
+    MirrorRow {
+        source: Some(source),
+        branch: Some(state.branch.clone()),
+        state: reported_state,
+        applied_version: Some(state.version.0 as i64),
+        last_commit_at: state.committed_ms.map(|ms| ms * 1000),
+        warnings: Some(warning.to_owned()),
+        ..row
+    }
 }
 
 /// Only a lake can be written by another process. An owner on another machine cannot be checked, so

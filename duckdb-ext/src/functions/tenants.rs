@@ -9,8 +9,8 @@ use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
 use maniac_mirror::{Mirror, MirrorState, check_tables};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
+use maniac_status::{MirrorRow, ReportedState};
 
-use super::status::STATUS;
 use crate::instance::Instance;
 
 pub(crate) const COLUMNS: &[(&str, Kind)] = &[
@@ -152,20 +152,19 @@ impl TenantStatus {
 
 /// Returns a row in the form of `maniac_status` for each failure that no mirror reports: that of a
 /// tenant which cannot be attached, and that of the set. It reads only memory.
-pub(crate) fn failures_as_status(set: &TenantSet) -> Vec<Vec<Field>> {
+pub(crate) fn failures_as_status(set: &TenantSet) -> Vec<MirrorRow> {
     let row = |name: &str, source: Option<String>, kind: maniac_base::Kind, message: String| {
-        let field = |(column, _): &(&str, Kind)| match *column {
-            "mirror" => Field::text(name),
-            "source" => Field::optional(source.clone()),
-            "state" => Field::text(MirrorState::Error.to_string()),
-            "errors" => Field::Integer(1),
-            "error_kind" => Field::text(kind.codes().name),
-            "last_error" => Field::text(&message),
+        MirrorRow {
+            mirror: Some(name.to_owned()),
+            source,
+            state: ReportedState::Error,
+            errors: Some(1),
+            error_kind: Some(kind.codes().name.to_owned()),
+            last_error: Some(message),
             // The next scan decides whether the attempt is repeated.
-            "retry_at" => Field::Integer(now_ms() * 1000),
-            _ => Field::Null,
-        };
-        STATUS.columns.iter().map(field).collect()
+            retry_at: Some(now_ms() * 1000),
+            ..MirrorRow::default()
+        }
     };
 
     let mut rows = Vec::new();

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use maniac_base::Kind;
 use maniac_route::protocol::{Command, CommandOutcome, served_socket};
 use maniac_route::{Progress, exchange};
+use maniac_status::StatusReply;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::files::resolved;
@@ -45,13 +47,10 @@ impl Socket {
 
     /// Describes the table that a mirror is loading, if there is one.
     pub(crate) fn progress(&self, mirror: &str) -> Option<String> {
-        let status = self.ask(&Command::Status(mirror.into())).ok()?;
-        let mirrors = status["mirrors"].as_array()?;
-        let table = mirrors
-            .iter()
-            .map(|row| &row["copying"])
-            .find(|table| table.is_string())?;
-        Some(format!("loading {}", text(table)))
+        let answer = self.ask(&Command::Status(mirror.into())).ok()?;
+        let status: StatusReply = parse_answer(answer).ok()?;
+        let table = status.mirrors.into_iter().find_map(|row| row.copying)?;
+        Some(format!("loading {}", text(&table.into())))
     }
 
     /// Fails with `Unavailable` if the process is gone, and with `Busy` at the timeout.
@@ -103,4 +102,13 @@ impl Socket {
             }
         }
     }
+}
+
+/// Reads the result of a request by type. Both sides use the same struct, so this fails only if
+/// they are of different versions.
+pub(crate) fn parse_answer<T: DeserializeOwned>(answer: Value) -> Result<T> {
+    serde_json::from_value(answer).map_err(|error| {
+        let message = format!("the mirror's extension does not match this command: {error}");
+        Failure::new(Kind::Internal, message)
+    })
 }

@@ -8,6 +8,8 @@ use std::time::Duration;
 use maniac_base::Kind;
 use maniac_monitor::{Observer, StoreReader, mirror_problems};
 use maniac_route::protocol::Command;
+use maniac_status::{MirrorRow, ReportedState, StatusReply, StorageRow, TierRow};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::supervisor::Supervised;
@@ -17,7 +19,7 @@ use crate::mirror::client::Label;
 use crate::mirror::duckdb::DuckDb;
 use crate::mirror::files::{create_private, database_name, directory_of, is_encrypted, resolved};
 use crate::mirror::settings::{LAKE_ALIAS, MirrorSettings};
-use crate::mirror::socket::{MAX_MIRRORS, Socket};
+use crate::mirror::socket::{MAX_MIRRORS, Socket, parse_answer};
 use crate::mirror::sql::{call, literal};
 use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
@@ -240,8 +242,8 @@ impl MirrorService {
 
         let mut checks_without_memory = 0;
         loop {
-            let status = socket.ask(&self.observer.status_request())?;
-            if status["lacks_memory"] == true {
+            let status: StatusReply = parse_answer(socket.ask(&self.observer.status_request())?)?;
+            if status.lacks_memory {
                 checks_without_memory += 1;
             } else {
                 checks_without_memory = 0;
@@ -253,7 +255,7 @@ impl MirrorService {
                 ));
             }
 
-            let rows = rows(&status["mirrors"]);
+            let rows = status.mirrors;
             let problems = rows.iter().flat_map(mirror_problems);
             self.log.set(
                 problems
@@ -278,13 +280,13 @@ impl MirrorService {
     }
 
     /// Returns the kind of error of a mirror that has stopped, if a restart may correct it.
-    fn restart_cause(&self, mirror: &Value) -> Option<Kind> {
-        if mirror["state"] != "Error" || !mirror["retry_at"].is_null() {
+    fn restart_cause(&self, mirror: &MirrorRow) -> Option<Kind> {
+        if mirror.state != ReportedState::Error || mirror.retry_at.is_some() {
             return None;
         }
         let kind = RESTARTED_KINDS
             .into_iter()
-            .find(|kind| mirror["error_kind"] == kind.codes().name)?;
+            .find(|kind| mirror.error_kind.as_deref() == Some(kind.codes().name))?;
         // One tenant's lost store must not restart the others.
         if self.settings.has_tenants && kind == Kind::NotFound {
             return None;
@@ -400,7 +402,7 @@ struct ProcessState {
     socket: Option<Socket>,
     /// The last failure, until a start has succeeded.
     failure: Option<String>,
-    restarts: u64,
+    restarts: i64,
 }
 
 impl MirrorObserver {
@@ -412,12 +414,12 @@ impl MirrorObserver {
         Command::Status(self.name.clone())
     }
 
-    /// Returns null if the process does not answer.
-    fn ask(&self, request: &Command) -> Value {
-        let socket = self.state().socket.clone();
-        socket
-            .and_then(|socket| socket.request(request, OBSERVER_TIMEOUT).ok())
-            .unwrap_or_default()
+    /// Returns `None` if the process does not answer, or if its answer cannot be parsed. `watch`
+    /// asks for the status too, and reports the reason as the service's failure.
+    fn ask<T: DeserializeOwned>(&self, request: &Command) -> Option<T> {
+        let socket = self.state().socket.clone()?;
+        let answer = socket.request(request, OBSERVER_TIMEOUT).ok()?;
+        parse_answer(answer).ok()
     }
 }
 
@@ -426,44 +428,41 @@ impl Observer for MirrorObserver {
         Vec::new()
     }
 
-    fn mirrors(&self) -> Vec<Value> {
-        let status = self.ask(&self.status_request());
+    fn mirrors(&self) -> Vec<MirrorRow> {
+        let status = self.ask::<StatusReply>(&self.status_request());
         let ProcessState {
             failure, restarts, ..
         } = self.state().clone();
-        let mut rows = if status.is_null() || failure.is_some() {
-            vec![json!({"mirror": self.name, "state": "Down", "last_error": failure})]
-        } else {
-            rows(&status["mirrors"])
+        let mut rows = match status {
+            Some(status) if failure.is_none() => status.mirrors,
+            _ => vec![MirrorRow {
+                mirror: Some(self.name.clone()),
+                state: ReportedState::Down,
+                last_error: failure,
+                ..MirrorRow::default()
+            }],
         };
         for row in rows.iter_mut() {
-            row["restarts"] = restarts.into();
+            row.restarts = Some(restarts);
         }
         rows
     }
 
-    fn storage(&self) -> Vec<Value> {
+    fn storage(&self) -> Vec<StorageRow> {
+        let mut rows: Vec<StorageRow> = self.ask(&Command::Storage).unwrap_or_default();
         // The databases of different processes may have the same name, so prefix the mirror's.
-        let name = |row: &Value| {
-            format!(
-                "{}/{}",
-                self.name,
-                row["database"].as_str().unwrap_or_default()
-            )
-        };
-        let rows = rows(&self.ask(&Command::Storage));
-        rows.iter()
-            .map(|row| json!({"database": name(row), "bytes": row["bytes"], "snapshots": row["snapshots"]}))
-            .collect()
+        for row in &mut rows {
+            row.database = format!("{}/{}", self.name, row.database);
+        }
+        rows
     }
 
-    fn tiers(&self) -> Vec<Value> {
-        rows(&self.ask(&self.status_request())["tiers"])
+    fn tiers(&self) -> Vec<TierRow> {
+        match self.ask::<StatusReply>(&self.status_request()) {
+            Some(status) => status.tiers,
+            None => Vec::new(),
+        }
     }
-}
-
-fn rows(array: &Value) -> Vec<Value> {
-    array.as_array().cloned().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use maniac_base::Kind;
 use maniac_monitor::{Observer, StoreReader};
+use maniac_status::PublisherRow;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Number;
 
 use super::supervisor::Supervised;
 use crate::args::{
@@ -124,14 +125,15 @@ impl PublishService {
     }
 
     /// Returns the age of the first version after `version`, or 0 if there is none.
-    fn lag_ms(&self, version: i64) -> Result<Value> {
+    fn lag_ms(&self, version: i64) -> Result<Number> {
         const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
                            FROM maniac_log WHERE version > ? LIMIT 1), 0)";
         let branch = self
             .context
             .locate(&self.config.args.store)?
             .read(self.config.args.branch.as_deref(), None)?;
-        Session::uninterruptible(branch).value(LAG, [version])
+        let lag_ms = Session::uninterruptible(branch).value(LAG, [version])?;
+        serde_json::from_value(lag_ms).map_err(|error| Failure::new(Kind::Internal, error))
     }
 }
 
@@ -203,7 +205,7 @@ impl Observer for PublishService {
         Vec::new()
     }
 
-    fn publishers(&self) -> Vec<Value> {
+    fn publishers(&self) -> Vec<PublisherRow> {
         let Counters {
             version,
             events,
@@ -214,14 +216,16 @@ impl Observer for PublishService {
         if problem.is_none() && !is_connected {
             problem = Some(Failure::new(Kind::Busy, "the publisher is starting"));
         }
-        vec![json!({
-            "publisher": self.config.label,
-            "version": version,
-            "lag_ms": version.and_then(|version| self.lag_ms(version).ok()),
-            "events": events,
-            "errors": errors,
-            "error_kind": problem.as_ref().map(|problem| problem.kind.name()),
-            "last_error": problem.map(|problem| problem.message),
-        })]
+        vec![PublisherRow {
+            publisher: self.config.label.clone(),
+            version,
+            lag_ms: version.and_then(|version| self.lag_ms(version).ok()),
+            events,
+            errors,
+            error_kind: problem
+                .as_ref()
+                .map(|problem| problem.kind.name().to_owned()),
+            last_error: problem.map(|problem| problem.message),
+        }]
     }
 }

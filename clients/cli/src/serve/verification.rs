@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use maniac_base::Backoff;
 use maniac_monitor::{Observer, StoreReader};
-use serde_json::{Value, json};
+use maniac_status::VerificationRow;
 
 use super::supervisor::Supervised;
 use crate::config::{Config, VerifySettings};
@@ -53,7 +53,7 @@ impl Observer for SharedOutcome {
         Vec::new()
     }
 
-    fn verifications(&self) -> Vec<Value> {
+    fn verifications(&self) -> Vec<VerificationRow> {
         let Outcome {
             last_success,
             failure,
@@ -61,9 +61,10 @@ impl Observer for SharedOutcome {
         let seconds = last_success
             .and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
             .unwrap_or_default();
-        vec![
-            json!({"last_success": seconds.as_secs(), "last_error": failure.map(|failure| failure.message)}),
-        ]
+        vec![VerificationRow {
+            last_success: seconds.as_secs(),
+            last_error: failure.map(|failure| failure.message),
+        }]
     }
 }
 

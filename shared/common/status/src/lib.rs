@@ -25,10 +25,14 @@
 
 #![warn(missing_docs)]
 
+mod mirror;
+mod service;
 mod store;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+pub use mirror::{MirrorRow, ReportedState, StatusReply, StorageRow, TierRow};
+pub use service::{PublisherRow, VerificationRow};
 pub use store::{CaptureRow, CaptureState, NodeRow, RemoteRow, StoreRow, WriteLockRow};
 pub use wire::{Time, column_values};

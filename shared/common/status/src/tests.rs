@@ -67,6 +67,42 @@ fn the_rows_of_a_store_keep_their_form() {
 }
 
 #[test]
+fn a_status_reply_keeps_its_form() {
+    let mirror = MirrorRow {
+        mirror: Some("shop".into()),
+        state: ReportedState::CatchingUp,
+        transactions_per_second: Some(0.0),
+        retry_at: Some(1_799_060_400_120_000),
+        ..MirrorRow::default()
+    };
+    let tier = json!({
+        "bytes": 9, "files": 1, "mirror": "shop", "rows": 2, "table": "orders", "tier": "warm",
+    });
+
+    let reply: StatusReply =
+        round_trip(json!({"mirrors": [mirror], "lacks_memory": false, "tiers": [tier]}));
+
+    assert_eq!(json!(mirror)["state"], "CatchingUp");
+    assert_eq!(reply.mirrors, [mirror]);
+}
+
+#[test]
+fn only_a_row_of_the_command_has_restarts() {
+    let mut wire = json!(MirrorRow::default());
+    assert_eq!(wire.get("restarts"), None);
+
+    wire["restarts"] = json!(3);
+
+    assert_eq!(round_trip::<MirrorRow>(wire).restarts, Some(3));
+}
+
+#[test]
+fn only_a_lake_has_snapshots() {
+    round_trip::<StorageRow>(json!({"database": "memory", "bytes": 0, "snapshots": null}));
+    round_trip::<StorageRow>(json!({"database": "lake", "bytes": 9, "snapshots": 2}));
+}
+
+#[test]
 fn a_renamed_column_is_an_error_even_if_it_may_be_null() {
     let mut wire = node();
     wire.as_object_mut().unwrap().remove("problem");

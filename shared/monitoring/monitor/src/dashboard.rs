@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use maniac_base::Kind;
 use maniac_http::{Request, Response};
+use maniac_status::{MirrorRow, PublisherRow};
 use serde_json::{Value, json};
 
 use crate::lag_history::{LagHistory, SAMPLE_INTERVAL};
 use crate::metrics::{encode, samples};
 use crate::observation::{
-    Failure, Observation, Observer, Query, StoreReader, StoreStatus, rows_or_record, text,
+    Failure, Observation, Observer, Query, StoreReader, StoreStatus, rows_or_record,
 };
 use crate::problems::{Problem, mirror_problems, problems};
 use crate::versions;
@@ -61,23 +62,9 @@ const ASSETS: [(&str, &str, &str); 7] = [
     ),
 ];
 
-/// The columns that a request without a token receives. Messages and scripts are not among them,
-/// because they can quote row values.
-const MIRROR_COLUMNS: &[&str] = &[
-    "mirror",
-    "branch",
-    "target",
-    "state",
-    "applied_version",
-    "lag_transactions",
-    "lag_ms",
-    "transactions_per_second",
-    "copying",
-    "flushed_version",
-    "unflushed_rows",
-];
 const TIMELINE_COLUMNS: &[&str] = &["version", "time", "kind", "estimated", "operations"];
-const PUBLISHER_COLUMNS: &[&str] = &["publisher", "version", "lag_ms", "events", "error_kind"];
+/// The columns that a request without a token receives. Errors and scripts are not among them,
+/// because they can quote row values.
 const MIGRATION_COLUMNS: &[&str] = &[
     "name",
     "branch",
@@ -181,18 +168,17 @@ impl Dashboard {
 
         // List failed mirrors first, and then those with the longest lag. Lag counts in whole
         // seconds, so that healthy mirrors keep their order.
-        let mut mirrors: Vec<&Value> = observation.mirrors.iter().collect();
+        let mut mirrors: Vec<&MirrorRow> = observation.mirrors.iter().collect();
         mirrors.sort_by_cached_key(|row| {
             (
                 mirror_problems(row).is_empty(),
-                Reverse(row["lag_ms"].as_u64().map(|ms| ms / 1000)),
+                Reverse(row.lag_ms.map(|ms| ms / 1000)),
             )
         });
-        let mirrors = mirrors.into_iter().take(MAX_LISTED).map(|row| {
-            let mut visible = project(row, MIRROR_COLUMNS);
-            visible["lag_history"] = self.lag.of(text(&row["mirror"])).into();
-            visible
-        });
+        let mirrors = mirrors
+            .into_iter()
+            .take(MAX_LISTED)
+            .map(|row| mirror_summary(row, &self.lag.of(row.name())));
 
         json!({
             "version": env!("CARGO_PKG_VERSION"),
@@ -202,7 +188,7 @@ impl Dashboard {
             "problems": problems.iter().take(MAX_LISTED).map(describe).collect::<Value>(),
             "mirror_count": observation.mirrors.len(),
             "mirrors": mirrors.collect::<Value>(),
-            "publishers": observation.publishers.iter().map(|row| project(row, PUBLISHER_COLUMNS)).collect::<Value>(),
+            "publishers": observation.publishers.iter().map(publisher_summary).collect::<Value>(),
             "tiers": self.observer.tiers(),
             "stores": observation.stores.iter().map(|status| status.location.as_str()).collect::<Value>(),
         })
@@ -254,6 +240,36 @@ impl Dashboard {
         let key = request.parameter("key").unwrap_or_default();
         versions::row_history(&*self.store(request)?, branch(request), table, key)
     }
+}
+
+/// Returns what the page shows of a mirror. Messages are left out, because they can quote row
+/// values, and a request may have no token.
+fn mirror_summary(row: &MirrorRow, lag_history: &[u32]) -> Value {
+    json!({
+        "mirror": row.mirror,
+        "branch": row.branch,
+        "target": row.target,
+        "state": row.state,
+        "applied_version": row.applied_version,
+        "lag_transactions": row.lag_transactions,
+        "lag_ms": row.lag_ms,
+        "transactions_per_second": row.transactions_per_second,
+        "copying": row.copying,
+        "flushed_version": row.flushed_version,
+        "unflushed_rows": row.unflushed_rows,
+        "lag_history": lag_history,
+    })
+}
+
+/// Returns what the page shows of a publisher, which is also without its message.
+fn publisher_summary(row: &PublisherRow) -> Value {
+    json!({
+        "publisher": row.publisher,
+        "version": row.version,
+        "lag_ms": row.lag_ms,
+        "events": row.events,
+        "error_kind": row.error_kind,
+    })
 }
 
 /// Returns one of the page's files.

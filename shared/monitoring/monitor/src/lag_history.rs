@@ -9,7 +9,7 @@ use std::time::Duration;
 use maniac_disk::threads;
 use parking_lot::Mutex;
 
-use crate::observation::{Observer, text};
+use crate::observation::Observer;
 
 /// The time between two samples.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,12 +59,12 @@ fn record(observer: &dyn Observer, series: &Mutex<Series>) {
     let mut series = series.lock();
     let mut previous = std::mem::take(&mut *series);
     for status in &mirrors {
-        let name = text(&status["mirror"]);
+        let name = status.name();
         let mut samples = previous.remove(name).unwrap_or_default();
         if samples.len() == MAX_SAMPLES {
             samples.pop_front();
         }
-        let lag_ms = status["lag_ms"].as_u64().unwrap_or(0);
+        let lag_ms = status.lag_ms.unwrap_or(0);
         samples.push_back(u32::try_from(lag_ms).unwrap_or(u32::MAX));
         series.insert(name.to_owned(), samples);
     }

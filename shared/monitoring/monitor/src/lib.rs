@@ -6,17 +6,21 @@
 //!                                                      '--> dashboard  /
 //! ```
 //!
-//! A row is a JSON object with the table's column names, so this crate depends on neither host nor
-//! on the store. See docs/design/services.md#monitoring.
+//! The rows are the structs of `maniac-status`, so this crate depends on neither host nor on the
+//! store. See docs/design/services.md#monitoring.
 //!
 //! A host implements [`Observer`], and a [`StoreReader`] for each store. It then passes requests to
 //! a [`Dashboard`], or turns an [`Observation`] into [`samples`]. Listening on a port is left to
 //! `maniac-http`.
 //!
 //! ```
-//! use serde_json::json;
+//! use maniac_status::{MirrorRow, ReportedState};
 //!
-//! let status = json!({"mirror": "shop", "state": "Error", "error_kind": "input"});
+//! let status = MirrorRow {
+//!     mirror: Some("shop".into()),
+//!     state: ReportedState::Error,
+//!     ..MirrorRow::default()
+//! };
 //! let problems = maniac_monitor::mirror_problems(&status);
 //!
 //! assert_eq!(problems.len(), 1);

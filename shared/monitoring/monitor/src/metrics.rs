@@ -2,12 +2,13 @@
 //!
 //! Names and units follow the "Metric and label naming" page of Prometheus's manual.
 
-use maniac_status::{NodeRow, WriteLockRow};
+use maniac_status::{
+    MirrorRow, NodeRow, PublisherRow, ReportedState, StorageRow, VerificationRow, WriteLockRow,
+};
 use prometheus::TextEncoder;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use serde_json::Value;
 
-use crate::observation::{Observation, StoreStatus, text};
+use crate::observation::{Observation, StoreStatus};
 use crate::problems::{mirror_problems, store_problems};
 
 /// One value of a metric.
@@ -37,7 +38,7 @@ struct Definition<T> {
     value: fn(&T) -> Option<f64>,
 }
 
-const MIRROR: &[Definition<Value>] = &[
+const MIRROR: &[Definition<MirrorRow>] = &[
     Definition {
         name: "maniac_mirror_up",
         description: "1 unless the mirror, or one of its tables or views, has failed.",
@@ -46,131 +47,131 @@ const MIRROR: &[Definition<Value>] = &[
     Definition {
         name: "maniac_mirror_paused",
         description: "1 if the mirror is paused.",
-        value: |row| flag(row["state"] == "Paused"),
+        value: |row| flag(row.state == ReportedState::Paused),
     },
     Definition {
         name: "maniac_mirror_starved",
         description: "1 if another writer of the lake keeps the mirror from committing.",
-        value: |row| flag(row["starvation"].is_string()),
+        value: |row| flag(row.starvation.is_some()),
     },
     Definition {
         name: "maniac_replication_lag_seconds",
         description: "The age of the oldest transaction that is not applied.",
-        value: |row| Some(row["lag_ms"].as_f64()? / 1000.0),
+        value: |row| seconds(row.lag_ms),
     },
     Definition {
         name: "maniac_batch_interval_seconds",
         description: "The time for which a transaction may wait for its batch, or 0.",
-        value: |row| seconds(row["batch_interval_ms"].as_i64()).or(Some(0.0)),
+        value: |row| seconds(row.batch_interval_ms).or(Some(0.0)),
     },
     Definition {
         name: "maniac_changesets_pending",
         description: "The transactions that are not applied, counted up to 10,000.",
-        value: |row| row["lag_transactions"].as_f64(),
+        value: |row| number(row.lag_transactions),
     },
     Definition {
         name: "maniac_changesets_applied_total",
         description: "The transactions applied since the attach.",
-        value: |row| row["transactions"].as_f64(),
+        value: |row| number(row.transactions),
     },
     Definition {
         name: "maniac_apply_rate",
         description: "The transactions applied per second, over ten seconds.",
-        value: |row| row["transactions_per_second"].as_f64(),
+        value: |row| row.transactions_per_second,
     },
     Definition {
         name: "maniac_transform_errors_total",
         description: "The failures of the expressions of mappings.",
-        value: |row| row["transform_errors"].as_f64(),
+        value: |row| number(row.transform_errors),
     },
     Definition {
         name: "maniac_rejected_values_total",
         description: "The values that did not fit their column.",
-        value: |row| row["rejected_values"].as_f64(),
+        value: |row| number(row.rejected_values),
     },
     Definition {
         name: "maniac_rows_applied_total",
         description: "The rows written or deleted since the attach.",
-        value: |row| row["rows"].as_f64(),
+        value: |row| number(row.rows),
     },
     Definition {
         name: "maniac_mirror_errors_total",
         description: "The errors, including those that a retry has overcome.",
-        value: |row| row["errors"].as_f64(),
+        value: |row| number(row.errors),
     },
     Definition {
         name: "maniac_mirror_applied_version",
         description: "The version of the last applied transaction.",
-        value: |row| row["applied_version"].as_f64(),
+        value: |row| number(row.applied_version),
     },
     Definition {
         name: "maniac_mirror_unflushed_rows",
         description: "The changed rows that only the hot tier has.",
-        value: |row| row["unflushed_rows"].as_f64(),
+        value: |row| number(row.unflushed_rows),
     },
     Definition {
         name: "maniac_mirror_restarts_total",
         description: "The times that the service has restarted the mirror.",
-        value: |row| row["restarts"].as_f64(),
+        value: |row| number(row.restarts),
     },
     Definition {
         name: "maniac_iceberg_lag_versions",
         description: "The applied version minus the one published to Iceberg.",
-        value: |row| Some(row["applied_version"].as_f64()? - row["iceberg_version"].as_f64()?),
+        value: |row| Some(number(row.applied_version)? - number(row.iceberg_version)?),
     },
 ];
 
-const PUBLISHER: &[Definition<Value>] = &[
+const PUBLISHER: &[Definition<PublisherRow>] = &[
     Definition {
         name: "maniac_publisher_up",
         description: "1 unless the publisher is starting or has failed.",
-        value: |row| flag(row["error_kind"].is_null()),
+        value: |row| flag(row.error_kind.is_none()),
     },
     Definition {
         name: "maniac_publisher_version",
         description: "The newest version whose events the sink has.",
-        value: |row| row["version"].as_f64(),
+        value: |row| number(row.version),
     },
     Definition {
         name: "maniac_publisher_lag_seconds",
         description: "The age of the oldest commit that the sink lacks.",
-        value: |row| Some(row["lag_ms"].as_f64()? / 1000.0),
+        value: |row| Some(row.lag_ms.as_ref()?.as_f64()? / 1000.0),
     },
     Definition {
         name: "maniac_publisher_events_total",
         description: "The events that the sink has confirmed.",
-        value: |row| row["events"].as_f64(),
+        value: |row| Some(row.events as f64),
     },
     Definition {
         name: "maniac_publisher_errors_total",
         description: "The failed attempts to publish.",
-        value: |row| row["errors"].as_f64(),
+        value: |row| Some(row.errors as f64),
     },
 ];
 
-const VERIFICATION: &[Definition<Value>] = &[
+const VERIFICATION: &[Definition<VerificationRow>] = &[
     Definition {
         name: "maniac_verify_up",
         description: "1 unless the last verification has failed.",
-        value: |row| flag(row["last_error"].is_null()),
+        value: |row| flag(row.last_error.is_none()),
     },
     Definition {
         name: "maniac_verify_last_success_timestamp_seconds",
         description: "The time of the last successful verification, or 0.",
-        value: |row| row["last_success"].as_f64(),
+        value: |row| Some(row.last_success as f64),
     },
 ];
 
-const STORAGE: &[Definition<Value>] = &[
+const STORAGE: &[Definition<StorageRow>] = &[
     Definition {
         name: "maniac_storage_bytes",
         description: "The size of a database or lake that holds mirrors.",
-        value: |row| row["bytes"].as_f64(),
+        value: |row| Some(row.bytes as f64),
     },
     Definition {
         name: "maniac_lake_snapshots",
         description: "The snapshots of a lake, including those of other writers.",
-        value: |row| row["snapshots"].as_f64(),
+        value: |row| Some(row.snapshots? as f64),
     },
 ];
 
@@ -356,18 +357,17 @@ type Labels = Vec<(&'static str, String)>;
 
 /// Returns all samples. Those of one metric are adjacent.
 pub fn samples(observation: &Observation) -> Vec<Sample> {
-    let label = |name, row: &Value| (name, text(&row[name]).to_owned());
     let store_label = |status: &StoreStatus| ("store", status.location.clone());
 
     // Give each subject its labels.
     let mirrors = observation
         .mirrors
         .iter()
-        .map(|row| (vec![label("mirror", row)], row));
+        .map(|row| (vec![("mirror", row.name().to_owned())], row));
     let publishers = observation
         .publishers
         .iter()
-        .map(|row| (vec![label("publisher", row)], row));
+        .map(|row| (vec![("publisher", row.publisher.clone())], row));
     let verifications = observation
         .verifications
         .iter()
@@ -375,7 +375,7 @@ pub fn samples(observation: &Observation) -> Vec<Sample> {
     let storage = observation
         .storage
         .iter()
-        .map(|row| (vec![label("database", row)], row));
+        .map(|row| (vec![("database", row.database.clone())], row));
     let mut stores = Vec::new();
     let mut nodes = Vec::new();
     let mut write_locks = Vec::new();

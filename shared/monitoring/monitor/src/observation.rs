@@ -1,7 +1,10 @@
 //! Defines what a host supplies to the monitor.
 
 use maniac_base::Kind;
-use maniac_status::{CaptureRow, NodeRow, RemoteRow, StoreRow, WriteLockRow};
+use maniac_status::{
+    CaptureRow, MirrorRow, NodeRow, PublisherRow, RemoteRow, StorageRow, StoreRow, TierRow,
+    VerificationRow, WriteLockRow,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -92,31 +95,27 @@ pub trait Observer: Send + Sync + 'static {
     fn stores(&self) -> Vec<Box<dyn StoreReader>>;
 
     /// Returns the rows of `maniac_status`. It is called every few seconds, and must be cheap.
-    fn mirrors(&self) -> Vec<Value> {
+    fn mirrors(&self) -> Vec<MirrorRow> {
         Vec::new()
     }
 
-    /// Returns the `publisher`, `version`, `lag_ms`, `events`, `errors`, `error_kind` and
-    /// `last_error` of each publisher of change events.
-    fn publishers(&self) -> Vec<Value> {
+    /// Returns the state of each publisher of change events.
+    fn publishers(&self) -> Vec<PublisherRow> {
         Vec::new()
     }
 
-    /// Returns the `last_success` (in seconds since the Unix epoch, or 0) and the `last_error` of a
-    /// scheduled verification, if there is one.
-    fn verifications(&self) -> Vec<Value> {
+    /// Returns the outcome of the scheduled verification, if there is one.
+    fn verifications(&self) -> Vec<VerificationRow> {
         Vec::new()
     }
 
-    /// Returns the `database` and the `bytes` of each database or lake that holds mirrors, and the
-    /// number of `snapshots` of a lake.
-    fn storage(&self) -> Vec<Value> {
+    /// Returns the size of each database or lake that holds mirrors.
+    fn storage(&self) -> Vec<StorageRow> {
         Vec::new()
     }
 
-    /// Returns the `mirror`, `table`, `tier`, `rows`, `bytes` and `files` of each table in each of
-    /// a lake's tiers.
-    fn tiers(&self) -> Vec<Value> {
+    /// Returns the size of each table in each of a lake's tiers.
+    fn tiers(&self) -> Vec<TierRow> {
         Vec::new()
     }
 }
@@ -219,13 +218,13 @@ impl StoreStatus {
 #[derive(Default)]
 pub struct Observation {
     /// The result of [`Observer::mirrors`].
-    pub mirrors: Vec<Value>,
+    pub mirrors: Vec<MirrorRow>,
     /// The result of [`Observer::publishers`].
-    pub publishers: Vec<Value>,
+    pub publishers: Vec<PublisherRow>,
     /// The result of [`Observer::verifications`].
-    pub verifications: Vec<Value>,
+    pub verifications: Vec<VerificationRow>,
     /// The result of [`Observer::storage`].
-    pub storage: Vec<Value>,
+    pub storage: Vec<StorageRow>,
     /// The state of each store.
     pub stores: Vec<StoreStatus>,
 }
@@ -287,9 +286,4 @@ pub(crate) fn rows_or_record<T>(
             Vec::new()
         }
     }
-}
-
-/// Returns a column's text, or an empty string if it has none.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

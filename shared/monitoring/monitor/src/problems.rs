@@ -2,10 +2,11 @@
 
 use maniac_base::CODES;
 use maniac_disk::threads;
-use maniac_status::{CaptureState, RemoteRow};
-use serde_json::Value;
+use maniac_status::{
+    CaptureState, MirrorRow, PublisherRow, RemoteRow, ReportedState, VerificationRow,
+};
 
-use crate::observation::{Observation, StoreStatus, text};
+use crate::observation::{Observation, StoreStatus};
 
 /// An upload counts as stalled when its lag exceeds its interval by this much.
 const MAX_OVERDUE_MS: i64 = 600_000;
@@ -63,8 +64,8 @@ fn unreported_panic(stores: &[StoreStatus]) -> Option<Problem> {
     })
 }
 
-fn verification_problem(row: &Value) -> Option<Problem> {
-    let error = row["last_error"].as_str()?;
+fn verification_problem(row: &VerificationRow) -> Option<Problem> {
+    let error = row.last_error.as_ref()?;
     Some(Problem {
         subject: "verify".to_owned(),
         component: "backup",
@@ -76,65 +77,71 @@ fn verification_problem(row: &Value) -> Option<Problem> {
 
 /// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user
 /// has asked for that.
-pub fn mirror_problems(status: &Value) -> Vec<Problem> {
-    let problem = |summary: String, column: &str, advice: String| Problem {
-        subject: text(&status["mirror"]).to_owned(),
+pub fn mirror_problems(status: &MirrorRow) -> Vec<Problem> {
+    let problem = |summary: String, detail: &Option<String>, advice: String| Problem {
+        subject: status.name().to_owned(),
         component: "mirror",
         summary,
-        detail: status[column].as_str().map(str::to_owned),
+        detail: detail.clone(),
         advice,
     };
-    if status["state"] == "Down" {
+    if status.state == ReportedState::Down {
         let summary = "the mirror's DuckDB is starting, has failed, or does not answer".to_owned();
         return vec![problem(
             summary,
-            "last_error",
+            &status.last_error,
             "See the log of `maniac serve`, which restarts it.".to_owned(),
         )];
     }
 
     let mut problems = Vec::new();
-    if status["state"] == "Error" || status["state"] == "Detached" {
-        let kind = status["error_kind"].as_str().unwrap_or("internal");
+    if matches!(status.state, ReportedState::Error | ReportedState::Detached) {
+        let kind = status.error_kind.as_deref().unwrap_or("internal");
         let summary = format!(
             "the mirror has failed with an error of the kind '{kind}': see maniac_status()"
         );
-        problems.push(problem(summary, "last_error", mirror_advice(status, kind)));
+        problems.push(problem(
+            summary,
+            &status.last_error,
+            mirror_advice(status, kind),
+        ));
     }
 
     let parts = [
         (
-            "stopped_tables",
+            &status.stopped_tables,
             "tables",
             "Correct their mappings with maniac_map.",
         ),
         (
-            "stopped_views",
+            &status.stopped_views,
             "materialized views",
             "Correct or drop them with maniac_view or maniac_view_drop.",
         ),
     ];
-    for (column, noun, advice) in parts {
-        if !status[column].is_null() {
+    for (reasons, noun, advice) in parts {
+        if reasons.is_some() {
             let summary =
                 format!("some of the mirror's {noun} are no longer updated: see maniac_status()");
-            problems.push(problem(summary, column, advice.to_owned()));
+            problems.push(problem(summary, reasons, advice.to_owned()));
         }
     }
     problems
 }
 
 /// Returns the advice for a mirror that has failed with an error of this kind.
-fn mirror_advice(status: &Value, kind: &str) -> String {
+fn mirror_advice(status: &MirrorRow, kind: &str) -> String {
     let remedy = match kind {
-_ if status["starvation"].is_string() => {
-"Another writer of the lake keeps committing first: give the mirror a catalog of its own, with METADATA_SCHEMA.".to_owned()
-}
-"input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
-"stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
-kind => advice_for(kind),
-};
-    let next = if status["retry_at"].is_null() {
+        _ if status.starvation.is_some() => {
+            "Another writer of the lake keeps committing first: give the mirror a catalog of its \
+             own, with METADATA_SCHEMA."
+                .to_owned()
+        }
+        "input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
+        "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
+        kind => advice_for(kind),
+    };
+    let next = if status.retry_at.is_none() {
         "Then call maniac_resume."
     } else {
         "The mirror keeps retrying."
@@ -142,15 +149,15 @@ kind => advice_for(kind),
     format!("{remedy} {next}")
 }
 
-fn publisher_problem(row: &Value) -> Option<Problem> {
-    let kind = row["error_kind"].as_str()?;
+fn publisher_problem(row: &PublisherRow) -> Option<Problem> {
+    let kind = row.error_kind.as_deref()?;
     Some(Problem {
-        subject: text(&row["publisher"]).to_owned(),
+        subject: row.publisher.clone(),
         component: "publisher",
         summary: format!(
             "no events are sent, because of an error of the kind '{kind}': see the service's log"
         ),
-        detail: row["last_error"].as_str().map(str::to_owned),
+        detail: row.last_error.clone(),
         advice: advice_for(kind),
     })
 }
@@ -334,7 +341,7 @@ fn advice_for(kind: &str) -> String {
 #[cfg(test)]
 mod tests {
     use maniac_status::StoreRow;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::observation::{Failure, Query, StoreReader};
