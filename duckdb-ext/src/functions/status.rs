@@ -332,3 +332,15 @@ fn widened(columns: &[AlteredColumn]) -> Option<String> {
     }
     Some(descriptions.join("; "))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_struct_has_a_field_for_each_column() {
+        let row = fields(&MirrorRow::default());
+
+        assert_eq!(row.len(), STATUS.columns.len());
+    }
+}

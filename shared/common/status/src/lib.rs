@@ -34,5 +34,7 @@ mod wire;
 
 pub use mirror::{MirrorRow, ReportedState, StatusReply, StorageRow, TierRow};
 pub use service::{PublisherRow, VerificationRow};
-pub use store::{CaptureRow, CaptureState, NodeRow, RemoteRow, StoreRow, WriteLockRow};
+pub use store::{
+    BranchRow, CaptureRow, CaptureState, MigrationRow, NodeRow, RemoteRow, StoreRow, WriteLockRow,
+};
 pub use wire::{Time, column_values};

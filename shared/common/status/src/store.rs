@@ -192,3 +192,52 @@ pub struct WriteLockRow {
     /// The time for which it has held the lock.
     pub held_ms: i64,
 }
+
+/// A row of `maniac_migrations`: one online migration.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct MigrationRow {
+    /// The migration's name.
+    pub name: String,
+    /// The branch that is migrated.
+    pub branch: String,
+    /// The name of the migration's state.
+    pub state: String,
+    /// Its progress.
+    pub percent: i64,
+    /// The number of the branch's transactions that the migrated copy lacks, if it is known.
+    pub lag_versions: Option<i64>,
+    /// The age of the oldest of them, or 0.
+    pub lag_ms: Option<i64>,
+    /// The version at which the branch received the migrated copy.
+    pub cutover_version: Option<i64>,
+    /// The migration's error, which may quote row values.
+    pub error: Option<String>,
+    /// The migration's SQL.
+    pub script: String,
+    /// Its warnings, one on each line.
+    pub warnings: Option<String>,
+}
+
+/// A row of `maniac_branches`.
+///
+/// Only readers use this struct. A store may have very many branches, so their producer writes the
+/// columns directly.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct BranchRow {
+    /// The branch's name.
+    pub name: String,
+    /// The name of its parent, if that exists.
+    pub parent: Option<String>,
+    /// The version at which it was forked.
+    pub fork_version: i64,
+    /// Its newest version.
+    pub head_version: i64,
+    /// The time of its creation. `main` has none.
+    pub created_at: Option<Time>,
+    /// The number of its pages.
+    pub pages: i64,
+    /// The number of its commits.
+    pub commits: i64,
+}

@@ -61,6 +61,14 @@ fn the_rows_of_a_store_keep_their_form() {
         "upload_interval_ms": null, "store_corruption": null, "warning": null,
         "diverged_histories": 0,
     }));
+    round_trip::<BranchRow>(json!({
+        "name": "main", "parent": null, "fork_version": 0, "head_version": 5, "created_at": null,
+        "pages": 2, "commits": 5,
+    }));
+    round_trip::<MigrationRow>(json!({
+        "name": "a", "branch": "main", "state": "ready", "percent": 100, "lag_versions": 0,
+        "lag_ms": 0, "cutover_version": null, "error": null, "script": "", "warnings": null,
+    }));
     round_trip::<WriteLockRow>(json!({
         "branch": null, "node": 2, "node_name": null, "process_id": 7, "held_ms": 0,
     }));

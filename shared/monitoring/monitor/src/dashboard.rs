@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use maniac_base::Kind;
 use maniac_http::{Request, Response};
-use maniac_status::{MirrorRow, PublisherRow};
+use maniac_status::{MigrationRow, MirrorRow, PublisherRow};
 use serde_json::{Value, json};
 
 use crate::lag_history::{LagHistory, SAMPLE_INTERVAL};
 use crate::metrics::{encode, samples};
 use crate::observation::{
-    Failure, Observation, Observer, Query, StoreReader, StoreStatus, rows_or_record,
+    Failure, Observation, Observer, Query, StoreReader, StoreStatus, read, rows_or_record,
 };
 use crate::problems::{Problem, mirror_problems, problems};
 use crate::versions;
@@ -63,17 +63,6 @@ const ASSETS: [(&str, &str, &str); 7] = [
 ];
 
 const TIMELINE_COLUMNS: &[&str] = &["version", "time", "kind", "estimated", "operations"];
-/// The columns that a request without a token receives. Errors and scripts are not among them,
-/// because they can quote row values.
-const MIGRATION_COLUMNS: &[&str] = &[
-    "name",
-    "branch",
-    "state",
-    "percent",
-    "lag_versions",
-    "lag_ms",
-    "cutover_version",
-];
 
 /// The handler of a monitoring server.
 pub struct Dashboard {
@@ -272,6 +261,26 @@ fn publisher_summary(row: &PublisherRow) -> Value {
     })
 }
 
+/// Returns what the page shows of a migration. Its error, script and warnings can quote row
+/// values, so they need the token.
+fn migration_summary(row: &MigrationRow, shows_values: bool) -> Value {
+    let mut summary = if shows_values {
+        json!(row)
+    } else {
+        json!({
+            "name": row.name,
+            "branch": row.branch,
+            "state": row.state,
+            "percent": row.percent,
+            "lag_versions": row.lag_versions,
+            "lag_ms": row.lag_ms,
+            "cutover_version": row.cutover_version,
+        })
+    };
+    summary["has_error"] = row.error.is_some().into();
+    summary
+}
+
 /// Returns one of the page's files.
 fn asset(path: &str) -> Response {
     match ASSETS.iter().find(|(name, ..)| *name == path) {
@@ -310,14 +319,10 @@ fn details(reader: &dyn StoreReader, shows_values: bool) -> Value {
         ..
     } = StoreStatus::read(reader);
     let branches = rows_or_record(reader.rows(&Query::Branches), &mut failure);
-    let mut migrations = rows_or_record(reader.rows(&Query::Migrations), &mut failure);
-    for row in &mut migrations {
-        let has_error = !row["error"].is_null();
-        if !shows_values {
-            *row = project(row, MIGRATION_COLUMNS);
-        }
-        row["has_error"] = has_error.into();
-    }
+    let migrations: Vec<Value> = rows_or_record(read(reader, &Query::Migrations), &mut failure)
+        .iter()
+        .map(|row| migration_summary(row, shows_values))
+        .collect();
     json!({
         "store": store,
         "capture": capture,

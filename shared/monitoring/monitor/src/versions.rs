@@ -1,7 +1,7 @@
 //! Reads a branch's recent versions and their changes, within limits that suit a page.
 
 use maniac_base::Kind;
-use maniac_status::StoreRow;
+use maniac_status::{BranchRow, StoreRow};
 use serde_json::{Value, json};
 
 use crate::observation::{Failure, Query, StoreReader, read};
@@ -31,11 +31,11 @@ fn local_start(store: &dyn StoreReader) -> Result<i64, Failure> {
 
 /// Returns the last rows of `maniac_log`, newest first.
 pub(crate) fn recent(store: &dyn StoreReader, branch: &str) -> Result<Value, Failure> {
-    let branches = store.rows(&Query::Branches)?;
+    let branches = read::<BranchRow>(store, &Query::Branches)?;
     let head = branches
         .iter()
-        .find(|row| row["name"] == branch)
-        .and_then(|row| row["head_version"].as_i64());
+        .find(|row| row.name == branch)
+        .map(|row| row.head_version);
     let head = head
         .ok_or_else(|| Failure::new(Kind::NotFound, format!("the store has no branch {branch}")))?;
 

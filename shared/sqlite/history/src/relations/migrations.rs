@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use maniac_status::MigrationRow;
 use maniac_store::{Snapshot, Store};
 
-use super::{Field, Relation, Row, Rows, Type};
+use super::{Relation, Row, Rows, Type};
 use crate::migration::{MigrationState, Record};
 use crate::{HistoryError, Stream};
 
@@ -47,27 +48,25 @@ fn lag_of(record: &Record, work: &Snapshot) -> Option<(usize, Option<i64>)> {
 }
 
 fn row(record: Record) -> Result<Row, HistoryError> {
-    let integer = |number: Option<i64>| number.map_or(Field::Null, Field::Integer);
     let lag = match record.migrated()? {
         Some(work) if record.state < MigrationState::Completed => lag_of(&record, &work),
         _ => None,
     };
-    Ok(vec![
-        Field::text(&record.name),
-        Field::Text(record.store.refs().branch_by_id(record.source)?.name),
-        Field::text(record.state.name()),
-        Field::Integer(record.percent.into()),
-        integer(lag.map(|(count, _)| count as i64)),
-        integer(
-            lag.map(|(_, since)| since.map_or(0, |since| (record.store.now_ms() - since).max(0))),
-        ),
-        integer(record.cutover_version()?.map(|version| version.0 as i64)),
-        record.error.into(),
-        Field::Text(record.script),
-        if record.warnings.is_empty() {
-            Field::Null
+    Ok(MIGRATIONS.row(&MigrationRow {
+        name: record.name.clone(),
+        branch: record.store.refs().branch_by_id(record.source)?.name,
+        state: record.state.name().to_owned(),
+        percent: record.percent.into(),
+        lag_versions: lag.map(|(count, _)| count as i64),
+        lag_ms: lag
+            .map(|(_, since)| since.map_or(0, |since| (record.store.now_ms() - since).max(0))),
+        cutover_version: record.cutover_version()?.map(|version| version.0 as i64),
+        error: record.error,
+        script: record.script,
+        warnings: if record.warnings.is_empty() {
+            None
         } else {
-            Field::Text(record.warnings.join("\n"))
+            Some(record.warnings.join("\n"))
         },
-    ])
+    }))
 }
