@@ -1,10 +1,15 @@
 //! Defines what a host supplies to the monitor.
 
 use maniac_base::Kind;
+use maniac_status::{
+    CaptureRow, MirrorRow, NodeRow, PublisherRow, RemoteRow, StorageRow, StoreRow, TierRow,
+    VerificationRow, WriteLockRow,
+};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// A node that has been silent for this long counts as down.
-const MAX_SILENCE_MS: u64 = 10_000;
+const MAX_SILENCE_MS: i64 = 10_000;
 
 /// An error of a host, reduced to what the monitor shows.
 #[derive(Clone, Debug)]
@@ -90,49 +95,46 @@ pub trait Observer: Send + Sync + 'static {
     fn stores(&self) -> Vec<Box<dyn StoreReader>>;
 
     /// Returns the rows of `maniac_status`. It is called every few seconds, and must be cheap.
-    fn mirrors(&self) -> Vec<Value> {
+    fn mirrors(&self) -> Vec<MirrorRow> {
         Vec::new()
     }
 
-    /// Returns the `publisher`, `version`, `lag_ms`, `events`, `errors`, `error_kind` and
-    /// `last_error` of each publisher of change events.
-    fn publishers(&self) -> Vec<Value> {
+    /// Returns the state of each publisher of change events.
+    fn publishers(&self) -> Vec<PublisherRow> {
         Vec::new()
     }
 
-    /// Returns the `last_success` (in seconds since the Unix epoch, or 0) and the `last_error` of a
-    /// scheduled verification, if there is one.
-    fn verifications(&self) -> Vec<Value> {
+    /// Returns the outcome of the scheduled verification, if there is one.
+    fn verifications(&self) -> Vec<VerificationRow> {
         Vec::new()
     }
 
-    /// Returns the `database` and the `bytes` of each database or lake that holds mirrors, and the
-    /// number of `snapshots` of a lake.
-    fn storage(&self) -> Vec<Value> {
+    /// Returns the size of each database or lake that holds mirrors.
+    fn storage(&self) -> Vec<StorageRow> {
         Vec::new()
     }
 
-    /// Returns the `mirror`, `table`, `tier`, `rows`, `bytes` and `files` of each table in each of
-    /// a lake's tiers.
-    fn tiers(&self) -> Vec<Value> {
+    /// Returns the size of each table in each of a lake's tiers.
+    fn tiers(&self) -> Vec<TierRow> {
         Vec::new()
     }
 }
 
-/// The state of one store. A table without a row, or one that could not be read, is null.
+/// The state of one store. A table without a row, or one that could not be read, is `None` or
+/// empty.
 pub struct StoreStatus {
     /// The store's directory.
     pub location: String,
     /// The row of `maniac_store`.
-    pub store: Value,
+    pub store: Option<StoreRow>,
     /// The row of `maniac_capture`.
-    pub capture: Value,
+    pub capture: Option<CaptureRow>,
     /// The row of `maniac_remote`.
-    pub remote: Value,
+    pub remote: Option<RemoteRow>,
     /// The rows of `maniac_cluster`.
-    pub cluster: Vec<Value>,
+    pub cluster: Vec<NodeRow>,
     /// The rows of `maniac_write_locks`.
-    pub write_locks: Vec<Value>,
+    pub write_locks: Vec<WriteLockRow>,
     is_node: bool,
     /// The first error that occurred.
     pub failure: Option<Failure>,
@@ -144,16 +146,16 @@ impl StoreStatus {
     /// Reads the tables that can be read, and records the first error.
     pub fn read(reader: &dyn StoreReader) -> StoreStatus {
         let mut failure = reader.startup_failure();
-        let mut rows = |query| rows_or_record(reader, &query, &mut failure);
-        let store = rows(Query::Store).pop().unwrap_or_default();
-        let capture = rows(Query::Capture).pop().unwrap_or_default();
-        let remote = rows(Query::Remote).pop().unwrap_or_default();
-        let cluster = rows(Query::Cluster);
+        let store = rows_or_record(read(reader, &Query::Store), &mut failure).pop();
+        let capture = rows_or_record(read(reader, &Query::Capture), &mut failure).pop();
+        let remote = rows_or_record(read(reader, &Query::Remote), &mut failure).pop();
+        let cluster = rows_or_record(read(reader, &Query::Cluster), &mut failure);
 
         // A node that does not answer would make this query wait as long as the last one, so skip
         // it after a failure.
         let write_locks = if failure.is_none() {
-            reader.rows(&Query::WriteLocks).unwrap_or_default()
+            let rows = reader.rows(&Query::WriteLocks).unwrap_or_default();
+            rows_or_record(parse(rows), &mut failure)
         } else {
             Vec::new()
         };
@@ -172,20 +174,20 @@ impl StoreStatus {
 
     /// Returns true if the store has a bucket, or is meant to have one.
     pub(crate) fn has_backup(&self) -> bool {
-        !self.remote.is_null() || self.backup_failure.is_some()
+        self.remote.is_some() || self.backup_failure.is_some()
     }
 
     /// Returns a message for each member that this node cannot reach.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &str> {
         self.cluster
             .iter()
-            .filter(|node| node["is_local"] != 1)
-            .filter_map(|node| node["problem"].as_str())
+            .filter(|node| !node.is_local)
+            .filter_map(|node| node.problem.as_deref())
     }
 
     /// Returns this node's row of `maniac_cluster`.
-    pub fn local_node(&self) -> Option<&Value> {
-        self.cluster.iter().find(|node| node["is_local"] == 1)
+    pub fn local_node(&self) -> Option<&NodeRow> {
+        self.cluster.iter().find(|node| node.is_local)
     }
 
     /// Returns whether the store is a member with a live leader, or `None` if it is not a node.
@@ -196,20 +198,16 @@ impl StoreStatus {
             return None;
         }
 
-        let is_local = |node: &Value| node["is_local"] == 1;
-        let is_live = |node: &&Value| {
-            is_local(node)
-                || node["last_contact_ms"]
-                    .as_u64()
-                    .is_some_and(|ms| ms < MAX_SILENCE_MS)
+        let is_live = |node: &&NodeRow| {
+            node.is_local || matches!(node.last_contact_ms, Some(0..MAX_SILENCE_MS))
         };
-        let voters = || self.cluster.iter().filter(|node| node["role"] != "learner");
-        let has_leader = match voters().find(|node| node["role"] == "leader") {
+        let voters = || self.cluster.iter().filter(|node| node.is_voter());
+        let has_leader = match voters().find(|node| node.is_leader()) {
             // This node leads only while it hears from a majority of the voters.
-            Some(leader) if is_local(leader) => {
+            Some(leader) if leader.is_local => {
                 2 * voters().filter(is_live).count() > voters().count()
             }
-            Some(leader) => is_live(&leader) && self.cluster.iter().any(is_local),
+            Some(leader) => is_live(&leader) && self.local_node().is_some(),
             None => false,
         };
         Some(has_leader)
@@ -220,13 +218,13 @@ impl StoreStatus {
 #[derive(Default)]
 pub struct Observation {
     /// The result of [`Observer::mirrors`].
-    pub mirrors: Vec<Value>,
+    pub mirrors: Vec<MirrorRow>,
     /// The result of [`Observer::publishers`].
-    pub publishers: Vec<Value>,
+    pub publishers: Vec<PublisherRow>,
     /// The result of [`Observer::verifications`].
-    pub verifications: Vec<Value>,
+    pub verifications: Vec<VerificationRow>,
     /// The result of [`Observer::storage`].
-    pub storage: Vec<Value>,
+    pub storage: Vec<StorageRow>,
     /// The state of each store.
     pub stores: Vec<StoreStatus>,
 }
@@ -257,23 +255,35 @@ impl Observation {
     }
 }
 
-/// Returns the rows of a query. If it fails, there are none, and `first_failure` gets the error
-/// unless it has one.
-pub(crate) fn rows_or_record(
+/// Returns the rows of a query as structs.
+pub(crate) fn read<T: DeserializeOwned>(
     reader: &dyn StoreReader,
     query: &Query<'_>,
+) -> Result<Vec<T>, Failure> {
+    parse(reader.rows(query)?)
+}
+
+fn parse<T: DeserializeOwned>(rows: Vec<Value>) -> Result<Vec<T>, Failure> {
+    serde_json::from_value(Value::Array(rows)).map_err(|error| {
+        let row_type = std::any::type_name::<T>();
+        Failure::new(
+            Kind::Internal,
+            format!("a row is not a {row_type}: {error}"),
+        )
+    })
+}
+
+/// Returns the rows of a query. If it has failed, there are none, and `first_failure` gets the
+/// error unless it has one.
+pub(crate) fn rows_or_record<T>(
+    result: Result<Vec<T>, Failure>,
     first_failure: &mut Option<Failure>,
-) -> Vec<Value> {
-    match reader.rows(query) {
+) -> Vec<T> {
+    match result {
         Ok(rows) => rows,
         Err(failure) => {
             first_failure.get_or_insert(failure);
             Vec::new()
         }
     }
-}
-
-/// Returns a column's text, or an empty string if it has none.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

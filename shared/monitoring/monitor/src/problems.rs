@@ -2,12 +2,14 @@
 
 use maniac_base::CODES;
 use maniac_disk::threads;
-use serde_json::Value;
+use maniac_status::{
+    CaptureState, MirrorRow, PublisherRow, RemoteRow, ReportedState, VerificationRow,
+};
 
-use crate::observation::{Observation, StoreStatus, text};
+use crate::observation::{Observation, StoreStatus};
 
 /// An upload counts as stalled when its lag exceeds its interval by this much.
-const MAX_OVERDUE_MS: u64 = 600_000;
+const MAX_OVERDUE_MS: i64 = 600_000;
 
 /// Something that has stopped, or keeps failing.
 pub struct Problem {
@@ -48,7 +50,8 @@ fn unreported_panic(stores: &[StoreStatus]) -> Option<Problem> {
     let panic = threads::first_panic()?;
     if stores
         .iter()
-        .any(|status| status.store["thread_error"] == panic)
+        .filter_map(|status| status.store.as_ref())
+        .any(|store| store.thread_error.as_deref() == Some(panic))
     {
         return None;
     }
@@ -61,8 +64,8 @@ fn unreported_panic(stores: &[StoreStatus]) -> Option<Problem> {
     })
 }
 
-fn verification_problem(row: &Value) -> Option<Problem> {
-    let error = row["last_error"].as_str()?;
+fn verification_problem(row: &VerificationRow) -> Option<Problem> {
+    let error = row.last_error.as_ref()?;
     Some(Problem {
         subject: "verify".to_owned(),
         component: "backup",
@@ -74,65 +77,71 @@ fn verification_problem(row: &Value) -> Option<Problem> {
 
 /// Returns the problems in a row of `maniac_status`. A paused mirror has none, because its user
 /// has asked for that.
-pub fn mirror_problems(status: &Value) -> Vec<Problem> {
-    let problem = |summary: String, column: &str, advice: String| Problem {
-        subject: text(&status["mirror"]).to_owned(),
+pub fn mirror_problems(status: &MirrorRow) -> Vec<Problem> {
+    let problem = |summary: String, detail: &Option<String>, advice: String| Problem {
+        subject: status.name().to_owned(),
         component: "mirror",
         summary,
-        detail: status[column].as_str().map(str::to_owned),
+        detail: detail.clone(),
         advice,
     };
-    if status["state"] == "Down" {
+    if status.state == ReportedState::Down {
         let summary = "the mirror's DuckDB is starting, has failed, or does not answer".to_owned();
         return vec![problem(
             summary,
-            "last_error",
+            &status.last_error,
             "See the log of `maniac serve`, which restarts it.".to_owned(),
         )];
     }
 
     let mut problems = Vec::new();
-    if status["state"] == "Error" || status["state"] == "Detached" {
-        let kind = status["error_kind"].as_str().unwrap_or("internal");
+    if matches!(status.state, ReportedState::Error | ReportedState::Detached) {
+        let kind = status.error_kind.as_deref().unwrap_or("internal");
         let summary = format!(
             "the mirror has failed with an error of the kind '{kind}': see maniac_status()"
         );
-        problems.push(problem(summary, "last_error", mirror_advice(status, kind)));
+        problems.push(problem(
+            summary,
+            &status.last_error,
+            mirror_advice(status, kind),
+        ));
     }
 
     let parts = [
         (
-            "stopped_tables",
+            &status.stopped_tables,
             "tables",
             "Correct their mappings with maniac_map.",
         ),
         (
-            "stopped_views",
+            &status.stopped_views,
             "materialized views",
             "Correct or drop them with maniac_view or maniac_view_drop.",
         ),
     ];
-    for (column, noun, advice) in parts {
-        if !status[column].is_null() {
+    for (reasons, noun, advice) in parts {
+        if reasons.is_some() {
             let summary =
                 format!("some of the mirror's {noun} are no longer updated: see maniac_status()");
-            problems.push(problem(summary, column, advice.to_owned()));
+            problems.push(problem(summary, reasons, advice.to_owned()));
         }
     }
     problems
 }
 
 /// Returns the advice for a mirror that has failed with an error of this kind.
-fn mirror_advice(status: &Value, kind: &str) -> String {
+fn mirror_advice(status: &MirrorRow, kind: &str) -> String {
     let remedy = match kind {
-_ if status["starvation"].is_string() => {
-"Another writer of the lake keeps committing first: give the mirror a catalog of its own, with METADATA_SCHEMA.".to_owned()
-}
-"input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
-"stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
-kind => advice_for(kind),
-};
-    let next = if status["retry_at"].is_null() {
+        _ if status.starvation.is_some() => {
+            "Another writer of the lake keeps committing first: give the mirror a catalog of its \
+             own, with METADATA_SCHEMA."
+                .to_owned()
+        }
+        "input" => "Correct the row, mapping, file or setting that the message names.".to_owned(),
+        "stale" => "Another process has taken over the mirror: detach it here.".to_owned(),
+        kind => advice_for(kind),
+    };
+    let next = if status.retry_at.is_none() {
         "Then call maniac_resume."
     } else {
         "The mirror keeps retrying."
@@ -140,15 +149,15 @@ kind => advice_for(kind),
     format!("{remedy} {next}")
 }
 
-fn publisher_problem(row: &Value) -> Option<Problem> {
-    let kind = row["error_kind"].as_str()?;
+fn publisher_problem(row: &PublisherRow) -> Option<Problem> {
+    let kind = row.error_kind.as_deref()?;
     Some(Problem {
-        subject: text(&row["publisher"]).to_owned(),
+        subject: row.publisher.clone(),
         component: "publisher",
         summary: format!(
             "no events are sent, because of an error of the kind '{kind}': see the service's log"
         ),
-        detail: row["last_error"].as_str().map(str::to_owned),
+        detail: row.last_error.clone(),
         advice: advice_for(kind),
     })
 }
@@ -180,21 +189,28 @@ fn check_store(status: &StoreStatus, add: AddProblem<'_>) {
     if let Some(failure) = &status.failure {
         add("store", &failure.message, &advice_for(&failure.kind));
     }
-    if let Some(error) = status.store["checkpoint_error"].as_str() {
+    let Some(store) = &status.store else {
+        return;
+    };
+    if let Some(error) = &store.checkpoint_error {
         add(
             "store",
             error,
             "Checkpoints fail, so the log grows. Check the disk, then call maniac_checkpoint.",
         );
     }
-    if let Some(error) = status.store["thread_error"].as_str() {
+    if let Some(error) = &store.thread_error {
         add("store", error, &advice_for("internal"));
     }
 }
 
 fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
-    if let Some(count @ 1..) = status.remote["diverged_histories"].as_u64() {
-        let url = text(&status.remote["url"]);
+    let remote = status.remote.as_ref();
+    if let Some(remote) = remote
+        && remote.diverged_histories > 0
+    {
+        let count = remote.diverged_histories;
+        let url = &remote.url;
         let histories = if count == 1 {
             "a diverged history".to_owned()
         } else {
@@ -213,13 +229,13 @@ fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
 
     if let Some(failure) = &status.backup_failure {
         add("backup", &failure.message, &advice_for(&failure.kind));
-    } else if let Some(error) = status.remote["last_error"].as_str() {
+    } else if let Some(error) = remote.and_then(|remote| remote.last_error.as_ref()) {
         add(
             "backup",
             error,
             "Check the bucket, its credentials and the network, then call maniac_wait_remote.",
         );
-    } else if is_stalled(&status.remote) {
+    } else if remote.is_some_and(is_stalled) {
         let advice = "Resume or restart the process that uploads, and check its bandwidth.";
         add(
             "backup",
@@ -230,24 +246,28 @@ fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
 }
 
 fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
-    let file = text(&status.capture["file"]);
-    match text(&status.capture["state"]) {
-        "error" => add(
+    let Some(capture) = &status.capture else {
+        return;
+    };
+    let file = &capture.file;
+    let last_error = capture.last_error.as_deref().unwrap_or_default();
+    match capture.state {
+        CaptureState::Error => add(
             "capture",
-            text(&status.capture["last_error"]),
+            last_error,
             "Correct the cause. The capture retries.",
         ),
-        "paused" => add(
+        CaptureState::Paused => add(
             "capture",
-            text(&status.capture["last_error"]),
+            last_error,
             "Free disk space. The capture resumes.",
         ),
-        "stopped" => add(
+        CaptureState::Stopped => add(
             "capture",
             &format!("no process is following {file}"),
             "Run `maniac follow` on the file.",
         ),
-        "waiting" => {
+        CaptureState::Waiting => {
             let summary = format!(
                 "a large commit of {file} waits for the process that holds the checkpoint lock"
             );
@@ -257,7 +277,7 @@ fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
                 "Let the backup, check or checkpoint finish. If it is suspended, resume or end it.",
             );
         }
-        "unresponsive" => {
+        CaptureState::Unresponsive => {
             let summary = format!("the process that follows {file} is suspended or blocked");
             add(
                 "capture",
@@ -265,9 +285,9 @@ fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
                 "Resume or restart that process, and check its disk.",
             );
         }
-        _ => {}
+        CaptureState::Comparing | CaptureState::Corrupt | CaptureState::Following => {}
     }
-    if let Some(corruption) = status.capture["corruption"].as_str() {
+    if let Some(corruption) = &capture.corruption {
         add(
             "capture",
             corruption,
@@ -291,10 +311,7 @@ fn check_cluster(status: &StoreStatus, add: AddProblem<'_>) {
             "Start a majority of the nodes, and check their network and maniac_cluster.",
         );
     }
-    if let Some(problem) = status
-        .local_node()
-        .and_then(|node| node["problem"].as_str())
-    {
+    if let Some(problem) = status.local_node().and_then(|node| node.problem.as_ref()) {
         add(
             "cluster",
             problem,
@@ -305,14 +322,11 @@ fn check_cluster(status: &StoreStatus, add: AddProblem<'_>) {
 
 /// An upload that is suspended midway reports no error, so only its lag shows that it has stopped.
 /// The interval is unknown until the first upload has ended, which may take hours.
-fn is_stalled(remote: &Value) -> bool {
-    let Some(lag) = remote["lag_ms"].as_u64() else {
+fn is_stalled(remote: &RemoteRow) -> bool {
+    let Some(interval @ 0..) = remote.upload_interval_ms else {
         return false;
     };
-    let Some(interval) = remote["upload_interval_ms"].as_u64() else {
-        return false;
-    };
-    lag.saturating_sub(interval) > MAX_OVERDUE_MS
+    remote.lag_ms.saturating_sub(interval) > MAX_OVERDUE_MS
 }
 
 /// Returns the advice of `docs/reference/errors.md` as a sentence.
@@ -326,7 +340,8 @@ fn advice_for(kind: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use maniac_status::StoreRow;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::observation::{Failure, Query, StoreReader};
@@ -365,9 +380,22 @@ mod tests {
                 .is_err()
         );
         assert_eq!(components(vec![]), ["process"]);
-        let mut status = StoreStatus::read(&Bucket(Value::Null));
-        status.store = json!({"thread_error": threads::first_panic()});
+        let mut status = StoreStatus::read(&Bucket(json!(RemoteRow::default())));
+        status.store = Some(StoreRow {
+            thread_error: threads::first_panic().map(String::from),
+            ..StoreRow::default()
+        });
         assert_eq!(components(vec![status]), ["store"]);
+    }
+
+    #[test]
+    fn a_row_with_other_columns_is_a_problem() {
+        let status = StoreStatus::read(&Bucket(json!({"delay_ms": 5})));
+
+        let problems = store_problems(&status);
+
+        assert_eq!(problems.len(), 1);
+        assert!(problems[0].summary.contains("unknown field `delay_ms`"));
     }
 
     #[test]
@@ -379,9 +407,12 @@ mod tests {
             (hour, Some(hour), 0),
             (hour, None, 0),
         ] {
-            let status = StoreStatus::read(&Bucket(
-                json!({"lag_ms": lag, "upload_interval_ms": interval}),
-            ));
+            let remote = RemoteRow {
+                lag_ms: lag,
+                upload_interval_ms: interval,
+                ..RemoteRow::default()
+            };
+            let status = StoreStatus::read(&Bucket(json!(remote)));
             assert_eq!(
                 store_problems(&status).len(),
                 expected,
