@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::times::{past_version, zoned_version};
+use crate::time_argument::{past_version, zoned_version};
 
 const AFTER_HELP: &str = "\
 A STORE is the directory of a store, or a plain SQLite file that has been followed.

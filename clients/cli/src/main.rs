@@ -25,6 +25,7 @@ mod signals;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod time_argument;
 mod times;
 mod verify;
 

@@ -16,6 +16,9 @@ use maniac_sqlite_host::syntax::ast::{
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 
+/// The first version of SQLite that runs TEMP triggers while other triggers are disabled.
+pub(crate) const TEMP_TRIGGERS_VERSION: i32 = 3_035_000;
+
 /// The cache is emptied when it has this many triggers.
 const MAX_CACHED: usize = 4096;
 

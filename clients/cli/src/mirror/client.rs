@@ -8,8 +8,8 @@ use maniac_base::Kind;
 use maniac_route::protocol::{Command, Format};
 use serde::{Deserialize, Serialize};
 
+use super::cache::Cache;
 use super::duckdb::DuckDb;
-use super::kept::Cache;
 use super::progress::with_progress;
 use super::socket::{POLL_INTERVAL, Socket};
 use super::sql::literal;

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
+use super::cache::Cache;
 use super::client::{Label, Mirror};
 use super::duckdb::{DuckDb, find_program};
 use super::files::{
     create_private, database_name, default_name, directory_of, is_encrypted, resolved,
 };
-use super::fingerprint::{self, wal_of};
+use super::fingerprint::wal_of;
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
@@ -28,34 +29,6 @@ const MAX_WAL_BYTES: u64 = 256 << 10;
 
 /// The variable with which DuckDB's extension omits the comparison of an attach.
 const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
-
-/// The database file of a mirror, which no other command uses while this value exists.
-pub(crate) struct Cache {
-    database: PathBuf,
-    /// True if the file is known to have no changes by other clients.
-    is_trusted: bool,
-    _lock: File,
-}
-
-impl Drop for Cache {
-    fn drop(&mut self) {
-        if self.is_trusted {
-            // Ignore a failure: without a fingerprint, the next command only compares the tables.
-            let _ = fingerprint::save(&self.database);
-        }
-    }
-}
-
-impl Cache {
-    /// Deletes the database, so that the next attach loads all tables.
-    fn clear(&mut self) -> Result<()> {
-        // Without a database, DuckDB ignores a write-ahead log that remains.
-        let _ = fs::remove_file(wal_of(&self.database));
-        fs::remove_file(&self.database).map_err(at_path(&self.database))?;
-        self.is_trusted = true;
-        Ok(())
-    }
-}
 
 /// What to do with a cache that another client may have changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -234,9 +207,5 @@ fn lock_cache(store: &Path, branch: &str) -> Result<Option<Cache>> {
             Err(TryLockError::Error(error)) => return Err(at_path(&database)(error)),
         }
     }
-    Ok(Some(Cache {
-        is_trusted: !database.exists() || fingerprint::is_unchanged(&database),
-        database,
-        _lock: lock,
-    }))
+    Ok(Some(Cache::new(database, lock)))
 }

@@ -15,7 +15,7 @@ use crate::files::database::DatabaseFile;
 use crate::heartbeat::Heartbeat;
 use crate::location::FileLocation;
 use crate::scheduler::{PeriodicCheck, Scheduled, register};
-use crate::status_file::{Phase, StatusFile};
+use crate::status_file::{Phase, StatusFile, is_running};
 use crate::worker::Worker;
 
 /// The interval at which a waiting caller reports progress, and checks that a capture runs.
@@ -277,15 +277,6 @@ pub fn unfollow(store: &Store) -> Result<(), FollowError> {
         });
     };
     Ok(store.followed_file().set_path(None)?)
-}
-
-/// Returns true if any process runs a capture for the store.
-pub(crate) fn is_running(store: &Store) -> Result<bool, FollowError> {
-    Ok(TaskLock::is_taken(
-        &**store.disk(),
-        store.path(),
-        Task::FollowFile,
-    )?)
 }
 
 /// Asks the capture to catch up, and waits for its answer. Returns false if `has_capture` returns

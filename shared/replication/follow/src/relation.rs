@@ -8,11 +8,10 @@ use maniac_history::relations::{Relation, Rows, Type};
 use maniac_status::{CaptureRow, CaptureState};
 use maniac_store::{Store, Task, TaskLock};
 
-use crate::capture::is_running;
 use crate::corruption;
 use crate::error::FollowError;
 use crate::location::file_system_warning;
-use crate::status_file::StatusFile;
+use crate::status_file::{StatusFile, is_running};
 
 /// A capture without a heartbeat for this long is suspended, or blocked by its disk.
 const HEARTBEAT_TIMEOUT_NS: u64 = 15_000_000_000;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use maniac_base::Kind;
 use maniac_disk::os::Os;
 use maniac_disk::{Disk, File, Open};
-use maniac_store::Store;
+use maniac_store::{Store, Task, TaskLock};
 
 use crate::error::{FollowError, Result};
 use crate::poll::CHUNK_BYTES;
@@ -220,4 +220,13 @@ impl StatusFile {
             .write_all_at(bytes, at as u64)
             .map_err(FollowError::io(&self.path, "write"))
     }
+}
+
+/// Returns true if any process runs a capture for the store.
+pub(crate) fn is_running(store: &Store) -> Result<bool> {
+    Ok(TaskLock::is_taken(
+        &**store.disk(),
+        store.path(),
+        Task::FollowFile,
+    )?)
 }

@@ -7,7 +7,6 @@ use maniac_disk::os::Os;
 use maniac_disk::{Disk, Stat};
 use maniac_store::{Store, Task, TaskLock};
 
-use crate::capture::is_running;
 use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseHeader, check_writers};
 use crate::files::events::{CLOCK_TICK, FileEvents, time_to_next_tick};
@@ -20,7 +19,7 @@ use crate::resume::baseline::FileStamp;
 use crate::resume::resume_file::ResumeFile;
 use crate::scheduler::{Job, MIN_POLL_INTERVAL, Next, Waker};
 use crate::session::Session;
-use crate::status_file::StatusFile;
+use crate::status_file::{StatusFile, is_running};
 
 /// A commit to a WAL ends in shared memory, after its last file event, so the capture also polls.
 /// The interval is this fraction of the time since that event.

@@ -34,6 +34,7 @@ mod replica;
 mod replica_state;
 mod search;
 mod segment;
+mod segment_key;
 mod shipping;
 mod shorten;
 mod sync;

@@ -13,8 +13,8 @@ use crate::compress::SegmentCompressor;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::Head;
-use crate::new_segment::SegmentKey;
 use crate::segment::{self, HEADER};
+use crate::segment_key::SegmentKey;
 use crate::sync::Syncer;
 
 const BUFFER_BYTES: usize = 256 << 10;

@@ -22,7 +22,7 @@ use crate::compressed::footer::Footer;
 use crate::entry::{self, Checked, Defect, EntryRef, FrameRef, check_frame};
 use crate::error::LogError;
 use crate::head::TruncationCount;
-use crate::new_segment::SegmentKey;
+use crate::segment_key::SegmentKey;
 
 /// The size of a segment's header in bytes. The first entry follows it.
 pub const HEADER: u64 = 64;

@@ -14,8 +14,8 @@ use crate::entry::{Checked, Defect};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
-use crate::new_segment::SegmentKey;
 use crate::segment::{self, HEADER, Segment, log_dir, segment_path};
+use crate::segment_key::SegmentKey;
 use crate::sync::Syncer;
 use crate::tail::Tail;
 

@@ -60,6 +60,7 @@ use crate::conflict::Policy;
 use crate::counters::Counters;
 use crate::error::MergeError;
 use crate::schema_cache::schema_of;
+use crate::trigger::TEMP_TRIGGERS_VERSION;
 
 /// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
 ///
@@ -103,9 +104,6 @@ pub(crate) fn renumbered_rows(
 ) -> Result<Vec<Renumbered>, MergeError> {
     Ok(plan_stages(snapshots, options)?.renumbered)
 }
-
-/// The first version of SQLite that runs TEMP triggers while other triggers are disabled.
-const TEMP_TRIGGERS_VERSION: i32 = 3_035_000;
 
 /// Plans a merge or a pull from one ancestor.
 fn plan_merge(

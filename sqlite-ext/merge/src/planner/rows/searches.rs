@@ -12,7 +12,6 @@ use rusqlite::Connection;
 
 use crate::conflict::{Conflict, THEIRS};
 use crate::error::Result;
-use crate::planner::TEMP_TRIGGERS_VERSION;
 use crate::planner::diff::Schemas;
 use crate::planner::matching::lineages::Lineage;
 use crate::planner::plan::MergePlan;
@@ -20,7 +19,7 @@ use crate::planner::rowids::has_hidden_rowid;
 use crate::planner::schema::tables::Decision;
 use crate::rules::Rules;
 use crate::spool::Spool;
-use crate::trigger::Trigger;
+use crate::trigger::{TEMP_TRIGGERS_VERSION, Trigger};
 use crate::virtual_tables::content::{Content, VirtualTable, virtual_tables};
 use crate::virtual_tables::index_step::IndexStep;
 use crate::virtual_tables::search::index::{
