@@ -2,6 +2,16 @@
 //!
 //! No other file of this crate calls these methods, so the imports of each part show all of its
 //! dependencies.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
 
 use std::sync::Arc;
 
@@ -127,6 +137,7 @@ impl Store {
         durability: Durability,
         appended: &mut dyn FnMut(&[Version], TruncationCount),
     ) -> Result<Vec<Version>, StoreError> {
+        // The busy handler returns false, so the wait for the append lock is not extended.
         self.commit_with_busy_handler(commits, durability, &|| false, appended)
     }
 
@@ -159,7 +170,9 @@ impl Store {
 
         // Encode the entries. A large transaction first puts its pages into a checkpoint.
         let bulk = match commits {
+            // `checkpoint` returns `None` unless the transaction has outgrown its memory.
             [commit] if !commit.payload.fast_forward => commit.transaction.checkpoint()?,
+            // Commits on several branches and fast-forwards always go through the log.
             _ => None,
         };
         let checkpoint = bulk.as_ref().map(|bulk| bulk.version);
@@ -167,6 +180,7 @@ impl Store {
             .iter()
             .map(|commit| EncodedTransaction::new(commit, checkpoint))
             .collect();
+        // Only a single commit may be written ahead into a log file of its own.
         let requests = encoded
             .iter()
             .map(|encoded| encoded.request(commits.len() == 1))
@@ -192,6 +206,7 @@ impl Store {
                     for ((commit, encoded), version) in
                         commits.iter().zip(&encoded).zip(versions_from(first))
                     {
+                        // Cache the new pages in the snapshot on which the next writer will build.
                         let prepare = |next: &Snapshot| {
                             next.cache_assembled((version, truncations), encoded.assembled())
                         };
@@ -202,9 +217,12 @@ impl Store {
                 }
             },
         );
+        // The entries are now visible or have failed, so other processes need no longer be told
+        // that their writer is alive.
         for commit in commits.iter() {
             commit.lock.finish_commit();
         }
+        // `pending` is set if a cluster has acknowledged the commit before committing it.
         let Appended { first, pending } = outcome?;
 
         if let Some(bulk) = bulk {
@@ -232,6 +250,8 @@ impl Store {
     /// # Errors
     /// `Stale` if the branch has advanced, and `Log` if the base was truncated.
     pub fn proposal(self: &Arc<Self>, commit: &Commit<'_>) -> Result<EntryCopy, StoreError> {
+        // A cluster's entry has all its pages, so it names no checkpoint (`None`), and it is not
+        // written ahead into a local file (`false`).
         ClusterAppender::new(self)
             .build_entry(EncodedTransaction::new(commit, None).request(false)?)
     }

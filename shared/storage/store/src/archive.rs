@@ -1,5 +1,12 @@
 //! Reads the retained history that only a store's bucket has. See
 //! docs/design/buckets.md#older-history.
+//!
+//! The *archive* is the part of the history that has been pruned from the disk, but is still in the
+//! bucket. This crate has no network code, so a higher layer supplies the `ArchiveReader`.
+//!
+//! A *checkpoint* is a copy of all branches at one version, from which the log continues. An
+//! *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries after
+//! it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -81,7 +88,9 @@ impl Archive {
         self.epochs.lock().clear();
     }
 
-    /// Returns the epoch for `wanted`, if the `error` of a local read says that it is pruned.
+    /// Returns the epoch for `wanted`, if the `error` of a local read says that it is pruned. If
+    /// the bucket lacks it too, returns `error`, updated with the oldest version that the bucket
+    /// has.
     pub(crate) fn epoch(
         &self,
         log: &Log,
@@ -89,6 +98,7 @@ impl Archive {
         wanted: &VersionRef,
         mut error: StoreError,
     ) -> Result<Arc<Epoch>, StoreError> {
+        // Any other error stands, and so does this one if the process cannot read buckets.
         let (Some(reader), StoreError::HistoryPruned { oldest, since, .. }) =
             (self.reader.get(), &mut error)
         else {
@@ -101,6 +111,7 @@ impl Archive {
         else {
             return Err(error);
         };
+        // The retention does not reach back beyond the local history, so the bucket is not asked.
         if retention.starts_after((version, time_ms), (log.visible(), log.disk().now_ms())) {
             return Err(error);
         }
@@ -113,6 +124,7 @@ impl Archive {
                 VersionRef::Time(ms) => {
                     (index.checkpoint_ms().unwrap_or(i64::MIN)..index.last_time_ms()).contains(ms)
                 }
+                // Callers resolve a tag to its version before they read.
                 VersionRef::Tag(_) => false,
             }
         };
@@ -148,6 +160,7 @@ impl Archive {
             &mut |answer| {
                 match answer {
                     Archived::Span(span) => {
+                        // Index the whole downloaded log now, while its files exist.
                         let epoch = downloaded.insert(Arc::new(Epoch::newest(&span)?));
                         epoch.read_to(span.visible())?;
                     }

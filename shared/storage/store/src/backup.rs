@@ -7,6 +7,14 @@
 //! The backup ends at the head, because later entries can still be truncated. If the start of the
 //! log has been pruned, the checkpoints that replace it are copied first. New checkpoints are
 //! blocked during the backup.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -71,6 +79,7 @@ impl<'a> Backup<'a> {
                 version: self.store.head(),
             });
         }
+        // Stop before a commit over several branches whose entries are not all visible yet.
         self.copy_to(
             target,
             |store| store.epochs().last_complete_version(),
@@ -101,6 +110,7 @@ impl<'a> Backup<'a> {
                 "is running as a node: stop its service, or call maniac_cluster_stop() in its process",
             )
         };
+        // Hold the node's lock until the end, so that the node cannot start during the copy.
         let _node = ClusterNode::new(self.store)
             .try_lock()?
             .ok_or_else(running)?;
@@ -111,6 +121,8 @@ impl<'a> Backup<'a> {
         )
     }
 
+    /// Copies the store to `target`. `last_version` selects the version at which the copy ends, and
+    /// is called once pruning is blocked.
     fn copy_to(
         &self,
         target: &Path,
@@ -125,6 +137,7 @@ impl<'a> Backup<'a> {
         } else {
             None
         };
+        // Another process may have rotated the encryption key since this one read it.
         reload_keys(self.log)?;
         let head = last_version(self.store)?;
 
@@ -134,6 +147,7 @@ impl<'a> Backup<'a> {
             "find a random number for a name in",
         ))?;
         let partial = parent.join(format!(".{name}-{number:032x}{PARTIAL}"));
+        // `private` closes the directory to all users but its owner.
         disk.create_directory_for(&partial, Permissions::new(self.log).access()?.private())
             .map_err(StoreError::io(&partial, "create the directory"))?;
         let outcome = self.fill_and_rename(&partial, target, head, should_continue);
@@ -229,6 +243,7 @@ impl<'a> Backup<'a> {
         let disk = self.log.disk();
         let mut checkpoints = catalog::list(&**disk, self.log.path())?;
         checkpoints.retain(|version| *version <= head);
+        // A log that starts at version 0 has never been pruned.
         let is_whole = self.log.start()? == Version(0);
         let mut manifests = Vec::new();
         for version in &checkpoints {
@@ -244,6 +259,7 @@ impl<'a> Backup<'a> {
                 manifests.push(manifest);
             }
         }
+        // The log alone describes the store.
         let Some(oldest) = manifests.first() else {
             return Ok(CopiedCheckpoints {
                 log_after: None,
@@ -319,6 +335,7 @@ impl<'a> Backup<'a> {
         let log_after = if is_whole {
             None
         } else {
+            // Copy the log from the start of the segment in which the oldest checkpoint continues.
             Some(Version(oldest.segment.0 - 1))
         };
         Ok(CopiedCheckpoints {
@@ -355,10 +372,12 @@ impl<'a> Backup<'a> {
         while version < head {
             let entry = log_reader.read(version, &mut cursor)?;
             let segment = log_reader.segment(cursor.segment);
+            // The reader has moved on to the next segment, so start the next file.
             if !std::ptr::eq(segment, copy.from) {
                 copied += copy.finish()?;
                 copy = self.begin_copy(target, segment)?;
             }
+            // A compressed segment is copied as a whole, and the cursor skips to its end.
             if let Some((footer, file)) = segment.compressed_file() {
                 for piece in file.chunks(PIECE) {
                     copy.write(piece)?;
@@ -408,6 +427,7 @@ impl<'a> Backup<'a> {
         })
     }
 
+    /// Creates the backup's file for the segment `from`, with the header already buffered.
     fn begin_copy<'e>(
         &self,
         target: &Path,
@@ -439,6 +459,7 @@ impl<'a> Backup<'a> {
         let end = self.log.head().end();
         let mut total = 0;
         for first in self.log.list()?.into_iter().filter(|first| *first <= head) {
+            // The active segment is padded with zeroes, so its file is longer than its entries.
             total += if first == end.segment {
                 end.position
             } else {
@@ -457,7 +478,9 @@ impl<'a> Backup<'a> {
 /// Returns true if a running node shows all that its leader has committed, or a stopped node all
 /// that it has received.
 fn has_all_commits(node: &Arc<Store>) -> Result<bool, StoreError> {
+    // The lock `Task::Node` is held by the process that runs the node.
     if node.is_writable() && TaskLock::is_taken(&**node.log().disk(), node.path(), Task::Node)? {
+        // With an age of zero, this waits for everything that is committed by now.
         let caught_up = ReplicationTarget::new(node).read_within(Duration::ZERO);
         if let Err(error) = &caught_up {
             tracing::warn!(%error, "cannot catch up with the leader before a backup");

@@ -1,4 +1,6 @@
 //! The file `CLOCK`, which records clock readings that the commit times do not show.
+//!
+//! Pruning uses them to decide how old a version really is, if the system clock has been wrong.
 
 use maniac_base::Version;
 use maniac_disk::{read_whole, replace_whole};
@@ -21,6 +23,7 @@ pub(crate) struct ClockFile {
 }
 
 impl ClockFile {
+    /// Reads the file. A missing, unreadable or short one gives the default.
     pub(crate) fn read(log: &Log) -> ClockFile {
         let bytes =
             read_whole(&**log.disk(), &log.path().join(NAME), FILE_BYTES).unwrap_or_default();

@@ -1,4 +1,12 @@
 //! The state of a store as a cluster node: its role, and the outcome of proposed commits.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,9 +178,12 @@ impl<'a> ClusterNode<'a> {
         let visited =
             TailReader::new(self.epochs).visit(|newest: &mut Option<Version>, tail| {
                 let header = &tail.entry.header;
+                // `commits` is false for control entries, and for transactions that have lost a
+                // conflict.
                 if tail.commits && header.branch == branch {
                     *newest = Some(header.version);
                 }
+                // Continue until the pending version has been visited.
                 Ok(header.version < pending)
             })?;
         Ok(visited.collected)
@@ -229,6 +240,7 @@ impl<'a> ClusterNode<'a> {
         // Skip the epochs in which the branch was idle, because they may have been pruned.
         let mut from = {
             let index = current.index.read();
+            // If the branch had a commit after the base by the checkpoint, search from the base.
             let has_moved_on = self
                 .epochs
                 .known_branch(&index, branch)?
@@ -244,6 +256,8 @@ impl<'a> ClusterNode<'a> {
             let epoch = self.epochs.containing(&current, from)?;
             let index = epoch.index.read();
             // The branch may have been created after this epoch, from a version in it.
+            // Only the branch's first commit after the base can have been built on that base, so
+            // the proposal took effect exactly if that commit has its random identity.
             if let Some(next) = index
                 .branch_or_dropped(branch)
                 .and_then(|state| state.commit_after(base))
@@ -260,6 +274,7 @@ impl<'a> ClusterNode<'a> {
                     .is_some_and(|note| note.identity == Some(identity));
                 return Ok(is_proposed_commit.then_some(next));
             }
+            // The search has reached the head, and the branch has no commit after the base.
             if Arc::ptr_eq(&epoch, &current) {
                 return Ok(None);
             }
@@ -273,6 +288,7 @@ impl<'a> ClusterNode<'a> {
     /// `HistoryPruned` if the entry is no longer stored.
     pub fn took_effect(&self, version: Version) -> Result<bool, StoreError> {
         self.epochs.refresh()?;
+        // `containing` returns the epoch of the entry that follows the given version.
         let epoch = self
             .epochs
             .containing(&self.epochs.current(), Version(version.0.saturating_sub(1)))?;
@@ -302,6 +318,7 @@ impl<'a> ClusterNode<'a> {
         )?;
         let index = epoch.index.read();
         let stages = index.branches().map(|(id, state)| {
+            // Returns the branch's newest commit up to `max`, from the tail or else from the index.
             let newest = |max: Version| {
                 let in_tail = tail
                     .iter()
@@ -322,6 +339,8 @@ impl<'a> ClusterNode<'a> {
         Ok(stages.collect())
     }
 
+    /// Returns the interface to the cluster, or fails if this process has none, as in a build
+    /// without Raft.
     pub(crate) fn cluster(&self) -> Result<&'a dyn Cluster, StoreError> {
         let no_cluster = || LogError::Replica {
             path: self.log.path().to_owned(),
@@ -335,6 +354,7 @@ impl<'a> ClusterNode<'a> {
     /// # Errors
     /// `Log` in a forked child of the process that opened the store.
     pub fn wait_for_pending(&self) -> Result<(), StoreError> {
+        // The closure supplies the commit timeout, which a process without a cluster does not know.
         self.store.pending_commits().wait(|| {
             self.store
                 .cluster()

@@ -2,6 +2,8 @@
 //!
 //! The thread holds no reference to the store, so closing never waits for it. It stops within one
 //! block after the log has been dropped.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -41,6 +43,7 @@ pub(crate) struct Request {
 impl CompressionScheduler {
     /// Starts the thread, or passes the request to the running one.
     pub(crate) fn schedule(self: &Arc<Self>, log: &Arc<Log>, request: Request) {
+        // A previous request means that the thread is running, and will see the new one.
         if self.request.lock().replace(request).is_some() {
             return;
         }
@@ -68,6 +71,7 @@ struct Worker {
 }
 
 impl Worker {
+    /// Compresses the segments of each request, until there is no new one or the log is closed.
     fn run(self, mut request: Request) {
         while self.is_open() {
             match self.compressor.pending(request.end) {
@@ -101,9 +105,13 @@ impl Worker {
             .disk
             .stat(&segment_path(log.path(), segment.first))
             .map_or(0, |stat| stat.length);
+        // The budget is unlimited, unless the store shares its disk with the application whose file
+        // it records.
         maintenance_budget(&log, limits).is_ok_and(|budget| length <= budget)
     }
 
+    /// Waits until a segment is old enough, compresses it, and pauses. A segment that is skipped or
+    /// fails stays readable as it is.
     fn compress_when_due(&self, segment: ClosedSegment, limits: SizeLimits) {
         let is_urgent = || {
             self.scheduler
@@ -138,6 +146,8 @@ pub(crate) fn compress(
     segment: ClosedSegment,
     should_continue: &dyn Fn() -> bool,
 ) -> Result<(), LogError> {
+    // The new file replaces the old one under the checkpoint lock. False means that the segment was
+    // gone or compressed already, or that the work was cancelled.
     if compressor.compress(segment.first, CHECKPOINT, should_continue)? {
         tracing::info!(segment = %segment.first, "segment compressed");
     }

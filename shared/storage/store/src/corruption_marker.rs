@@ -35,6 +35,7 @@ impl CorruptionMarker<'_> {
         }
     }
 
+    /// Removes the marker after a check has found no corruption.
     pub(crate) fn clear(&self) {
         if self.0.is_replica() && self.0.disk().remove(&self.path()).is_ok() {
             tracing::info!("this node's copy has passed its check");

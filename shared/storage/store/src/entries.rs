@@ -1,4 +1,11 @@
 //! Iterates over the log entries of a branch and its ancestors, in version order.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
 
 use std::sync::Arc;
 
@@ -74,6 +81,7 @@ impl Entry {
     ) -> Result<Vec<PageNo>, StoreError> {
         store.epochs().refresh()?;
         match self.differing_pages_in_one_epoch(store, branch) {
+            // That epoch is pruned, but a later checkpoint may still have both versions.
             Err(StoreError::HistoryPruned { .. }) => {
                 let before = store.snapshot(branch, self.base)?;
                 before.differing_pages(&store.snapshot(branch, self.version)?)
@@ -89,6 +97,8 @@ impl Entry {
         branch: BranchId,
     ) -> Result<Vec<PageNo>, StoreError> {
         let epochs = store.epochs();
+        // `reaching` returns the epoch of the entry after the given version, from the bucket if
+        // needed.
         let previous = Version(self.version.0 - 1);
         let epoch = epochs.reaching(&epochs.current(), previous, Reach::Archive)?;
         let snapshot = |at| {
@@ -194,6 +204,7 @@ impl Entries {
     /// # Errors
     /// As for [`Store::entries`].
     pub fn restart_after(&self, after: Version) -> Result<Entries, StoreError> {
+        // The first step of a lineage is the branch itself.
         let (branch, _) = self.lineage[0];
         Ok(Entries {
             transactions: self.transactions,
@@ -232,6 +243,8 @@ impl Entries {
             let (segment, offset) = {
                 let index = self.epoch.index.read();
                 let meta = index.entry(version)?;
+                // An entry that has lost a conflict, or only changes a tag or a setting, has no
+                // effect on a branch.
                 let is_wanted = meta.takes_effect
                     && (!self.transactions || meta.is_transaction)
                     && self
@@ -281,6 +294,8 @@ impl Entries {
                 if let Ok(Some(oldest)) = epochs.equivalent_checkpoint(&self.lineage, before) {
                     return Ok(EpochSearch::SkipTo(oldest.next()));
                 }
+                // Otherwise read them from the bucket. This returns `error` if `reach` forbids
+                // that.
                 epochs.archived(self.reach, VersionRef::Version(before), error)?
             }
             Err(error) => return Err(error),
@@ -293,6 +308,8 @@ impl Entries {
     fn skip_to_checkpoint(&self, version: Version) -> Option<Version> {
         let epoch = self.store.epochs().current();
         let index = epoch.index.read();
+        // The nearest branch that existed at the checkpoint has the lineage's last commit before
+        // it.
         let last_commit = self.lineage.iter().find_map(|(branch, limit)| {
             let before = index.branch_or_dropped(*branch)?.checkpoint_head()?;
             Some(before.min(*limit))
@@ -304,6 +321,7 @@ impl Entries {
         }
     }
 
+    /// Decodes the entry at a position that `find` has returned.
     fn read(&self, segment: u32, offset: u64) -> Result<Entry, StoreError> {
         let segment = self.epoch.log_reader.segment(segment);
         let entry = segment.entry(offset)?;
@@ -342,6 +360,7 @@ impl Entries {
             changeset,
             references,
             derived: header.derived,
+            // These fields change only when a higher layer derives the changesets from the pages.
             left_out: Vec::new(),
             since: header.base,
             reaches: header.base,

@@ -6,6 +6,13 @@
 //! ```
 //!
 //! A store opens with the epoch after its newest checkpoint. Earlier epochs are read on demand.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -84,6 +91,7 @@ impl Epoch {
         retry_during_pruning(log, || {
             loop {
                 let before = checkpoints()?;
+                // The filter accepts every checkpoint that is visible.
                 if let Some((epoch, _)) = newest_checkpoint(log, log.visible(), &|_| true)? {
                     return Ok(epoch);
                 }
@@ -112,6 +120,7 @@ impl Epoch {
 
     /// Returns true if the entry commits atomically with the next one.
     pub(crate) fn is_inside_group(&self, version: Version) -> Result<bool, StoreError> {
+        // `more` marks all but the last entry of a commit over several branches.
         Ok(self.header(version)?.is_some_and(|header| header.more))
     }
 
@@ -123,6 +132,7 @@ impl Epoch {
         while index.last() < target {
             let entry = self.log_reader.read(index.last(), &mut cursor)?;
             let Cursor { segment, offset } = *cursor;
+            // A bulk transaction can be read only through the checkpoint that holds its pages.
             if let Some(checkpoint) = entry.bulk_checkpoint()
                 && (checkpoint != index.start() || self.packs.is_none())
             {
@@ -146,6 +156,7 @@ impl Epoch {
             })?;
             cursor.offset += entry.header.length;
         }
+        // These entries are in the index now, so their cached copies are no longer needed.
         self.tail.lock().evict_up_to(target);
         Ok(())
     }
@@ -189,6 +200,7 @@ pub(crate) fn newest_checkpoint(
         };
         match epoch {
             Ok(epoch) => return Ok(Some((epoch, next))),
+            // A checkpoint of a newer build is not damaged, and skipping it could lose data.
             Err(error) if error.kind() == Kind::NewerFormat => return Err(error),
             Err(error) => {
                 tracing::warn!(%version, %error, "skipping an unreadable checkpoint");
@@ -196,6 +208,7 @@ pub(crate) fn newest_checkpoint(
             }
         }
     }
+    // `None` tells the caller to read the log from its start, which needs a complete log.
     match first_error {
         Some(error) if log.start()? > Version(0) => Err(error),
         _ => Ok(None),

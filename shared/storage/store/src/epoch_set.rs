@@ -1,4 +1,15 @@
 //! Keeps the current epoch up to date, and finds the epoch for a version or a time.
+//!
+//! An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//! after it. The current one follows the newest checkpoint that this process knows. An index covers
+//! the versions after `start()`, up to `last()`.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
+//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::AtomicU64;
@@ -102,6 +113,8 @@ impl EpochSet {
                         return Err(error);
                     }
                 }
+                // A bulk transaction has its pages in a checkpoint that another process has
+                // written.
                 Err(error @ StoreError::MissingCheckpoint { .. }) => {
                     self.switch_to_newest()?;
                     if Arc::ptr_eq(&epoch, &self.current()) {
@@ -191,6 +204,7 @@ impl EpochSet {
         Ok(())
     }
 
+    /// Registers a cache whose snapshots are released at each switch to a newer checkpoint.
     pub(crate) fn register_holder(&self, holder: Weak<dyn SnapshotHolder>) {
         let mut holders = self.holders.lock();
         holders.retain(|other| other.strong_count() > 0);
@@ -275,6 +289,7 @@ impl EpochSet {
         } else {
             self.current()
         };
+        // `u64::MAX` puts no limit on the branch's commits.
         if let Some(oldest) = self.equivalent_checkpoint(&[(branch, Version(u64::MAX))], at)? {
             return Ok((self.containing(later, oldest)?, oldest));
         }
@@ -287,6 +302,7 @@ impl EpochSet {
                     .read()
                     .branch(branch)
                     .and_then(BranchState::checkpoint_head);
+                // The branch had no commit between `at` and that checkpoint, so both are equal.
                 if head.is_some_and(|head| head <= at) {
                     Ok((epoch, oldest))
                 } else {
@@ -301,6 +317,7 @@ impl EpochSet {
     /// one.
     pub(crate) fn discard_checkpoints(&self, corrupt: &[Version]) -> Result<(), StoreError> {
         self.past.lock().clear();
+        // The current epoch is replaced only if it may start at one of those checkpoints.
         if corrupt
             .iter()
             .any(|version| *version >= self.current().index.read().start())
@@ -342,6 +359,7 @@ impl EpochSet {
             return Ok(epoch.clone());
         }
         let contains = |index: &Index| index.start() <= version && version < index.last();
+        // The version alone selects the checkpoint, so the filter accepts all.
         self.past_epoch(epoch, &contains, version, &|_| true, &|| {
             format!("version {version}")
         })
@@ -349,6 +367,7 @@ impl EpochSet {
 
     /// Returns the epoch, `epoch` or an earlier one, that starts last before a time.
     fn at_time(&self, epoch: &Arc<Epoch>, time_ms: i64) -> Result<Arc<Epoch>, StoreError> {
+        // An epoch without a checkpoint starts with the log, and so before any time.
         let begins_by = |index: &Index| {
             index
                 .checkpoint_ms()
@@ -358,6 +377,7 @@ impl EpochSet {
             return Ok(epoch.clone());
         }
         let contains = |index: &Index| begins_by(index) && time_ms < index.last_time_ms();
+        // The time alone selects the checkpoint, so there is no limit on its version.
         self.past_epoch(
             epoch,
             &contains,
@@ -412,6 +432,8 @@ impl EpochSet {
         let (epoch, end) = match newest_checkpoint(&self.log, max, fits)? {
             Some(checkpoint) => checkpoint,
             None => {
+                // No checkpoint is old enough, so the log must be read from its start, if that
+                // still exists.
                 let first = catalog::versions(&self.log)?.first().copied();
                 if let Some(oldest) = first
                     && self.log.start().is_ok_and(|start| start > Version(0))
@@ -481,6 +503,7 @@ impl EpochSet {
                     search.visit(last, entry.time_ms);
                 }
             }
+            // Stop at the newest epoch. Otherwise continue with the one that has the next entry.
             if search.is_complete() || Arc::ptr_eq(&current, epoch) {
                 return Ok(search);
             }
@@ -500,6 +523,8 @@ impl EpochSet {
                 return Ok(None);
             };
             let branches = Manifest::read(&self.log, oldest)?.branches;
+            // The nearest branch that is live in the checkpoint has the lineage's last commit
+            // before it.
             let last_commit = lineage.iter().find_map(|(branch, limit)| {
                 let record = branches.get(branch).filter(|record| !record.dropped)?;
                 Some(record.head.min(*limit))
@@ -517,9 +542,11 @@ impl EpochSet {
         branch: BranchId,
         at: Version,
     ) -> Result<Option<Version>, StoreError> {
+        // `None` means that the index and its own checkpoint have all of the snapshot.
         let Some((ancestor, needed)) = index.earlier_dependency(branch, at) else {
             return Ok(None);
         };
+        // An earlier checkpoint exists from which the version can be read.
         if checkpoints.first().is_some_and(|first| *first <= needed) {
             return Ok(None);
         }
@@ -596,6 +623,7 @@ impl EpochSet {
         })
     }
 
+    /// Builds a `NoSuchBranch` error that lists the existing branches.
     pub(crate) fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
         let mut names = index.branches().map(|(_, state)| state.name.as_str());
         let mut listed = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));

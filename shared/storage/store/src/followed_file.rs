@@ -1,4 +1,7 @@
 //! The file `SOURCE`, which names the plain SQLite file that the main branch follows.
+//!
+//! To *follow* a file is to record its transactions in the store, while an application keeps using
+//! the file. The *capture* is the task that does so.
 
 use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};

@@ -7,6 +7,15 @@
 //!
 //! Checkpoints are blocked during the check, so that no file is pruned. The check continues after
 //! it finds an issue.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -115,6 +124,7 @@ pub fn fsck(
     };
 
     // The store cannot be opened, so check its files directly.
+    // A store that is only partly downloaded is read through a disk that fetches the rest.
     let disk = disk_at(path, options.partial_disk)?;
     let path = disk
         .resolve(path)
@@ -123,6 +133,7 @@ pub fn fsck(
         path: path.clone(),
         reason,
     })?;
+    // Load the keys read-only (`false`). Without a key, `open_key` checks that none is needed.
     let keys = match &given {
         Some(given) => Keys::begin(&disk, &path, given, false)
             .map(|keys| Some(Arc::new(keys) as Arc<dyn DataKeys>)),
@@ -177,6 +188,7 @@ impl<'a> Fsck<'a> {
         };
         let report = self.check_locked(seen);
         drop(lock);
+        // On a cluster's node, a marker file passes the result to the process that runs the node.
         match report.as_deref() {
             Ok([]) => self.store.corruption_marker().clear(),
             Ok([first, ..]) => self.store.corruption_marker().record(
@@ -240,6 +252,7 @@ impl<'a> Fsck<'a> {
         let mut previous: Option<Manifest> = None;
         for version in catalog::versions(self.log)? {
             let manifest = Manifest::read(self.log, version)?;
+            // The first checkpoint of a pruned log has nothing before it to replay.
             let epoch = match &previous {
                 Some(previous) => Some(Epoch::from_checkpoint(self.log, previous)?),
                 None if has_whole_log => Some(Epoch::from_log_start(self.log)?),
@@ -275,6 +288,8 @@ impl<'a> Fsck<'a> {
         manifest: &Manifest,
         issues: &mut Vec<FsckIssue>,
     ) -> Result<(), StoreError> {
+        // Each item has the branch, the version to read, its newest commit then, and the stored
+        // tree.
         let heads = manifest
             .branches
             .iter()
@@ -302,7 +317,8 @@ impl<'a> Fsck<'a> {
         Ok(())
     }
 
-    /// Describes the first difference between a checkpointed database and a snapshot from the log.
+    /// Describes the first difference between the tree `root`, whose newest commit is `visible`,
+    /// and a snapshot from the log. Returns `None` if they are equal.
     fn compare(
         &self,
         snapshot: &Snapshot,
@@ -321,6 +337,7 @@ impl<'a> Fsck<'a> {
 
         // Compare only the pages that the log or the new tree has changed.
         let packs = manifest.packs(self.log);
+        // `old` is the tree of the previous checkpoint, on which the snapshot builds.
         let (mut pages, old) = snapshot.checkpoint_base();
         let (old_packs, old) = old.unwrap_or((&packs, Root::EMPTY));
         pages.extend(snapshot.touched());
@@ -333,6 +350,7 @@ impl<'a> Fsck<'a> {
                 .map_err(|error| snapshot.read_error(&error))?;
             let is_equal = match packs.page(root, page)? {
                 Some(stored) => stored == logged,
+                // A page that the tree lacks stands for zeroes.
                 None => logged.iter().all(|byte| *byte == 0),
             };
             if !is_equal {
@@ -359,11 +377,13 @@ struct FileReport {
 }
 
 impl FileCheck<'_> {
+    /// Checks the log, and then the checkpoints.
     fn run(mut self) -> Result<FileReport, StoreError> {
         let path = self.path;
         let issues = &mut self.issues;
         let report = &mut |error: LogError| issues.push(FsckIssue::new(path, error.into(), ""));
         let Inspected { store, end } = inspect(&**self.disk, path, self.keys.as_deref(), report)?;
+        // Without a readable segment, the store's id is unknown and no manifest can be verified.
         if let Some(store) = store {
             self.check_checkpoints(store)?;
         }
@@ -373,6 +393,7 @@ impl FileCheck<'_> {
         })
     }
 
+    /// Checks both copies of each manifest, the segment in which its log continues, and its packs.
     fn check_checkpoints(&mut self, store: StoreId) -> Result<(), StoreError> {
         let disk = &**self.disk;
         let path = self.path;
@@ -405,6 +426,7 @@ impl FileCheck<'_> {
                         ""
                     };
                     self.issues.push(FsckIssue::new(path, error, advice));
+                    // With an intact copy, the rest of the checkpoint can still be checked.
                     let Ok(copy) = copy else { continue };
                     copy
                 }

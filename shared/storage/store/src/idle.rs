@@ -66,6 +66,7 @@ impl Fingerprint {
     fn read(state: &OpenState) -> Result<Fingerprint, StoreError> {
         let epoch = state.epochs.current();
         let index = epoch.index.read();
+        // An index has a checkpoint time only if it starts at a checkpoint, which has a manifest.
         let manifest = if index.checkpoint_ms().is_some() {
             let path = catalog::path_of(state.log.path(), index.start());
             Some(
@@ -78,6 +79,7 @@ impl Fingerprint {
         } else {
             None
         };
+        // An index without entries uses the header of its first log file instead.
         let (segment, offset) = index
             .entry(index.last())
             .map_or((0, 0), |last| (last.segment, last.offset));
@@ -114,6 +116,7 @@ fn close_before_forks() {
     extern "C" fn nothing() {}
     static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
     if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
+        // The first handler runs before the fork. Parent and child have nothing to do after it.
         at_fork(close_all, nothing, nothing);
     }
 }
@@ -122,17 +125,20 @@ fn close_before_forks() {
 pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
     let store = match IdleStore::suspend(directory, state) {
         Ok(Some(store)) => store,
+        // The store's directory has been replaced, so its files are of no further use.
         Ok(None) => return,
         Err(error) => {
             tracing::debug!(%error, "cannot keep a closed store idle");
             return;
         }
     };
+    // Only the current index is worth keeping, so close the files of older history.
     state.epochs.clear_past();
     close_before_forks();
 
     let mut idle = IDLE.lock();
     if !idle.has_timer_thread {
+        // `restarting` runs the function again if it panics.
         let spawned = Os.spawn("maniac-idle", Box::new(threads::restarting(close_expired)));
         // Without the thread nothing would close the store later, so close it now.
         if spawned.is_err() {
@@ -158,6 +164,7 @@ pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<Ope
         .stores
         .extract_if(.., |store| store.directory == directory)
         .collect();
+    // Use the one that was closed last, and close any others.
     let IdleStore {
         state,
         log,
@@ -178,6 +185,7 @@ pub(crate) fn take(directory: DirectoryId, key: Option<&GivenKey>) -> Option<Ope
 
 /// Closes each idle store when it expires, and returns when none is left.
 fn close_expired() {
+    // The store that has started this thread expires first.
     Os.sleep(IDLE_TIMEOUT);
     loop {
         let mut idle = IDLE.lock();

@@ -8,6 +8,12 @@
 //!
 //! Each file is rewritten under a temporary name, synced and renamed. Offsets do not change, so
 //! readers can use either file. After a crash, another process resumes with the remaining files.
+//!
+//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
+//!   the user's *master key*.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,6 +62,7 @@ impl<'a> KeyRotation<'a> {
                 reason: reason.into(),
             });
         }
+        // `rekey` refuses while the active segment is empty, so append an entry and try again.
         while !self.log.rekeying().rekey(master)? {
             Settings::new(self.store).append_noop()?;
         }
@@ -76,6 +83,7 @@ impl<'a> KeyRotation<'a> {
     /// `Log` if a file cannot be rewritten. A later call resumes with the remaining files.
     pub fn reencrypt(&self) -> Result<(), StoreError> {
         self.store.check_process()?;
+        // `true` waits for the checkpoint lock.
         while self.reencrypt_next(true)? {}
         Ok(())
     }
@@ -104,6 +112,7 @@ impl<'a> KeyRotation<'a> {
                 .into_iter()
                 .map(|at| catalog::path_of(store, at)),
         );
+        // Only the packs of the current checkpoint are counted.
         let packs = self
             .epochs
             .current()
@@ -123,10 +132,12 @@ impl<'a> KeyRotation<'a> {
     /// Re-encrypts one file, and returns true if more may remain. Without `wait`, it skips the work
     /// if the checkpoint lock is busy.
     pub(crate) fn reencrypt_next(&self, wait: bool) -> Result<bool, StoreError> {
+        // Nothing is due if there are no old keys, or they only wait out their grace period.
         let Some(keys) = self.log.keys().filter(|keys| keys.is_rotation_due()) else {
             return Ok(false);
         };
         self.end_old_segment()?;
+        // Only a segment whose entries are all durable can be re-encrypted.
         self.log
             .durable_to(self.log.head().written(), self.log.truncations())?;
         // The lock prevents pruning and the writing of packs.
@@ -147,6 +158,7 @@ impl<'a> KeyRotation<'a> {
         restore_catalog(self.log)?;
         let segments = self.log.rekeying().with_older_keys()?;
         for first in &segments {
+            // False means that the segment is still in use, so try the next one.
             if self.log.rekeying().reencrypt(*first)? {
                 return Ok(true);
             }
@@ -163,6 +175,7 @@ impl<'a> KeyRotation<'a> {
             .iter()
             .find(|number| self.has_older_key(keys, **number))
         {
+            // The pack's live content is found by walking the trees of all checkpoints.
             let roots: Vec<Root> = manifests
                 .iter()
                 .flat_map(Manifest::roots)
@@ -178,11 +191,13 @@ impl<'a> KeyRotation<'a> {
             .iter()
             .find(|manifest| older.contains(&manifest.version))
         {
+            // Writing a manifest encrypts it with the newest key.
             ManifestFiles::of(self.log).write(manifest)?;
             catalog::copy(&**disk, store, manifest.version)?;
             return Ok(true);
         }
 
+        // No pack or manifest needs an old key (`false`). The log checks its own segments.
         self.log.rekeying().retire_old_keys(false)?;
         if !segments.is_empty() {
             // Entries in these segments are still being committed, so pause before the next try.
@@ -191,11 +206,14 @@ impl<'a> KeyRotation<'a> {
         Ok(!segments.is_empty())
     }
 
+    /// Returns true if a pack's header has the mark of another data key than the newest. An
+    /// unreadable header counts as false.
     fn has_older_key(&self, keys: &Keys, pack: u32) -> bool {
         let salt = salt_of(&**self.log.disk(), &pack_directory(self.log), pack);
         salt.is_some_and(|(_, mark)| mark != keys.newest().mark())
     }
 
+    /// Returns the checkpoints whose manifest, or its copy, uses an older data key.
     fn manifests_with_older_keys(&self, keys: &Keys) -> Result<Vec<Version>, StoreError> {
         let disk = &**self.log.disk();
         let store = self.log.path();
@@ -225,6 +243,7 @@ impl<'a> KeyRotation<'a> {
             // An empty segment cannot be ended, so append an entry first. Its version also triggers
             // an upload.
             Settings::new(self.store).append_noop()?;
+            // The 0 ends the segment whatever its size.
             self.log.end_segment(0)?;
         }
         Ok(())

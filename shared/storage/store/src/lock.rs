@@ -155,6 +155,7 @@ pub(crate) fn with_checkpoint_lock<T>(
     log: &Log,
     run: impl FnOnce() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
+    // Refuse a forked child, which shares its parent's file locks.
     log.check_process()?;
     if !log.is_writable() {
         return Err(LogError::ReadOnly {

@@ -1,4 +1,8 @@
 //! Opens and creates stores, and connects their parts.
+//!
+//! An *idle* store is one that was closed recently, and whose files and indexes the process still
+//! has (see `idle`). A store is *in place* if its directory has not been deleted, moved or replaced
+//! since it was opened.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -59,6 +63,7 @@ impl Store {
     /// # Errors
     /// As for [`Store::open_with`].
     pub fn open(path: &Path, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
+        // `Ambient` looks for a key that is set for the process or in the environment.
         Store::open_with(path, options, &KeyChoice::Ambient)
     }
 
@@ -90,6 +95,7 @@ impl Store {
 
         let store = match idle::take(identity, key.as_ref()) {
             Some(state) => Store::from_state(state, options)?,
+            // `disk_at` returns the real disk, or one that fetches the missing parts from a bucket.
             None => Store::open_on_with(
                 disk_at(path, options.partial_disk)?,
                 path,
@@ -102,6 +108,7 @@ impl Store {
             store.stay_idle_in(identity);
         }
         if options.stays_idle {
+            // A thread closes the files that other processes delete while this one does not read.
             outdated_files::watch(&store);
         }
         open.insert(identity, Arc::downgrade(&store));
@@ -170,6 +177,8 @@ impl Store {
         if !maniac_log::log_exists(&*disk, &path) {
             create_log(&disk, &path, options, key)?;
         } else if maniac_log::needs_recovery(&*disk, &path) {
+            // The shared file `HEAD` is missing or from another boot, so opening may truncate the
+            // log.
             check_format(&disk, &path, key)?;
         }
         Store::from_log(Arc::new(Log::open(disk, path, key)?), options)
@@ -201,18 +210,26 @@ impl Store {
 
     /// Returns true if this was an empty store that has joined a cluster since.
     pub fn is_empty_and_replaced(&self) -> bool {
+        // Joining removes the empty log, marks the old handle as a replica, and creates a new log.
         self.last_written() == Version(0) && self.is_replica() && !self.is_in_place()
     }
 
+    /// Builds a store on an open log, and indexes its entries.
     pub(crate) fn from_log(log: Arc<Log>, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
+        // These two concern only a cluster's node, which may have been killed while it installed a
+        // checkpoint from another node, or before `HEAD` recorded its newest checkpoint as visible.
         finish_interrupted_install(&log)?;
         publish_checkpoint(&log)?;
         let store = Store::from_state(OpenState::new(log, options.limits)?, options)?;
+        // If that took long, a checkpoint is written when the store is closed.
         Checkpointer::new(&store).record_opening();
         Ok(store)
     }
 
+    /// Builds a store from new or resumed files and indexes, and applies the options of a new
+    /// store.
     fn from_state(state: OpenState, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
+        // The background thread does not wait for the checkpoint lock (`false`).
         let reencryption =
             ReencryptionScheduler::new(|store| KeyRotation::new(store).reencrypt_next(false));
         let store = Arc::new(Store::new(
@@ -362,6 +379,7 @@ fn create_log(
     Ok(create(disk, path, key)?)
 }
 
+/// Returns where the log's key came from, so that the store can be opened again in the same way.
 pub(crate) fn key_choice(log: &Log) -> KeyChoice {
     log.keys()
         .map_or(KeyChoice::None, |keys| keys.choice().clone())

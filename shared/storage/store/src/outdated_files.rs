@@ -31,6 +31,7 @@ pub(crate) fn watch(store: &Arc<Store>) {
     watched.stores.push(Arc::downgrade(store));
     if !watched.has_thread {
         // After a failure, the next store that is opened tries again.
+        // `restarting` runs the function again if it panics.
         let spawned = Os.spawn(
             "maniac-release",
             Box::new(threads::restarting(visit_stores)),
@@ -60,6 +61,8 @@ fn visit_stores() {
     }
 }
 
+/// Moves a store to the newest checkpoint, and closes the cached snapshots and the log file that
+/// may belong to older ones.
 fn release_files(store: &Store) -> Result<(), StoreError> {
     // The path of a replaced store leads to another store's checkpoints, so leave it alone.
     if !store.is_in_place() {

@@ -41,6 +41,7 @@ impl<'a> Permissions<'a> {
     pub fn restrict_to(&self, file: &Path, access: Access) -> Result<(), StoreError> {
         let disk = self.log.disk();
         let path = self.log.path();
+        // The directories above the file may exclude users whom its own mode would admit.
         let access = limit_by_directories(access, file, path);
         restrict(path, access).map_err(StoreError::io(path, "restrict"))?;
         // A link that the owner has made may have led to any other directory, so hand the store

@@ -1,5 +1,14 @@
 //! Repairs the catalog. A manifest is restored from its copy next to the packs. A corrupt
 //! checkpoint is rebuilt from an older one and the log after it.
+//!
+//! The *catalog* is the set of manifests, each of which describes one checkpoint. Its pages are in
+//! packs.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
 
 use std::sync::Arc;
 
@@ -95,12 +104,16 @@ impl<'a> Rebuilder<'a> {
 
     /// Returns the corrupt checkpoints that follow an intact checkpoint or a complete log.
     fn corrupt_checkpoints(&self) -> Result<Vec<Version>, StoreError> {
+        // The addresses that have been checked, so that pages which checkpoints share are read
+        // once.
         let mut verified = FxHashSet::default();
         let mut corrupt = Vec::new();
+        // A checkpoint can be rebuilt if the log is complete, or an intact checkpoint precedes it.
         let mut has_replacement = self.log.start()? == Version(0);
         for version in catalog::versions(self.log)? {
             let mut is_intact = false;
             let mut has_bulk_tree = false;
+            // `readable` turns a corrupt or missing file into `None`.
             if let Some(manifest) = StoreError::readable(Manifest::read(self.log, version))? {
                 has_bulk_tree = manifest.bulk_root.is_some();
                 if let Some(packs) = StoreError::readable(open_packs(self.log, &manifest))? {
@@ -148,6 +161,7 @@ impl<'a> Rebuilder<'a> {
         let pins: FxHashSet<_> = pins.map(|pin| (pin.branch, pin.at)).collect();
         let needed: Vec<_> = {
             let index = epoch.index.read();
+            // `ancestors` are the fork points and merge bases that a future merge may need.
             let older = index
                 .tags()
                 .map(|tag| (tag.branch, tag.version))
@@ -162,6 +176,8 @@ impl<'a> Rebuilder<'a> {
         for (branch, at) in needed {
             // Check this separately, because a snapshot could use a pin of a corrupt checkpoint.
             let before = epoch.index.read().earlier_dependency(branch, at);
+            // If the version precedes the epoch and the oldest checkpoint has no equal of it, its
+            // own epoch must still exist. `containing` fails otherwise.
             if let Some((branch, at)) = before
                 && self
                     .epochs
@@ -171,6 +187,7 @@ impl<'a> Rebuilder<'a> {
                 self.epochs.containing(&epoch, at)?;
             }
             let snapshot = Snapshot::from_epoch(self.store, &epoch, branch, at)?;
+            // Read the pages that the log has written, because they may build on missing data.
             for no in snapshot
                 .touched()
                 .into_iter()

@@ -1,4 +1,16 @@
 //! Branches and tags.
+//!
+//! A `Reach` says whether a read may download history that only the bucket has.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - *Pruning* removes the history that is older than the retention.
+//! - A *control entry* has no pages: it changes a branch, a tag or a setting.
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -131,6 +143,7 @@ impl<'a> Refs<'a> {
                     fork: state.fork,
                     head: state.head(),
                     created_ms: state.created_ms,
+                    // This is filled in below.
                     pages: 0,
                     commits: state.commit_count(),
                 };
@@ -180,6 +193,8 @@ impl<'a> Refs<'a> {
             branch: state.name.clone(),
             head: state.head,
         };
+        // The start of the log is missing and no checkpoint replaces it, so older versions are
+        // unknown.
         let lacks_base = epoch.index.read().lacks_base();
         let start = if lacks_base {
             self.log.start()?
@@ -221,6 +236,7 @@ impl<'a> Refs<'a> {
             VersionRef::Time(ms) if ms > self.log.disk().now_ms() => {
                 return Err(future(time_text(ms)));
             }
+            // `finish` fails if commits with wrong times make the answer ambiguous.
             VersionRef::Time(ms) => self
                 .epochs
                 .search_time(&epoch, ms, reach)?
@@ -233,6 +249,8 @@ impl<'a> Refs<'a> {
         } else {
             Snapshot::from_lineage(self.store, &epoch, branch, &[(branch, last)], reach)?.version()
         };
+        // The time precedes the branch's first commit. Report when the history starts, instead of
+        // returning an empty database.
         if let VersionRef::Time(ms) = *version_ref
             && visible <= start
             && state.head > visible
@@ -268,6 +286,7 @@ impl<'a> Refs<'a> {
             Some(version_ref) => Some(self.resolve(parent, version_ref)?),
             None => None,
         };
+        // If only the bucket has the fork point, copy it into a local checkpoint first.
         let _checkpoint_lock = match fork {
             Some(fork) => self.pin_archived(parent, fork)?,
             None => None,
@@ -414,6 +433,7 @@ impl<'a> Refs<'a> {
             Some(version_ref) => Some(self.resolve(branch, version_ref)?),
             None => None,
         };
+        // If only the bucket has the version, copy it into a local checkpoint first.
         let _checkpoint_lock = match at {
             Some(at) => self.pin_archived(branch, at)?,
             None => None,
@@ -460,6 +480,7 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// `NoSuchTag` if there is none.
     pub fn drop_tag(&self, name: &str) -> Result<(), StoreError> {
+        // Entries that concern the whole store are recorded on `main`.
         Appender::new(self.store).append_control(BranchId::MAIN, move |index, _| {
             if index.tag(name).is_none() {
                 return Err(self.no_such_tag(index, name));
@@ -481,6 +502,7 @@ impl<'a> Refs<'a> {
     /// # Errors
     /// Fails if the branch is unknown, or the start of the retention cannot be resolved.
     pub fn retains(&self, branch: BranchId, at: Version) -> Result<bool, StoreError> {
+        // Only the log's segments are measured, so no checkpoints are passed.
         let usage = DiskUsage::read(self.log, &[])?;
         let first = usage
             .segments()
@@ -491,6 +513,7 @@ impl<'a> Refs<'a> {
         // Other nodes divide and compress their logs differently, so rely on only a quarter of the
         // size limit.
         let size_limits = self.epochs.current().index.read().size_limits();
+        // With a database size of 0, this is the smallest value that the default limit can have.
         if usage.log_bytes_from(first) > size_limits.max_bytes_for(0) / 4 {
             return Ok(false);
         }
@@ -505,6 +528,7 @@ impl<'a> Refs<'a> {
             self.resolve_once(branch, &VersionRef::Time(since_ms), Reach::Local)
         });
         match oldest {
+            // The retention reaches back beyond the stored history, so it covers every version.
             Err(StoreError::BeforeHistory { .. } | StoreError::HistoryPruned { .. }) => Ok(true),
             oldest => Ok(oldest? <= at),
         }
@@ -524,6 +548,8 @@ impl<'a> Refs<'a> {
         let checkpoints = catalog::versions(self.log)?;
         let epoch = self.epochs.current();
         let index = epoch.index.read();
+        // A branch that the index does not know yet is only in the tail, and cannot have been
+        // pruned.
         let is_new = branch >= index.next_branch();
         Ok(is_new
             || self.log.start()? == Version(0)
@@ -547,6 +573,7 @@ impl<'a> Refs<'a> {
         if from.version >= to {
             return Ok(false);
         }
+        // `from` may name a segment of another node, so translate it to this log.
         let from = ReplicationSource::new(self.store).local_position(Some(from))?;
         references_before(
             self.store,
@@ -557,7 +584,8 @@ impl<'a> Refs<'a> {
     }
 
     /// Copies a version that only the bucket has into a checkpoint, which stays the newest one
-    /// while the returned lock is held. The other nodes of a cluster would lack it.
+    /// while the returned lock is held. Returns `None`, and does nothing, if the version is local,
+    /// the store is read-only, or it is in a cluster, whose other nodes would lack the copy.
     fn pin_archived(
         &self,
         branch: BranchId,
@@ -574,6 +602,7 @@ impl<'a> Refs<'a> {
         }
         let snapshot = Snapshot::within(self.store, branch, at, Reach::Archive)?;
         let lock = CheckpointLock::take(self.log, Duration::MAX)?;
+        // A version has at most one checkpoint, so add a version for the new one.
         Settings::new(self.store).append_noop()?;
         Checkpointer::new(self.store).run_pinning(&snapshot)?;
         Ok(lock)
@@ -581,6 +610,8 @@ impl<'a> Refs<'a> {
 
     /// Appends an entry that references a version, unless that version has been pruned. Later
     /// checkpoints pin it.
+    /// `about` is the branch whose unpublished commits the entry depends on, and `refer` builds the
+    /// entry from the latest index.
     fn append_reference(
         &self,
         about: BranchId,
@@ -607,6 +638,7 @@ impl<'a> Refs<'a> {
                 let pruned = self
                     .epochs
                     .pruned_dependency(index, &checkpoints, referred, at)?;
+                // While the log is complete, any version can be read from it.
                 if let Some(pruned) = pruned
                     && (is_epoch_outdated.get() || self.log.start()? > Version(0))
                 {
@@ -614,6 +646,8 @@ impl<'a> Refs<'a> {
                         .epochs
                         .pruned_error(format!("version {pruned}"), checkpoints[0]));
                 }
+                // The caller never sees this error: it only aborts the append, which the loop
+                // repeats.
                 if is_epoch_outdated.get() {
                     return Err(StoreError::Interrupted {
                         what: "the change of branches",

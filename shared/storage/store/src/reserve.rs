@@ -26,6 +26,7 @@ pub(crate) fn with_reserve(
     while let Err(error) = &written
         && error.kind() == Kind::Full
     {
+        // A missing reserve counts as used up.
         let has_released = release(log).unwrap_or(false);
         if !has_released {
             break;
@@ -48,6 +49,7 @@ fn release(log: &Log) -> io::Result<bool> {
     Ok(length > 0)
 }
 
+/// Extends the reserve to its full size.
 fn fill(log: &Log) -> io::Result<()> {
     let path = log.path().join(NAME);
     let length = log.disk().stat(&path).map_or(0, |stat| stat.length);

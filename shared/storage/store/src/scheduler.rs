@@ -70,6 +70,7 @@ impl CheckpointScheduler {
             }
             if let Some(store) = store.upgrade() {
                 let began = clock.monotonic_ns();
+                // Record a panic as a failure, so that `running` is still cleared below.
                 if let Err(panic) = threads::catch(|| checkpoint(&store)) {
                     *scheduler.failure.lock() = Some(CheckpointFailure {
                         at_ns: clock.monotonic_ns(),
@@ -91,7 +92,7 @@ impl CheckpointScheduler {
         }
     }
 
-    /// Returns true if `log_bytes` after the newest checkpoint are a step of the free space or
+    /// Returns true if `log_bytes` after the newest checkpoint are an eighth of the free space or
     /// more. `measure` returns the free bytes, and is called once for each MiB of log.
     pub(crate) fn is_short_of_space(&self, log_bytes: u64, measure: impl FnOnce() -> u64) -> bool {
         let mib = log_bytes >> 20;
@@ -188,6 +189,7 @@ impl<S: Send + Sync + 'static> ReencryptionScheduler<S> {
                     running.store(false, Release);
                     return;
                 }
+                // Do not keep the store open during the pause.
                 drop(store);
                 let elapsed = Duration::from_nanos(disk.monotonic_ns() - began);
                 disk.sleep((elapsed * PAUSE_FACTOR).max(MIN_REENCRYPTION_PAUSE));

@@ -58,10 +58,12 @@ impl SizeLimits {
         out
     }
 
+    /// Decodes what `encode` has written. Returns `None` if it is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<SizeLimits> {
         let ([max, min_free], []) = bytes.as_chunks::<LIMIT_BYTES>() else {
             return None;
         };
+        // The outer `None` is an invalid flag, and the inner one a limit that is not set.
         let decode = |[is_set, value @ ..]: &[u8; LIMIT_BYTES]| match is_set {
             0 => Some(None),
             1 => Some(Some(u64::from_le_bytes(*value))),

@@ -1,5 +1,9 @@
 //! Admits writes that leave `min_free` on the disk, and prunes history to make them fit.
 //! See docs/design/capture.md#free-space-and-corruption.
+//!
+//! `min_free` is the store's setting for the free space that it leaves on its file system. A
+//! *shortfall* is the number of bytes by which a write would go below that. `borrowable` is what a
+//! task may write if it then removes older files: the free space, less at most half of `min_free`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +92,7 @@ impl<'a> SpaceGuard<'a> {
         payload: &mut Payload,
     ) -> Result<SpaceClaim, StoreError> {
         let pages = transaction.buffered_pages();
+        // The next checkpoint writes the pages that the log has gained, but no page twice.
         let logged = self
             .store
             .epochs()
@@ -143,6 +148,7 @@ impl<'a> SpaceGuard<'a> {
                 return refuse(space);
             }
         }
+        // A small write is not worth registering.
         if bytes < LARGE_BYTES {
             return Ok(SpaceClaim(None));
         }
@@ -177,6 +183,7 @@ impl<'a> SpaceGuard<'a> {
     /// # Errors
     /// `Log` if a file operation fails. Some files may have been removed.
     pub fn restore_min_free(&self) -> Result<(), StoreError> {
+        // The 0 asks for no space beyond `min_free`.
         if !self.log.is_replica() && self.is_short()? {
             self.reclaim(0, Duration::ZERO)?;
         }
@@ -202,7 +209,8 @@ impl<'a> SpaceGuard<'a> {
         FreeSpace::measure(self.log, limits)
     }
 
-    /// Returns true if the store's files have shrunk enough for a write of `bytes`.
+    /// Prunes history, and returns true if the store's files have shrunk enough for a write of
+    /// `bytes`. Returns false if the checkpoint lock stays busy, or the disk is too full to prune.
     fn reclaim(&self, bytes: u64, timeout: Duration) -> Result<bool, StoreError> {
         let Some(_lock) = CheckpointLock::take(self.log, timeout)? else {
             return Ok(false);
@@ -234,6 +242,7 @@ impl<'a> SpaceGuard<'a> {
             Pruner::new(self.store.epochs(), self.store.limits())
                 .with_headroom(headroom)
                 .prune(Pruning::Thorough)?;
+            // Cached indexes of older history keep removed files open, and their space in use.
             self.store.epochs().clear_past();
             usage()
         };
@@ -268,6 +277,7 @@ impl<'a> SpaceGuard<'a> {
             Settings::new(self.store).append_noop()?;
         }
         let checkpoint = checkpointer.run_locked(Trigger::GarbageCollection)?;
+        // Clear an earlier failure, which would delay the next automatic checkpoint.
         self.store
             .checkpoint_scheduler()
             .record_outcome(&**self.log.disk(), None);

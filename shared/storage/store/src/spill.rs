@@ -112,6 +112,8 @@ impl EncryptedBlocks {
         key[..16].copy_from_slice(&disk.random()?.to_le_bytes());
         key[16..].copy_from_slice(&disk.random()?.to_le_bytes());
         Ok(EncryptedBlocks {
+            // The key belongs to no store and is used for one file, so it needs no id, number or
+            // salt.
             cipher: DataKey::new(0, 0, key).cipher(Purpose::Spill, &[]),
             numbers: Vec::new(),
             last: 0,
@@ -130,9 +132,11 @@ impl EncryptedBlocks {
         self.current = None;
         self.bytes.clear();
         let number = self.numbers.get(n).copied().unwrap_or(0);
+        // A block that was never written has no stored copy, and starts as zeroes.
         if needed && number != 0 {
             self.bytes.resize(BLOCK + TAG, 0);
             file.read_exact_at(&mut self.bytes, block_offset(n))?;
+            // The block's index is authenticated with it, so that blocks cannot be swapped.
             let opened = self.cipher.decrypt_in_place(
                 counter_nonce(number),
                 &n.to_le_bytes(),

@@ -83,6 +83,8 @@ impl HistoryStatus {
                 .collect();
             let usage = DiskUsage::read(log, &checkpoints)?;
             let start = log.start()?;
+            // A pruned log can be read from its oldest checkpoint on, and a complete one from its
+            // start.
             let (oldest_version, oldest_ms) = match checkpoints.first() {
                 Some(base) if start > Version(0) => (base.version, base.time_ms),
                 _ => (start, log.created_ms()),

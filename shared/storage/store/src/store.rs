@@ -1,4 +1,14 @@
 //! The state of an open store, which all connections of a process share, and the `Cluster` trait.
+//!
+//! `Cluster` is implemented by the Raft crate.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
+//! - A *lease* is the leader's permission for one node to write to a branch.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::any::Any;
 use std::path::Path;
@@ -183,6 +193,7 @@ pub struct Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        // Keep the files and indexes for a quick reopening, except in a forked child or a cluster.
         if let Some(directory) = self.idle_directory.get()
             && self.check_process().is_ok()
             && !self.is_replica()
@@ -298,6 +309,7 @@ impl Store {
     pub fn recent_commit_time(&self, version: Version) -> Option<i64> {
         let epoch = self.state.epochs.current();
         let index = epoch.index.read();
+        // The index starts after its checkpoint's version, so it has no entry for that.
         if version == index.start() {
             index.checkpoint_ms()
         } else {
@@ -318,6 +330,7 @@ impl Store {
     /// Returns the error for a transaction whose base `version` was truncated.
     pub fn lost(&self, version: Version) -> LogError {
         let path = self.path().to_owned();
+        // In a cluster, a new leader has replaced the entry. Otherwise an fsync has failed.
         if self.state.log.is_replica() {
             LogError::Replaced { path, version }
         } else {

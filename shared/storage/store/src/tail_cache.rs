@@ -2,6 +2,9 @@
 //!
 //! Each writer reads all in-flight commits several times. With many writers, verifying their
 //! headers and assembling their pages each time would take much of the time under the write lock.
+//!
+//! A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//! leader. Their versions are reused, so the count of truncations identifies which entry is meant.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -103,11 +106,13 @@ impl TailCache {
             .entries
             .front()
             .map_or(last.next(), |first| first.header.version);
+        // `n` is the entry's position in the cache, or `None` if it precedes the cached ones.
         let n = last.next().0.checked_sub(first.0).map(|n| n as usize);
         if let Some(entry) = n.and_then(|n| self.entries.get(n)) {
             return Ok(entry.clone());
         }
         let entry = Arc::new(TailEntry::read(log_reader, last, position)?);
+        // Only the direct successor of the last cached entry keeps the versions consecutive.
         if self.truncations.is_some() && n == Some(self.entries.len()) {
             self.entries.push_back(entry.clone());
         }

@@ -8,6 +8,11 @@
 //! A writer builds on its branch's newest entry as soon as that is written, so that commits of one
 //! branch can share an fsync. Readers never see the tail. A disk failure or a new cluster leader
 //! can truncate it, and transactions that built on it then fail.
+//!
+//! An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//! after it. `refresh` indexes the visible entries, and returns the newest version. A
+//! *fast-forward* is a commit that takes all pages of another version or of a checkpoint, without
+//! copying them.
 
 use std::sync::Arc;
 
@@ -101,7 +106,8 @@ impl<'a> TailReader<'a> {
         }
     }
 
-    /// Visits the entries after the epoch's index, and returns the last version of the index.
+    /// Visits the entries after the epoch's index until `visit` returns false, and returns the last
+    /// version of the index.
     fn visit_epoch(
         &self,
         epoch: &Epoch,
@@ -110,6 +116,8 @@ impl<'a> TailReader<'a> {
         // The lock keeps the cursor where the index ends.
         let position = epoch.cursor.lock();
         let mut cache = epoch.tail.lock();
+        // This empties the cache if the log has been truncated, and returns the count of
+        // truncations.
         let truncations = cache.check(self.log);
         let written = self.log.head().written();
         let (end, mut page_size) = {
@@ -136,6 +144,8 @@ impl<'a> TailReader<'a> {
                     .branch(header.branch)
                     .map(BranchState::head),
             };
+            // The page size is 0 before the first transaction. A branch that the index lacks may
+            // have been created in the tail, so its commits are assumed to apply.
             let commits = header.kind == Some(EntryKind::Transaction)
                 && [0, header.page_size].contains(&page_size)
                 && branch_head().is_none_or(|head| conflict::takes_effect(header.base, head));
@@ -143,6 +153,7 @@ impl<'a> TailReader<'a> {
                 heads.insert(header.branch, header.version);
                 page_size = header.page_size;
             }
+            // Transactions are tracked above, and the other two kinds concern only Raft.
             let changes_nothing = [
                 EntryKind::Transaction,
                 EntryKind::Membership,

@@ -44,6 +44,7 @@ impl TimeSearch {
     pub fn visit(&mut self, version: Version, time_ms: i64) {
         if time_ms > self.wanted_ms {
             let next_ms = *self.next.get_or_insert(time_ms);
+            // The log has stepped back, to a time that is still after the wanted one.
             if time_ms < next_ms {
                 self.is_next_wrong = true;
             }
@@ -52,6 +53,8 @@ impl TimeSearch {
         }
 
         // This commit is the new best match, so the search starts again from it.
+        // Commits with equal times share one step back, so keep what the first of them has
+        // recorded.
         let stepped_from = if time_ms == self.last_ms {
             self.stepped_from
         } else if self.last_ms > self.wanted_ms {
@@ -67,6 +70,8 @@ impl TimeSearch {
 
     /// Returns true if no later commit can change the result.
     pub fn is_complete(&self) -> bool {
+        // The result is final once the commits after it have lasted too long to be a jump of the
+        // clock.
         self.next
             .is_some_and(|next| !may_step_back(self.best_ms, next, self.last_ms))
     }

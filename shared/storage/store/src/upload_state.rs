@@ -3,6 +3,10 @@
 //!
 //! They belong to the directory and are not in the log, because a backup or a restored store must
 //! not start writing to the same bucket.
+//!
+//! A *diverged history* is a separate copy in the bucket, with commits that its main history lacks:
+//! those of a replaced writer, or those that a restore has abandoned. `with_reserve` retries a
+//! write with preallocated blocks if the disk is full.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -111,6 +115,7 @@ impl UploadRecord {
         };
         let writer = u128::from_str_radix(remote.get("writer")?, 16).ok()?;
         let shipped = read(disk, &store.join(SHIPPED)).ok().flatten();
+        // Version 0 means that nothing has been uploaded.
         let version = shipped
             .and_then(|(lines, _)| lines.get("version")?.parse().ok())
             .filter(|version| *version > 0);
@@ -244,6 +249,7 @@ impl<'a> UploadState<'a> {
         if !is_ours {
             return Ok(None);
         }
+        // A malformed file counts as no destination.
         let Ok(writer) = u128::from_str_radix(&field("writer"), 16) else {
             return Ok(None);
         };
@@ -253,6 +259,7 @@ impl<'a> UploadState<'a> {
                 options: field("options"),
                 writer,
             },
+            // The line `over` marks a destination that has been turned off.
             is_disabled: lines.contains_key("over"),
             serial: field("serial").parse().unwrap_or(0),
         }))
@@ -268,6 +275,7 @@ impl<'a> UploadState<'a> {
         remote: Option<&Remote>,
         adopted: Option<u64>,
     ) -> Result<(), StoreError> {
+        // The serial follows the clock, so that the later of two nodes' changes normally wins.
         let next = (self.remote_setting()?.serial + 1).max(self.log.disk().now_ms() as u64);
         let serial = adopted.unwrap_or(next);
         let last = self.last_remote()?.map(|file| file.remote);
@@ -302,6 +310,8 @@ impl<'a> UploadState<'a> {
         // A node must remember that uploads were turned off, even if it never knew the bucket, so
         // it stores an empty destination then.
         let placeholder = self.log.is_replica().then(Remote::default);
+        // Turning uploads off keeps the last destination, so that setting it again reuses its
+        // writer id.
         if let Some(stored) = remote.or(last.as_ref()).or(placeholder.as_ref()) {
             let mount = self.mount()?;
             let lines = |inode: u64| {
@@ -443,6 +453,7 @@ impl<'a> UploadState<'a> {
             if first < progress.segment {
                 continue;
             }
+            // The active segment is padded with zeroes, so its file is longer than its entries.
             behind += if first == end.segment {
                 end.position
             } else if first == progress.segment {
@@ -476,6 +487,7 @@ impl<'a> UploadState<'a> {
     /// another node's checkpoint in the bucket is kept too, so that a rebase need not compare all
     /// pages.
     pub(crate) fn prune_limit(&self, spare: bool) -> Result<Version, StoreError> {
+        // Without uploads, there is no limit.
         if self.remote()?.is_none() {
             return Ok(Version(u64::MAX));
         }
@@ -483,6 +495,7 @@ impl<'a> UploadState<'a> {
             version, foreign, ..
         } = self.progress()?;
         match foreign {
+            // Keeping that log helps only if it is still complete.
             Some(foreign) if spare && foreign >= self.log.start()? => Ok(foreign.min(version)),
             _ => Ok(version),
         }

@@ -12,6 +12,7 @@ pub(crate) fn wait_until(
     timeout: Option<Duration>,
     done: impl Fn() -> bool,
 ) -> Result<bool, StoreError> {
+    // Refuse a forked child, which must open the store again.
     log.check_process()?;
     let start = log.disk().monotonic_ns();
     while !done() {

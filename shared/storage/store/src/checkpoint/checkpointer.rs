@@ -6,6 +6,21 @@
 //!
 //! A checkpoint takes effect when its manifest is renamed into place. The next checkpoint removes
 //! the files that an interrupted one has left.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
+//! - A *followed file* is a plain SQLite file whose transactions the store records.
+//! - A *retention step* is the interval at which history is pruned: an eighth of the retention,
+//!   but at most a day.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,6 +124,8 @@ impl BulkTree<'_> {
         Ok(packs.and(bulk_packs))
     }
 
+    /// Writes the transaction's tree as an update of `base`, the tree of its branch: first the
+    /// pages that are in its packs, and then those that it has buffered.
     fn write(&self, base: &Root, writer: &mut Writer) -> Result<Root, StoreError> {
         let root = self
             .pages
@@ -186,9 +203,11 @@ impl<'a> Checkpointer<'a> {
         let Some(newest) =
             with_checkpoint_lock(self.log, || Ok(Manifest::read_all(self.log)?.pop()))?
         else {
+            // Without a checkpoint, no part of the log is old enough to compress.
             return Ok(());
         };
         let compressor = self.log.compressor();
+        // `pending` lists the uncompressed segments before the one that the checkpoint needs.
         for segment in compressor.pending(newest.segment)? {
             if !should_continue() {
                 break;
@@ -254,13 +273,16 @@ impl<'a> Checkpointer<'a> {
     /// complete one.
     pub fn run_before_close(&self) {
         // The background thread also holds a reference, except while it sleeps.
+        // One reference is the caller's own.
         let other_references = || Arc::strong_count(self.store) - 1;
         let background_references = usize::from(self.store.checkpoint_scheduler().is_running());
+        // `record_opening` has set the version that a checkpoint should reach by the close.
         let opened_slowly = || {
             let start = self.epochs.borrow_current().index.read().start();
             start < self.store.checkpoint_scheduler().due_at_close() && self.store.is_writable()
         };
         let is_due = || self.is_due() || opened_slowly() || self.is_log_obsolete();
+        // `check_process` fails in a forked child, which must not write its parent's store.
         if other_references() > background_references
             || self.store.check_process().is_err()
             || !is_due()
@@ -287,6 +309,7 @@ impl<'a> Checkpointer<'a> {
     /// Returns false if another process keeps the append lock. It may be suspended in a commit,
     /// and a checkpoint would then wait for it without a limit.
     fn can_append(&self) -> bool {
+        // Take the lock and do nothing under it. `Ok(None)` means that it was not available.
         let attempt = self
             .log
             .try_with_append_lock(|_| Ok::<_, StoreError>(true), || Ok(()));
@@ -312,11 +335,13 @@ impl<'a> Checkpointer<'a> {
             };
             let pending = compressor.pending(newest.segment)?;
             let start_ns = disk.monotonic_ns();
+            // Less than one segment's worth of log is not worth the delay.
             if pending.iter().map(length).sum::<u64>() < self.store.limits().segment_bytes {
                 return Ok(());
             }
             for segment in pending {
                 let is_late = Duration::from_nanos(disk.monotonic_ns() - start_ns) > time_limit;
+                // The compressed copy needs disk space while the original still exists.
                 if is_late || length(&segment) > self.budget()? {
                     break;
                 }
@@ -334,6 +359,9 @@ impl<'a> Checkpointer<'a> {
         let epoch = self.epochs.borrow_current();
         let index = epoch.index.read();
         let (entries, bytes) = index.length();
+        // `has_replaced_tree` means that a bulk transaction has superseded a branch's tree, whose
+        // space only a checkpoint frees. `spans_step` means that the entries cover a retention
+        // step.
         let reached_a_limit = entries >= self.store.limits().entries
             || index.has_replaced_tree()
             || index.fast_forward_count() >= MAX_FAST_FORWARDS
@@ -357,7 +385,8 @@ impl<'a> Checkpointer<'a> {
             .max(self.store.limits().segment_bytes)
     }
 
-    /// Returns the size from which a checkpoint ends the active segment, begun at `created_ms`.
+    /// Returns the size from which a checkpoint ends the active segment, begun at `created_ms`. The
+    /// result 0 ends it at any size, which allows all of the log so far to be pruned.
     fn segment_bytes(&self, index: &Index, trigger: Trigger, created_ms: i64) -> u64 {
         let limits = self.store.limits();
         let step_ms = index.retention().step_ms(limits.age_ms);
@@ -402,10 +431,12 @@ impl<'a> Checkpointer<'a> {
             && self.log.size().is_ok_and(|(_, bytes)| bytes >= min_bytes)
     }
 
+    /// Writes a checkpoint for which no caller waits, and records its outcome for the status.
     fn run_automatic(&self) {
         // A failure loses no data, because the log still has all of it, so it is only recorded.
         let failure = self.try_run(Trigger::Automatic).err();
         if let Some(error) = &failure {
+            // On a cluster's node, this leaves a marker file if the error reports corruption.
             self.store.corruption_marker().record(error.kind(), error);
         }
         self.store
@@ -420,11 +451,13 @@ impl<'a> Checkpointer<'a> {
             return Ok(());
         };
         let usage = DiskUsage::read(self.log, &checkpoints)?;
+        // There is something to compress only if a segment precedes the newest checkpoint's.
         if usage
             .segments()
             .first()
             .is_some_and(|(first, _)| *first < newest.segment)
         {
+            // Hurry once the history has used half of the space that its limits allow.
             let is_urgent = usage.history_bytes() > usage.allowance(newest.size_limits) / 2;
             self.store.compression_scheduler().schedule(
                 self.log,
@@ -488,6 +521,7 @@ impl<'a> Checkpointer<'a> {
     pub(crate) fn pending_bytes(&self) -> Result<u64, StoreError> {
         let (_, main) = Snapshot::newest(self.store, BranchId::MAIN)?;
         let logged = self.epochs.borrow_current().index.read().page_images();
+        // A page that the log has several times is written once, so cap the count at the database.
         Ok((logged.min(main.page_count() as usize) * main.page_size()) as u64)
     }
 
@@ -510,12 +544,16 @@ impl<'a> Checkpointer<'a> {
         self.write(Trigger::Request, None, Some(archived))
     }
 
+    /// Writes a checkpoint of the head, with the tree of `bulk` and a pin of `archived` if they are
+    /// given. Returns `None` if the head already has a checkpoint, if the disk budget is too small,
+    /// or if this version cannot be checkpointed.
     fn write(
         &self,
         trigger: Trigger,
         bulk: Option<&BulkTree<'_>>,
         archived: Option<&Snapshot>,
     ) -> Result<Option<Checkpoint>, StoreError> {
+        // Pick up a key rotation by another process, and restore lost manifests from their copies.
         reload_keys(self.log)?;
         restore_catalog(self.log)?;
         // Another process may have written a checkpoint meanwhile, so start from the newest one.
@@ -524,6 +562,8 @@ impl<'a> Checkpointer<'a> {
         if version == self.epochs.current().index.read().start() {
             return Ok(None);
         }
+        // Only an automatic checkpoint yields to the space that a followed file's application
+        // needs.
         let budget = if trigger == Trigger::Automatic {
             self.budget()?
         } else {
@@ -546,6 +586,8 @@ impl<'a> Checkpointer<'a> {
             let page_size = bulk.map_or(index.page_size(), |bulk| {
                 bulk.transaction.page_size() as u32
             });
+            // The index's page size is 0 before the first transaction. `has_unknown` means that a
+            // newer build wrote an entry whose effect this checkpoint would lose.
             let is_possible = page_size > 0
                 && [0, page_size].contains(&index.page_size())
                 && !index.has_unknown();
@@ -558,13 +600,17 @@ impl<'a> Checkpointer<'a> {
             };
             (page_size, is_possible, segment_bytes)
         };
+        // A checkpoint must not separate the entries of a commit over several branches.
         if !is_possible || epoch.is_inside_group(version)? {
             return Ok(None);
         }
 
+        // The checkpoint must not contain a version that a crash could still remove from the log.
         self.log.durable_to(version, self.log.truncations())?;
         // End the segment, so that the log before the checkpoint can be removed as whole files.
         let end = self.log.end_segment(segment_bytes)?;
+        // If nothing was appended meanwhile, the log continues at its end, possibly in a new
+        // segment. Otherwise it continues where the private epoch has stopped reading.
         let (segment, offset) = if end.version == version {
             (end.segment, end.position)
         } else {
@@ -581,6 +627,7 @@ impl<'a> Checkpointer<'a> {
             log: self.log,
             numbers: moved.chain(number..number + MAX_NEW_PACKS).collect(),
         };
+        // The first checkpoint has no earlier packs to build on.
         let no_packs = packs_of(self.log, page_size, []);
         let packs = epoch.packs.as_ref().unwrap_or(&no_packs);
         let with_bulk = match bulk {
@@ -588,6 +635,7 @@ impl<'a> Checkpointer<'a> {
             None => None,
         };
         let packs = with_bulk.as_ref().unwrap_or(packs);
+        // A new Zstandard dictionary takes a pack of its own, so `number` may advance.
         let (packs, dictionary, number) =
             with_dictionary(self.store, &epoch, version, packs, number)?;
 
@@ -598,6 +646,7 @@ impl<'a> Checkpointer<'a> {
         if let Some(snapshot) = archived {
             let branch = snapshot.branch();
             let at = snapshot.version();
+            // The relatives are the stored trees that are likely to share pages with this version.
             let relatives = {
                 let index = epoch.index.read();
                 StoredTrees::new(&index, draft.trees()).relatives(&index, (branch, at))
@@ -616,6 +665,7 @@ impl<'a> Checkpointer<'a> {
             Some(bulk) => Some(bulk.write(&draft.branches[&bulk.branch].root, &mut writer)?),
             None => None,
         };
+        // Drop the records of branches that were dropped before the retained history begins.
         if draft.branches.values().any(|branch| branch.dropped)
             && let Some(oldest) = self.start_of_history()?
         {
@@ -636,6 +686,7 @@ impl<'a> Checkpointer<'a> {
             page_size,
             bulk_root,
             compression,
+            // The list may shrink again in the compaction below.
             packs: packs.sorted_numbers(),
             last_pack: number,
             ..draft
@@ -665,7 +716,8 @@ impl<'a> Checkpointer<'a> {
         }))
     }
 
-    /// Returns the checkpoint before which the log has been pruned, if it is readable.
+    /// Returns the checkpoint before which the log has been pruned. Returns `None` if the log is
+    /// complete, or that checkpoint is unreadable.
     fn start_of_history(&self) -> Result<Option<Manifest>, StoreError> {
         let is_pruned = self.log.start()? > Version(0);
         let oldest = catalog::versions(self.log)?.first().copied();
@@ -686,6 +738,7 @@ impl<'a> Checkpointer<'a> {
         writer: &mut Writer,
     ) -> Result<Manifest, StoreError> {
         let cursor = *epoch.cursor.lock();
+        // `ancestors` are the fork points and merge bases that a future merge may need.
         let pinned: BTreeSet<Point> = {
             let index = epoch.index.read();
             index
@@ -702,6 +755,7 @@ impl<'a> Checkpointer<'a> {
             .collect();
         let index = epoch.index.read();
         let branches = index.branches_and_dropped().map(|(id, state)| {
+            // A dropped branch keeps its record, but not its pages.
             if state.dropped {
                 return (id, at_checkpoint(state, state.head(), Root::EMPTY));
             }
@@ -745,6 +799,7 @@ impl<'a> Checkpointer<'a> {
             // The second step of the lineage is the version whose pages this one took. Write that
             // tree too, because other branches may have taken the same pages.
             let lineage = index.page_lineage(branch, at);
+            // `origin` counts the steps up to the first one that the last checkpoint already has.
             let steps = lineage[..index.origin(&lineage).0].iter().take(2);
             missing.extend(
                 steps
@@ -756,12 +811,14 @@ impl<'a> Checkpointer<'a> {
 
         for (at, branch) in missing {
             let snapshot = Snapshot::from_epoch(self.store, epoch, branch, at);
+            // A head must be readable, whereas an older version may be gone.
             let snapshot = if heads.contains(&(branch, at)) {
                 Some(snapshot?)
             } else {
                 unless_pruned(snapshot)?
             };
             let Some(snapshot) = snapshot else { continue };
+            // Write only the pages that differ from the most similar stored tree.
             let root = stored
                 .plan(epoch, &snapshot, snapshot.checkpoint_root())?
                 .write(&snapshot, writer)?;
@@ -797,6 +854,7 @@ impl Drop for UnreferencedPacks<'_> {
     }
 }
 
+/// Returns the manifest's record of a branch whose newest commit is `head`, with the tree `root`.
 fn at_checkpoint(state: &BranchState, head: Version, root: Root) -> BranchRecord {
     BranchRecord {
         name: state.name.clone(),

@@ -1,4 +1,8 @@
 //! Measures the live bytes of packs, and rewrites the sparse ones.
+//!
+//! Packs are the immutable files that hold the pages of checkpoints. Their *live* bytes are those
+//! that a manifest's page trees still refer to, and a pack is *sparse* if less than four fifths of
+//! it are live. `dictionary` is the number of the pack with the current Zstandard dictionary, or 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +39,7 @@ pub(crate) struct PackUsage {
 }
 
 impl PackUsage {
+    /// Walks all trees of `manifest`, and measures how much of each pack they use.
     pub(crate) fn count(
         manifest: &Manifest,
         packs: &Packs,
@@ -64,6 +69,7 @@ impl PackUsage {
         if sparse.iter().map(|(_, used)| used).sum::<u64>() <= budget {
             return Ok(());
         }
+        // Spend the budget on the packs that are cheapest to copy.
         sparse.sort_by_key(|(_, used)| *used);
         for (pack, used) in sparse {
             copied += used;
@@ -118,6 +124,8 @@ pub(crate) fn packs_to_rewrite(
     let mut small = Vec::new();
     for number in &manifest.packs {
         let pack = packs.pack(*number)?;
+        // `plain_bytes` is the uncompressed size of the pages. A pack with only page lists is not
+        // affected by the compression method.
         let has_pages = pack.plain_bytes() > 0 || pack.header().has_dictionary;
         if has_pages && pack.header().compression.method != manifest.compression.method {
             rewritten.insert(*number);
@@ -158,12 +166,14 @@ pub(crate) fn compact(
 
     let mut usage = PackUsage::count(manifest, packs, rewritten, dictionary)?;
     usage.limit_to(budget, packs)?;
+    // `full` is an explicit garbage collection, which should not rewrite packs for a tiny gain.
     if full && !usage.is_worth_compacting() {
         return Ok(0);
     }
 
     let is_sparse = |pack: u32| usage.is_sparse(pack);
     let mut written = 0;
+    // Sparse packs without live data are only dropped from the list, and need no new pack.
     if usage.sparse().any(|(_, used)| used > 0) {
         let mut writer = Writer::begin(packs, number, manifest.compression, dictionary)?;
         for root in manifest.roots_mut() {

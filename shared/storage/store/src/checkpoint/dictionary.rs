@@ -1,4 +1,7 @@
 //! Trains the Zstandard dictionary that checkpointed pages share.
+//!
+//! Pages are compressed one by one, so a dictionary supplies what they have in common. It is stored
+//! in a pack (a file of a checkpoint) of its own.
 
 use std::sync::Arc;
 
@@ -25,6 +28,7 @@ pub(crate) fn with_dictionary(
     number: u32,
 ) -> Result<(Packs, u32, u32), StoreError> {
     if effective_compression(store.log(), &epoch.index.read()).method != Method::Zstd {
+        // `with` builds a set from pack numbers, so this is an unchanged copy of the set.
         return Ok((packs.with(packs.numbers()), 0, number));
     }
     let branches: Vec<BranchId> = epoch.index.read().branches().map(|(id, _)| id).collect();
@@ -36,6 +40,7 @@ pub(crate) fn with_dictionary(
         }
     }
 
+    // `pages` is the size of the database from which the dictionary was trained.
     let newest = packs
         .newest_dictionary()?
         .map(|(pack, dictionary)| (pack, dictionary.pages()));
@@ -43,6 +48,7 @@ pub(crate) fn with_dictionary(
         let dictionary_pack = newest.map_or(0, |(pack, _)| pack);
         (packs.with(packs.numbers()), dictionary_pack, number)
     };
+    // All branches are empty, so there is nothing to train on.
     let Some(largest) = largest else {
         return Ok(keep_newest());
     };
@@ -52,6 +58,7 @@ pub(crate) fn with_dictionary(
         return Ok(keep_newest());
     }
 
+    // Training can fail, for example with too few samples. The old dictionary then stays in use.
     let Some(dictionary) = Dictionary::train(
         &samples(&largest)?,
         largest.page_size(),
@@ -71,6 +78,7 @@ fn samples(snapshot: &Snapshot) -> Result<Vec<u8>, StoreError> {
     let sample_count = (MAX_SAMPLE_BYTES / size).min(count as usize);
     let mut samples = Vec::with_capacity(sample_count * size);
     for n in 0..sample_count {
+        // Page numbers start at 1.
         let no = PageNo((n as u64 * u64::from(count) / sample_count as u64) as u32 + 1);
         samples.extend_from_slice(
             &snapshot

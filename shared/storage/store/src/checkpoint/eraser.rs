@@ -7,6 +7,16 @@
 //!
 //! Each step leaves a valid store that has all the kept versions, and only the last one removes
 //! any.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,8 +113,10 @@ impl<'a> Eraser<'a> {
         } else if first > head {
             return self.refuse(format!("the newest version is {head}"));
         }
+        // `base` is the state at the first kept version, and `current` that at the head.
         let base = self.epoch_to(first)?;
         let current = self.epochs.current();
+        // The entries of a commit over several branches form a group, which must not be split.
         if base.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
         } else if base.index.read().page_size() == 0 {
@@ -122,6 +134,8 @@ impl<'a> Eraser<'a> {
         );
         let mut references = BTreeMap::new();
         let mut cursor = *base.cursor.lock();
+        // Continue at `base`'s position with a new reader. Only its segment is used, so the offset
+        // 0 is arbitrary, and that segment is number 0 in the new reader.
         let (mut reader, _) = self
             .log
             .reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
@@ -130,6 +144,7 @@ impl<'a> Eraser<'a> {
             let entry = reader.read(Version(last), &mut cursor)?;
             let header = entry.header;
             let corrupt = |defect: Defect| defect.at(self.log.path(), 0);
+            // The pages of this kept transaction are in a checkpoint that would be erased.
             if entry
                 .bulk_checkpoint()
                 .is_some_and(|checkpoint| checkpoint < first)
@@ -161,6 +176,7 @@ impl<'a> Eraser<'a> {
         // List the tags and branches that keep data from before the first kept version.
         let at_first = base.index.read();
         let at_head = current.index.read();
+        // Only `main`'s state at `first`, or a later one, is known to hold no erased data.
         let is_old =
             |branch, at| branch != BranchId::MAIN || at < at_first.version_at(branch, first);
         let mut holders = BTreeSet::new();
@@ -174,11 +190,14 @@ impl<'a> Eraser<'a> {
                 name,
             });
         }
+        // The first branch is `main`, which is skipped.
         for (id, state) in at_head.branches_and_dropped().skip(1) {
+            // The last step of a lineage is the version of `main` from which the branch descends.
             let (main, fork) = *at_head
                 .lineage(id, head)
                 .last()
                 .expect("a lineage has a branch");
+            // A branch that was dropped before `first` has no data in the kept history.
             if is_old(main, fork) && (id >= at_first.next_branch() || at_first.branch(id).is_some())
             {
                 holders.insert(Holder {
@@ -202,6 +221,8 @@ impl<'a> Eraser<'a> {
     /// As for [`Eraser::plan`], or `Interrupted`. After any failure, all versions that were to be
     /// kept are intact, and another call completes the erasure.
     pub fn erase(&self, should_continue: &dyn Fn() -> bool) -> Result<ErasurePlan, StoreError> {
+        // Refuse an impossible erasure before anything is changed. The plan is made again below,
+        // under the lock.
         self.plan()?;
         let disk = &**self.log.disk();
         let settings = Settings::new(self.store);
@@ -209,8 +230,12 @@ impl<'a> Eraser<'a> {
         let compression = LockFile::open(disk, self.log.path())?;
         compression.lock(LockName::Compress)?;
         let plan = with_checkpoint_lock(self.log, || {
+            // Pick up a key rotation by another process, and restore lost manifests from their
+            // copies.
             reload_keys(self.log)?;
             restore_catalog(self.log)?;
+            // Close the active segment whatever its size (0), so that it can be split. The empty
+            // entry gives the final checkpoint a version in the new segment.
             self.log.end_segment(0)?;
             settings.append_noop()?;
             let head = self.epochs.last_complete_version()?;
@@ -221,6 +246,7 @@ impl<'a> Eraser<'a> {
             if !Pruner::new(self.epochs, self.store.limits()).prune_before(self.first)? {
                 return self.refuse("a new branch or tag refers to an older version. Erase again");
             }
+            // Cached epochs would keep the erased files open and readable.
             self.epochs.clear_past();
             self.remove_temporary_segments()?;
             Ok(plan)
@@ -250,8 +276,10 @@ impl<'a> Eraser<'a> {
 
     /// Returns a private epoch that ends at `version`.
     fn epoch_to(&self, version: Version) -> Result<Arc<Epoch>, StoreError> {
+        // The filter accepts every checkpoint up to `version`.
         let epoch = match newest_checkpoint(self.log, version, &|_| true)? {
             Some((epoch, _)) => epoch,
+            // No checkpoint is that old, but the log is complete and can be read from its start.
             None if self.log.start()? == Version(0) => Epoch::from_log_start(self.log)?,
             None => {
                 let oldest = catalog::versions(self.log)?
@@ -282,6 +310,8 @@ impl<'a> Eraser<'a> {
                 .into_iter()
                 .map(|manifest| (manifest.version, manifest)),
         );
+        // The checkpoint that `base` starts from is erased too, but its packs are read for the
+        // copy.
         kept.retain(|version, _| *version >= base.index.read().start());
         let numbers = BTreeSet::from_iter(
             kept.values()
@@ -302,6 +332,7 @@ impl<'a> Eraser<'a> {
 
         // Write the missing checkpoints and the pinned versions into a scratch pack.
         let compression = effective_compression(self.log, &newest.index.read());
+        // The scratch pack uses no dictionary (0).
         let mut writer = Writer::begin(&old, scratch, compression, 0)?;
         for (version, epoch) in [(self.first, &base), (head, &newest)] {
             if let Entry::Vacant(vacant) = kept.entry(version) {
@@ -313,6 +344,8 @@ impl<'a> Eraser<'a> {
         let old = old.with(old.numbers().chain([scratch]));
 
         // Copy the live pages of each kept checkpoint into a new pack.
+        // Start from an empty set of packs, so that no old dictionary survives: it contains old
+        // data.
         let (new, dictionary, number) =
             with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
         let page_size = self.store.page_size() as usize;
@@ -342,6 +375,8 @@ impl<'a> Eraser<'a> {
         Ok(())
     }
 
+    /// Fails unless the disk has space for a copy of `packs`, and for the pages since the last
+    /// checkpoint, which are written twice: to the scratch pack and to their final one.
     fn check_space(&self, packs: &Packs) -> Result<(), StoreError> {
         let copied = packs
             .numbers()
@@ -365,17 +400,22 @@ impl<'a> Eraser<'a> {
         writer: &mut Writer,
     ) -> Result<(), StoreError> {
         for (&(branch, at), &entry) in &plan.references {
+            // Read the version as it was available just before the entry that refers to it.
             let epoch = self
                 .epochs
                 .containing(&self.epochs.current(), Version(entry.0 - 1))?;
             let snapshot = match Snapshot::from_epoch(self.store, &epoch, branch, at) {
+                // The version is already gone, so there is nothing to keep.
                 Err(StoreError::HistoryPruned { .. }) => continue,
                 snapshot => snapshot?,
             };
+            // Share the unchanged pages with `main` as of the first kept version.
             let main = kept[&self.first].branches[&BranchId::MAIN].root;
             let root = Update::of_all_pages(&snapshot, vec![main]).write(&snapshot, writer)?;
             let lineage = epoch.index.read().lineage(branch, at);
             for (_, manifest) in kept.range_mut(..entry) {
+                // The branch may be younger than this checkpoint. Its nearest ancestor that exists
+                // there has the same content at that version.
                 let existing_ancestor = lineage
                     .iter()
                     .find(|(id, _)| manifest.branches.contains_key(id));
@@ -413,9 +453,11 @@ impl<'a> Eraser<'a> {
             }
         };
         set_log_position(self.first, start, HEADER);
+        // This moves the cursor to the first kept entry, which may be in the next segment.
         base.log_reader.read(self.first, &mut cursor)?;
         let disk = &**self.log.disk();
         let old = base.log_reader.segment(cursor.segment);
+        // A segment already starts there.
         if old.first == start {
             return Ok(());
         }
@@ -423,6 +465,7 @@ impl<'a> Eraser<'a> {
         // Copy the rest of the old segment into the new one.
         let path = segment_path(self.log.path(), start);
         let shipping = self.log.shipping();
+        // An excerpt is a range of entries with a new segment header.
         let bytes = shipping.excerpt(old.first, cursor.offset..old.file_length()?)?;
         replace_whole(disk, &path, |file| {
             file.write_all_at(&bytes, 0)?;

@@ -2,6 +2,12 @@
 //!
 //! Pruning after an ordinary checkpoint tolerates some waste in packs and keeps the checkpoints of
 //! the last minute. An explicit collection removes those too.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *followed file* is a plain SQLite file whose transactions the store records.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -73,6 +79,7 @@ impl<'a> GarbageCollector<'a> {
 
     /// Writes a checkpoint and prunes. The caller must hold the checkpoint lock.
     fn collect_locked(&self) -> Result<Garbage, StoreError> {
+        // That directory only caches files for uploads.
         UploadState::new(self.log).clear_rebase_directory();
         let mut removed = Vec::new();
         if let Err(error) = self.full_checkpoint() {
@@ -84,6 +91,7 @@ impl<'a> GarbageCollector<'a> {
                     Err(error) => tracing::warn!(%error, "cannot free space for a checkpoint"),
                 }
             }
+            // Nothing was freed, so a second attempt would fail in the same way.
             if removed.is_empty() {
                 return Err(error);
             }
@@ -106,6 +114,7 @@ impl<'a> GarbageCollector<'a> {
             let is_outdated = checkpoints
                 .last()
                 .is_none_or(|newest| newest.version < head);
+            // In these cases a real collection writes a checkpoint, so plan as if it existed.
             if is_outdated || !sparse.is_empty() || self.pins_obsolete_segment()? {
                 let next = self.next_checkpoint(head, checkpoints.last(), &sparse);
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
@@ -169,18 +178,23 @@ impl<'a> GarbageCollector<'a> {
                 self.epochs.retention()?,
                 Retention::Versions(0) | Retention::Time(0)
             );
+        // A segment that starts at or before the checkpoint's version has entries that the
+        // checkpoint covers.
         Ok(keeps_nothing
             && Manifest::read_all(self.log)?
                 .last()
                 .is_some_and(|newest| newest.segment <= newest.version))
     }
 
-    /// Returns the sparse packs of the newest checkpoint, if they are worth compacting.
+    /// Returns the sparse packs of the newest checkpoint: those that are mostly unused, or must be
+    /// rewritten. Returns `None` if there is no checkpoint, or compacting them would gain too
+    /// little.
     fn newest_sparse(&self) -> Result<Option<Vec<u32>>, StoreError> {
         let Some(newest) = Manifest::read_all(self.log)?.pop() else {
             return Ok(None);
         };
         let packs = newest.packs(self.log);
+        // Pack number 0 stands for no Zstandard dictionary.
         let dictionary = packs.newest_dictionary()?.map_or(0, |(number, _)| number);
         let usage = PackUsage::count(
             &newest,

@@ -1,4 +1,8 @@
 //! Allocates the numbers of new packs. The caller must hold the checkpoint lock.
+//!
+//! A pack is an immutable file of a checkpoint, named `<number>.pack`. A transaction that is too
+//! large for memory (a *bulk* transaction) writes packs without that lock. It reserves a range of
+//! numbers, and keeps its packs in the directory `<first number>.bulk` until it commits.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -39,6 +43,7 @@ pub(crate) fn next_pack(log: &Log, mut last: u32) -> Result<u32, StoreError> {
                     remove_directory(log, &path);
                 }
             } else if name.ends_with(".new") {
+                // This is a temporary file of a checkpoint that was interrupted.
                 disk.remove(&path)
                     .map_err(StoreError::io(&path, "remove"))?;
             } else {
@@ -89,10 +94,12 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
+    /// Reserves the next unused numbers after `last_pack`, and creates their directory.
     pub(crate) fn new(log: &Arc<Log>, last_pack: u32) -> Result<Reservation, StoreError> {
         create_directories(log)?;
         let first = next_pack(log, last_pack)?;
         let lock = LockFile::open(&**log.disk(), log.path())?;
+        // Lock before creating the directory, so that `next_pack` never takes it for abandoned.
         lock.lock(bulk_writer(first))?;
         let directory = pack_directory(log).join(format!("{first:08x}{BULK_SUFFIX}"));
         let reservation = Reservation {

@@ -10,6 +10,16 @@
 //! are removed too, because the log covers them. A store that is younger than its retention has no
 //! base and keeps its whole log. If the history exceeds its size limits, a newer checkpoint becomes
 //! the base.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -103,6 +113,7 @@ impl<'a> Pruner<'a> {
         }
     }
 
+    /// Makes the pruner free `headroom` more bytes, for a write that is about to happen.
     pub(crate) fn with_headroom(self, headroom: u64) -> Self {
         Pruner { headroom, ..self }
     }
@@ -120,6 +131,7 @@ impl<'a> Pruner<'a> {
                 .start()
                 .is_ok_and(|start| start.next() < checkpoints[0].segment)
         };
+        // Something is removed only if a checkpoint or a segment precedes the base.
         if let Some(base) = plan.base
             && (base > 0 || has_log_before_first())
         {
@@ -156,6 +168,7 @@ impl<'a> Pruner<'a> {
                 .skip_while(|checkpoint| checkpoint.version != first),
         );
         let is_removed = self.log.with_appends_blocked(|| {
+            // `kept` is empty if there is no checkpoint at `first`.
             if kept.is_empty()
                 || self
                     .oldest_referenced()?
@@ -182,9 +195,11 @@ impl<'a> Pruner<'a> {
         let before = ClockFile::read(self.log);
         let recent = now_ms - clock_margin_ms(self.epochs.retention()?)..=now_ms;
         let mut clock = before;
+        // Neither a commit nor an earlier reading is recent, so record this one.
         if last_ms < *recent.start() && !recent.contains(&clock.reading_ms) {
             clock.reading_ms = now_ms;
         }
+        // The clock has caught up, so the commits that it dated too early have happened by now.
         if last_ms <= now_ms {
             clock.backdated_until_ms = clock.backdated_until_ms.min(now_ms);
         }
@@ -230,6 +245,7 @@ impl<'a> Pruner<'a> {
         let is_base = self.log.start()? > Version(0)
             || self.has_expired(&first)?
             || self.exceeds_size_limits(&first)?;
+        // Log that has not been uploaded must stay. `false` keeps nothing extra for a later rebase.
         if is_base && self.uploaded(&first, false)? > 0 {
             Ok(Version(first[0].segment.0.saturating_sub(1)))
         } else {
@@ -248,6 +264,7 @@ impl<'a> Pruner<'a> {
         let expired = match self.epochs.retention()? {
             // Only the later checkpoints can confirm that this time has passed, so read them all.
             Retention::Time(ms @ 1..) if age_ms >= ms => {
+                // The 0 adds no slack to the retention.
                 self.expired(&Manifest::read_all(self.log)?, 0)?
             }
             _ => self.expired(first, 0)?,
@@ -375,6 +392,7 @@ impl<'a> Pruner<'a> {
         // as pinned.
         self.epochs.switch_if_outdated()?;
         self.epochs.refresh()?;
+        // Collect the versions that the tail's forks, tags and merges refer to. `true` continues.
         let visited = TailReader::new(self.epochs).visit(|referred: &mut Vec<Version>, item| {
             let position = item.entry.position;
             let entry = item
@@ -389,6 +407,7 @@ impl<'a> Pruner<'a> {
             }
             Ok(true)
         })?;
+        // Add those that visible entries refer to, and that the newest checkpoint has not pinned.
         let before_tail = visited.epoch.index.read().unpinned_references();
         Ok(visited.collected.into_iter().chain(before_tail).min())
     }
@@ -408,6 +427,7 @@ impl<'a> Pruner<'a> {
                 continue;
             }
             if let Ok(stat) = disk.stat(&catalog::path_of_copy(store, gone.version)) {
+                // The empty directory makes the path relative to the store.
                 let file = catalog::path_of_copy(Path::new(""), gone.version);
                 copies.push(ObsoleteFile {
                     file,
@@ -440,6 +460,8 @@ impl<'a> Pruner<'a> {
             .chain([self.log.created_ms()])
             .map(|time| time.min(self.epochs.last_time_ms()));
         let recorded = recorded.chain((clock.reading_ms > 0).then_some(clock.reading_ms));
+        // Believe the clock only as far as an older recorded time supports it, so that a clock that
+        // jumps ahead does not expire the history.
         let confirmed_ms = confirmed_time(now_ms, clock_margin_ms(retention), recorded);
 
         let is_expired = |index: &usize| {
@@ -451,6 +473,9 @@ impl<'a> Pruner<'a> {
                 }
                 Retention::Time(0) => checkpoint.time_ms <= now_ms,
                 Retention::Time(ms) => {
+                    // Commits from `clock.backdated` on were made while the clock was behind, so
+                    // their times are too early. Use the time by which they are known to have
+                    // happened.
                     let backdated_ms = if checkpoint.version >= clock.backdated {
                         clock.backdated_until_ms
                     } else {
@@ -469,7 +494,8 @@ impl<'a> Pruner<'a> {
             .map_or(0, |index| index + 1))
     }
 
-    /// Returns the number of checkpoints before which everything has been uploaded.
+    /// Returns the number of checkpoints before which everything has been uploaded. With `spare`,
+    /// the log that follows another node's checkpoint in the bucket also counts as needed.
     fn uploaded(&self, checkpoints: &[Manifest], spare: bool) -> Result<usize, StoreError> {
         let limit = UploadState::new(self.log).prune_limit(spare)?;
         Ok(checkpoints.partition_point(|checkpoint| checkpoint.version <= limit))
@@ -498,11 +524,13 @@ impl<'a> Pruner<'a> {
         } else {
             GRACE_PERIOD_MS
         };
+        // `expired`, `oversized` and `uploaded` each count checkpoints from the oldest one.
         let expired = self.expired(checkpoints, grace_ms)?;
         let usage = DiskUsage::read(self.log, checkpoints)?;
         let allowance = self.allowance(&usage);
 
         let has_large_packs = usage.old_pack_bytes() > TOLERATED_PACK_BYTES;
+        // Give up the grace period if the history is too large, or space is wanted and can be won.
         let keeps_recent = usage.history_bytes() <= allowance
             && !(pruning == Pruning::Thorough && has_large_packs);
         let kept_ms = if keeps_recent { grace_ms } else { 0 };
@@ -546,6 +574,8 @@ impl<'a> Pruner<'a> {
                 .iter()
                 .filter(|checkpoint| intermediate.contains(&checkpoint.version))
         };
+        // The size without a base is that of the whole log, the first checkpoint and the
+        // intermediate ones.
         let kept_without_base = checkpoints.iter().take(1).chain(kept_after(0));
         if usage.history_bytes_with(Version(0), kept_without_base) <= allowance {
             return 0;
@@ -555,6 +585,7 @@ impl<'a> Pruner<'a> {
             usage.history_bytes_with(base.segment, [base].into_iter().chain(kept_after(*n)))
                 <= allowance
         };
+        // If no base is small enough, keep only the newest checkpoint.
         let count = (0..checkpoints.len())
             .find(fits)
             .map_or(checkpoints.len(), |n| n + 1);
@@ -583,6 +614,8 @@ impl<'a> Pruner<'a> {
         usage: &DiskUsage,
     ) -> Result<BTreeSet<Version>, StoreError> {
         let retention = self.epochs.retention()?;
+        // Checkpoints with the same result belong to the same step, which is an eighth of the
+        // retention.
         let step = |checkpoint: &Manifest| match retention {
             Retention::Versions(versions) => checkpoint.version.0 / (versions / STEPS).max(1),
             Retention::Time(_) => checkpoint.time_ms as u64 / retention.step_ms(self.limits.age_ms),
@@ -591,6 +624,7 @@ impl<'a> Pruner<'a> {
         let mut intermediate = BTreeSet::new();
         let mut rest = usage.segments();
         for (n, checkpoint) in checkpoints.iter().enumerate() {
+            // `gap` has the segments since the last checkpoint that was selected.
             let (gap, after) =
                 rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));
             let is_far = gap.len() >= MAX_GAP_SEGMENTS
@@ -598,6 +632,8 @@ impl<'a> Pruner<'a> {
                     .first()
                     .is_some_and(|(first, _)| checkpoint.version.0 - first.0 >= MAX_GAP_VERSIONS)
                 || gap.iter().map(|(_, bytes)| bytes).sum::<u64>() >= max_gap_bytes.max(1);
+            // Steps that end before the base do not matter. The newest checkpoint always ends a
+            // step.
             let ends_step = n + 1 >= expired
                 && checkpoints
                     .get(n + 1)

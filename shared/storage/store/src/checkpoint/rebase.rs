@@ -8,6 +8,12 @@
 //!
 //! The result is uploaded to a bucket that already has the other node's packs. It does not become a
 //! checkpoint of this store. See docs/design/buckets.md#a-new-leader.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
 
 use std::sync::Arc;
 
@@ -76,6 +82,7 @@ impl<'a> Rebaser<'a> {
             .fold(theirs.last_pack, u32::max)
             .saturating_add(1);
         check_pack_number(number, packs.directory())?;
+        // A new Zstandard dictionary takes a pack of its own, so `number` may advance.
         let (packs, dictionary, number) =
             with_dictionary(self.store, &epoch, version, &packs, number)?;
         let local_packs = manifest.packs(self.log);
@@ -84,6 +91,7 @@ impl<'a> Rebaser<'a> {
             .map(|number| local_packs.length(number))
             .sum::<Result<u64, _>>()?;
         let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary)?;
+        // A bulk tree holds a large transaction's pages. Clusters never write one.
         if manifest.bulk_root.is_some() {
             return Err(StoreError::Cluster {
                 reason: "a checkpoint with a bulk tree cannot be rebased".into(),
@@ -94,6 +102,7 @@ impl<'a> Rebaser<'a> {
         let mut stored = StoredTrees::new(&epoch.index.read(), theirs.trees());
         for (tree, root) in manifest.trees_by_age() {
             let snapshot = Snapshot::from_epoch(self.store, &epoch, tree.branch, tree.at)?;
+            // `None` keeps the plan from building on our own trees, whose packs the bucket lacks.
             *root = write_in_pieces(
                 stored.plan(&epoch, &snapshot, None)?,
                 &snapshot,
@@ -120,6 +129,7 @@ impl<'a> Rebaser<'a> {
         manifest.last_pack = number;
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(local_bytes);
+        // This is an ordinary compaction (`false`), without a limit on the bytes that it copies.
         compact(
             &mut manifest,
             &packs,
@@ -143,6 +153,7 @@ fn write_in_pieces(
     let mut rest = std::mem::take(&mut update.changed).into_iter();
     loop {
         update.changed = rest.by_ref().take(PIECE).collect();
+        // Each piece is an update of the tree that the previous piece has produced.
         update.base = update.write(snapshot, writer)?;
         if rest.len() == 0 {
             return Ok(update.base);

@@ -1,5 +1,7 @@
 //! Finds entries that reference an older version: forks, tags and merges. The checkpoint before
 //! such an entry may lack that version; the next checkpoint pins it.
+//!
+//! To *pin* a version is to store its pages in the checkpoint, so that it outlives the log.
 
 use std::sync::Arc;
 
@@ -33,7 +35,9 @@ pub(crate) fn references_before(
     (segment, offset): (Version, u64),
     (after, to): (Version, Version),
 ) -> Result<bool, StoreError> {
+    // An offset of 0 stands for the start of the segment, whose entries follow its header.
     let (log_reader, mut cursor) = store.log().reader_at(segment, offset.max(HEADER))?;
+    // An older version is in the checkpoint too if its branch had no commit in between.
     let is_in_checkpoint = |(branch, at)| {
         at >= checkpoint
             || Snapshot::at_version(store, branch, checkpoint)
@@ -46,10 +50,12 @@ pub(crate) fn references_before(
         let reference =
             referenced_by(&entry).map_err(|defect| defect.at(store.path(), cursor.offset))?;
         let lacks_reference = reference.is_some_and(|point| !is_in_checkpoint(point));
+        // `bulk_checkpoint` names the checkpoint that holds the pages of a large transaction.
         needs_other_checkpoint = lacks_reference || entry.bulk_checkpoint() > Some(checkpoint);
         version = entry.header.version;
         cursor.offset += entry.header.length;
     }
+    // Drop the scanned log from this process's resident memory.
     log_reader.release();
     Ok(needs_other_checkpoint)
 }

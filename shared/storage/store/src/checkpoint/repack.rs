@@ -2,6 +2,13 @@
 //!
 //! Compaction is not enough for an erasure: it keeps dense packs, and the dictionaries of the pages
 //! that it copies.
+//!
+//! The *relatives* of a tree are the trees that are likely to have the same pages, such as those of
+//! its branch's earlier versions.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -38,8 +45,11 @@ impl Repacker<'_> {
     ) -> Result<(), StoreError> {
         let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary)?;
         let index = Index::from_checkpoint(manifest);
+        // `tree` describes the old tree, and `root` is its slot in the manifest, which is
+        // overwritten.
         for (tree, root) in manifest.trees_by_age() {
             let commit = (tree.branch, tree.version);
+            // An earlier checkpoint may have had the same commit, which is then copied already.
             *root = match self.copies.get(&index, commit) {
                 Some(copy) => copy,
                 None => self.copy(root, &self.copies.relatives(&index, commit), &mut writer)?,
@@ -53,6 +63,8 @@ impl Repacker<'_> {
             );
             self.originals.insert((tree.branch, tree.at), tree.root);
         }
+        // The extra tree of a large transaction belongs to no branch yet, so compare it with
+        // `main`.
         if let Some(root) = &mut manifest.bulk_root {
             let relatives = self
                 .copies
@@ -64,6 +76,7 @@ impl Repacker<'_> {
             self.new = self.new.with(self.new.numbers().chain([number]));
         }
         manifest.packs = self.new.sorted_numbers();
+        // Verify that the trees refer to nothing outside the new packs.
         Ok(self.new.check_complete(manifest.roots())?)
     }
 
@@ -79,6 +92,8 @@ impl Repacker<'_> {
             None => (Root::EMPTY, Root::EMPTY),
         };
         let similar = Vec::from_iter(relatives.iter().map(|tree| tree.root));
+        // Addresses are comparable only within the old packs, so find the changed pages there. All
+        // pages beyond the end of the base count as changed.
         let mut changed = original_base.differing(root, self.old)?;
         changed.retain(|page| page.0 <= original_base.pages);
         changed.extend((original_base.pages + 1..=root.pages).map(PageNo));
@@ -88,6 +103,7 @@ impl Repacker<'_> {
                     what: "the erasure",
                 });
             }
+            // A page that was never written has no stored copy, and reads as zeroes.
             Ok(self
                 .old
                 .page(root, no)?

@@ -4,6 +4,17 @@
 //!   main   checkpoint ──> fork point ──> tag ──> head      each tree is an update of the one
 //!   dev                       └──> head                    before it, so write the oldest first
 //! ```
+//!
+//! A `Pin` here is any stored tree, with the branch and the version that it shows. A *page lineage*
+//! lists the branches and versions in which a snapshot's pages are, nearest first.
+//!
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
+//!   version.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +51,7 @@ impl Update {
         }
     }
 
+    /// Writes the changed pages of `snapshot`, and returns the root of the new tree.
     pub(crate) fn write(
         &self,
         snapshot: &Snapshot,
@@ -64,6 +76,7 @@ impl Update {
 #[derive(Default)]
 pub(crate) struct StoredTrees {
     trees: BTreeMap<Point, Pin>,
+    /// The tree that was inserted last, which is the relative of last resort.
     last: Option<Pin>,
 }
 
@@ -76,6 +89,7 @@ impl StoredTrees {
         stored
     }
 
+    /// Registers a tree, unless it is empty or its commit already has one.
     pub(crate) fn insert(&mut self, index: &Index, tree: Pin) {
         if tree.root.pages > 0 {
             let commit = index.owner((tree.branch, tree.version));
@@ -91,6 +105,7 @@ impl StoredTrees {
     /// Returns the trees that are likely to have pages of `point`, the most likely one first.
     pub(crate) fn relatives(&self, index: &Index, point: Point) -> Vec<Pin> {
         let (branch, at) = index.owner(point);
+        // The sources of the branch's recent merges may have supplied its pages.
         let merges = index
             .branch_or_dropped(branch)
             .map_or(&[][..], |state| state.merges_up_to(at));
@@ -113,6 +128,8 @@ impl StoredTrees {
             .page_lineage(branch, at)
             .into_iter()
             .find_map(|(branch, limit)| {
+                // A fast-forward has replaced all pages, so the branch's earlier trees do not lead
+                // here.
                 let since = index.last_fast_forward(branch, limit).unwrap_or_default();
                 self.trees
                     .range((branch, since)..=(branch, limit))
@@ -146,6 +163,7 @@ impl StoredTrees {
         let relatives = {
             let index = epoch.index.read();
             let point = (snapshot.branch(), snapshot.version());
+            // This very commit is stored already.
             if let Some(base) = self.get(&index, point) {
                 return Ok(Update {
                     base,
@@ -167,6 +185,8 @@ impl StoredTrees {
             self.relatives(&index, point)
         };
         let similar = relatives.iter().map(|tree| tree.root).collect();
+        // If the nearest relative can still be opened as the same snapshot, the index knows which
+        // pages differ, and the others need not be read.
         if let Some(base) = relatives.first()
             && let Some(base_snapshot) = unless_pruned(Snapshot::from_epoch(
                 snapshot.store(),

@@ -1,4 +1,16 @@
 //! Appends entries after checking them under the append lock, and publishes them.
+//!
+//! To *publish* an entry is to make it visible to readers.
+//!
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *control entry* has no pages: it changes a branch, a tag or a setting.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -60,6 +72,7 @@ impl<'a> Appender<'a> {
         let written = match written {
             Ok(written) => written,
             Err(error) => {
+                // If the disk is full, start a checkpoint, whose pruning may free space.
                 Checkpointer::new(self.store).schedule_after(&error);
                 return Err(error);
             }
@@ -69,6 +82,7 @@ impl<'a> Appender<'a> {
         self.log.publish(durability, &written)?;
         self.epochs.refresh()?;
         Checkpointer::new(self.store).schedule_if_due();
+        // Resume a key rotation that another process has left unfinished.
         self.store
             .reencryption_scheduler()
             .spawn_if_due(self.log, self.store);
@@ -81,6 +95,8 @@ impl<'a> Appender<'a> {
     /// Checks the requests against the index and the tail, and drafts their entries. Runs under the
     /// append lock.
     fn propose<'e>(&self, requests: Vec<AppendRequest<'e>>) -> Result<Proposal<'e>, StoreError> {
+        // A request has a truncation count only if it was built on the tail. Refuse it if that base
+        // has been truncated since.
         for (version, truncations) in requests.iter().filter_map(|request| request.truncations) {
             if self.log.head().is_lost(version, truncations) {
                 return Err(LogError::Lost {
@@ -100,11 +116,14 @@ impl<'a> Appender<'a> {
         // Control entries are checked against the index only, so publish a tail that affects them.
         let depends_on_tail =
             |request: &AppendRequest<'_>| request.is_control && tail.head(request.branch).is_some();
+        // `changes_branches` also covers tags, settings and fast-forwards, which the index must
+        // know before any further entry can be checked.
         if tail.changes_branches || requests.iter().any(depends_on_tail) {
             self.publish_up_to(self.log.head().written(), self.log.truncations())?;
             tail = Tail::default();
         }
 
+        // The new time must not precede that of the newest entry, whether that is visible or not.
         let last_ms = tail.time_ms.unwrap_or_else(|| self.store.last_time_ms());
         let time_ms = ClusterNode::new(self.store).commit_time(last_ms);
         let epoch = self.epochs.current();
@@ -136,6 +155,8 @@ impl<'a> Appender<'a> {
         };
         // Readers do not wait for the append lock. The next reader tries again.
         self.log.try_with_append_lock(is_abandoned, || {
+            // Check again under the append lock: another process may have published the entry
+            // meanwhile.
             if TailReader::new(self.epochs).touches(branch)? {
                 self.publish_up_to(head.written(), head.truncations())
             } else {
@@ -145,6 +166,7 @@ impl<'a> Appender<'a> {
         Ok(())
     }
 
+    /// Like `publish_within`, without a time limit of its own.
     fn publish_up_to(
         &self,
         version: Version,
@@ -205,11 +227,14 @@ impl<'a> Appender<'a> {
     /// # Errors
     /// `NoSuchBranch` or `BranchDropped` for an unknown branch.
     pub fn snapshot_to_write(&self, branch: BranchId) -> Result<Snapshot, StoreError> {
+        // If the version is pruned during the call, try again from the newer checkpoint.
         self.epochs
             .retry_if_pruned(|| self.snapshot_with_tail(branch))
     }
 
+    /// Returns the visible snapshot of a branch, with an *overlay* of its commits in the tail.
     fn snapshot_with_tail(&self, branch: BranchId) -> Result<Snapshot, StoreError> {
+        // Read the count first, so that any truncation of the entries below is detected.
         let truncations = self.log.truncations();
         let visible = self.epochs.refresh()?;
         if self.log.head().written() == visible {
@@ -238,6 +263,7 @@ impl<'a> Appender<'a> {
             return Ok(snapshot);
         }
 
+        // Fail if the branch does not exist or has been dropped.
         self.epochs.known_branch(&epoch.index.read(), branch)?;
         let snapshot = Snapshot::from_epoch(self.store, &epoch, branch, base)?;
         let Some(newest) = entries.last().map(|entry| entry.header) else {
@@ -254,6 +280,7 @@ impl<'a> Appender<'a> {
 
     /// Appends a control entry. In a cluster, a branch change is drafted again if it loses a
     /// conflict with another node's entry.
+    /// `draft` builds the entry from the latest index and tail, or refuses the change.
     pub(crate) fn append_control(
         &self,
         branch: BranchId,
@@ -278,6 +305,7 @@ impl<'a> Appender<'a> {
                 prepared: None,
                 draft,
             };
+            // There is no busy handler, and no write lock to pass on when the entry is written.
             let version = self
                 .append(Durability::Full, vec![request], &|| false, &mut |_, _| ())?
                 .first;

@@ -6,6 +6,12 @@
 //! ```
 //!
 //! The checkpoint changes no branch. The transaction commits with the entry, which has no frames.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
+//!   the user's *master key*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +41,7 @@ pub(crate) struct BulkCheckpoint {
     _lock: CheckpointLock,
 }
 
+/// Returns the number of the store's newest data key, or `None` if it is not encrypted.
 fn newest_key(log: &Log) -> Result<Option<u32>, StoreError> {
     reload_keys(log)?;
     Ok(log.data_keys().map(|keys| keys.newest().number()))
@@ -56,6 +63,8 @@ impl BulkWrite {
         let Some(lock) = CheckpointLock::take(log, timeout)? else {
             return Ok(None);
         };
+        // The pack numbers must follow those of the newest checkpoint, which another process may
+        // have written.
         store.epochs().switch_if_outdated()?;
         let last_pack = store.epochs().current().index.read().last_pack();
         let reservation = Reservation::new(log, last_pack)?;
@@ -67,6 +76,7 @@ impl BulkWrite {
         } else {
             None
         };
+        // The set starts without packs, in the transaction's own directory.
         let packs = Packs::new(
             log.disk().clone(),
             reservation.directory.clone(),

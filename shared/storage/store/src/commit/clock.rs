@@ -1,4 +1,7 @@
 //! Chooses commit times, also when the system clock is wrong. See docs/design/log.md#wrong-clocks.
+//!
+//! A commit whose clock reading is earlier than the last commit normally gets that commit's time:
+//! it is *raised*.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -50,6 +53,8 @@ impl CommitClock {
     /// unless the clock is behind. The caller must not hold the lock of an index.
     pub(crate) fn commit_time(&self, last_ms: i64, is_leader: impl FnOnce() -> bool) -> i64 {
         let now_ms = self.log.disk().now_ms();
+        // Skip the search if the reading is at most slightly early, or close to one that was
+        // already found to be slow.
         if now_ms >= last_ms.saturating_sub(CLOCK_TOLERANCE_MS)
             || now_ms.abs_diff(self.slow_clock_ms.load(Relaxed)) < CLOCK_TOLERANCE_MS as u64
         {
@@ -80,6 +85,8 @@ impl CommitClock {
         // The commit gets a time that may be too early. Record where such commits start, so that
         // pruning does not expire them by that time.
         let clock = ClockFile::read(&self.log);
+        // `i64::MAX` means that the start is recorded already. In a cluster, only the leader
+        // records it.
         if clock.backdated_until_ms != i64::MAX && (!self.log.is_replica() || is_leader()) {
             let updated = ClockFile {
                 backdated: self.log.visible().next(),
@@ -88,6 +95,7 @@ impl CommitClock {
             };
             updated.write(&self.log);
         }
+        // The file may hold a later reading than the last commit, from when the store was idle.
         last_ms.max(clock.reading_ms)
     }
 
@@ -96,6 +104,8 @@ impl CommitClock {
         const HOUR_MS: i64 = 3_600_000;
         let epoch = self.epochs.current();
         let is_before_creation = now_ms < self.log.created_ms();
+        // A reading before the store's creation is wrong, unless it is plausible and the store is a
+        // young, standalone one that may itself have been created with a wrong clock.
         if is_before_creation
             && (now_ms < MIN_PLAUSIBLE_MS
                 || last_ms - self.log.created_ms() > HOUR_MS
@@ -103,12 +113,15 @@ impl CommitClock {
         {
             return Ok(ClockVerdict::IsBehind);
         }
+        // Find the time of the first commit after `now_ms`. If that is pruned, the oldest
+        // checkpoint stands for it.
         let first_ms = match self.epochs.search_time(&epoch, now_ms, Reach::Local) {
             Err(StoreError::HistoryPruned { oldest, .. }) => {
                 Manifest::read(&self.log, oldest)?.time_ms
             }
             search => search?.next_ms().unwrap_or(last_ms),
         };
+        // Times may step back only if those commits began further ahead than they have lasted.
         if !may_step_back(now_ms, first_ms, last_ms) {
             return Ok(ClockVerdict::IsBehind);
         }
@@ -124,6 +137,8 @@ impl CommitClock {
                     .is_some_and(|entry| entry.time_ms == last_ms)
             })
         };
+        // If all later commits have one time, they stem from a single reading, and this one is
+        // believed.
         if (first_ms == last_ms && !is_before_creation)
             || (self.log.visible().0 >= CONFIRMING_COMMITS && is_confirmed())
         {

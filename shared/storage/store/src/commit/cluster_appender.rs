@@ -10,6 +10,15 @@
 //! If the base is not committed yet, the entry carries the term in which the base was written. Only
 //! the leader of that term may accept it, because another leader may have a different entry under
 //! the base's version.
+//!
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
+//! - A *control entry* has no pages: it changes a branch, a tag or a setting.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -52,6 +61,8 @@ impl<'a> ClusterAppender<'a> {
         appended: &mut dyn FnMut(Version, TruncationCount),
     ) -> Result<Appended, StoreError> {
         let cluster = ClusterNode::new(self.store).cluster()?;
+        // Exactly one request is allowed, because a change of leader could separate several
+        // entries.
         let (Some(request), true) = (requests.pop(), requests.is_empty()) else {
             let reason =
                 "a transaction over several branches can't be committed in a cluster".into();
@@ -62,6 +73,7 @@ impl<'a> ClusterAppender<'a> {
 
         // An entry without a commit id is a control entry. It always waits for the quorum.
         let Some(id) = CommitId::of(&entry) else {
+            // The callback returns false, so that the entry is never acknowledged early.
             let (Acknowledged::Committed(version) | Acknowledged::Pending(version)) = cluster
                 .commit(
                     self.store,
@@ -94,9 +106,11 @@ impl<'a> ClusterAppender<'a> {
                     reported = Some(version);
                     appended(version, truncations);
                 }
+                // True allows the cluster to acknowledge the entry before it is committed.
                 reported == Some(version) && !self.store.is_lost(version, truncations)
             },
         );
+        // Record the early acknowledgement in `HEAD`, so that local readers wait for this version.
         if let Ok(Acknowledged::Pending(version)) = committed {
             self.log.head().set_acknowledged(version);
             Checkpointer::new(self.store).schedule_if_due();
@@ -114,6 +128,8 @@ impl<'a> ClusterAppender<'a> {
             Ok(version) => version,
             Err(StoreError::InDoubt { reason }) => {
                 tracing::warn!(commit = %id, reason, "the outcome of a commit is unknown");
+                // The error names the commit's id, by which the application can look up the
+                // outcome.
                 return Err(id.in_doubt(&reason));
             }
             Err(error) => return Err(error),
@@ -137,6 +153,8 @@ impl<'a> ClusterAppender<'a> {
         reported: Option<Version>,
         truncations: TruncationCount,
     ) -> Result<Version, StoreError> {
+        // An entry with another page size than the store's has no effect. 0 means that the size is
+        // not known, which skips the check.
         let store = if self.epochs.refresh().is_ok() {
             self.store.page_size()
         } else {
@@ -151,6 +169,7 @@ impl<'a> ClusterAppender<'a> {
             Ok(version) => return Ok(version),
             Err(error) => error,
         };
+        // The log that would show the outcome is pruned, so rely on the earlier prediction.
         if matches!(error, StoreError::HistoryPruned { .. })
             && let Some(reported) = reported
             && self.is_committed_at(reported, id.branch, truncations)
@@ -158,6 +177,8 @@ impl<'a> ClusterAppender<'a> {
             return Ok(reported);
         }
         match error.kind() {
+            // `Stale` means that the entry has lost a conflict, and `Undecided` is already in
+            // doubt.
             Kind::Stale | Kind::Undecided => Err(error),
             // The lookup failed, but the transaction may have taken effect, so it is in doubt.
             _ => Err(StoreError::InDoubt {
@@ -170,6 +191,7 @@ impl<'a> ClusterAppender<'a> {
     /// base is not committed yet.
     pub(crate) fn build_entry(&self, request: AppendRequest<'_>) -> Result<EntryCopy, StoreError> {
         self.epochs.refresh()?;
+        // A control entry is checked against the visible state only.
         let tail = if request.is_control {
             Tail::default()
         } else {
@@ -182,6 +204,7 @@ impl<'a> ClusterAppender<'a> {
         }
         let epoch = self.epochs.current();
         let draft = (request.draft)(&epoch.index.read(), &tail)?;
+        // Term 0 means that the base is committed, so any leader may accept the entry.
         let term = tail.head(draft.branch).map_or(Term(0), |head| head.term);
         // A transaction gets a random identity, by which its outcome can be looked up.
         let note = match draft.kind {
@@ -221,10 +244,12 @@ impl<'a> ClusterAppender<'a> {
             Some(version) => Ok(version),
             // No entry of the old leader can follow an entry of a later term, so it is lost.
             None if is_term_over => Err(self.store.lost(id.base).into()),
+            // The base is gone from this node, but the old leader's entries may still be committed.
             None if is_lost => Err(StoreError::InDoubt {
                 reason: "the leader that received it is no longer available".into(),
             }),
             None => {
+                // The base is intact and the entry had no effect, so another one must have won.
                 let (name, head) = self.epochs.branch_name_and_head(id.branch)?;
                 conflict::check(&name, id.base, head)?;
                 Err(StoreError::Cluster {

@@ -1,4 +1,17 @@
 //! Turns transactions into log entries, storing each page as an image or a difference.
+//!
+//! A transaction's *base* is the snapshot on which it started. A page that is stored as a
+//! difference must be *assembled* from its earlier frames when it is read.
+//!
+//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
+//!   previous frame.
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - An *atomic group* is a run of entries that commit together, one for each branch.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -63,6 +76,8 @@ pub(crate) struct EncodedTransaction<'a> {
 }
 
 impl<'a> EncodedTransaction<'a> {
+    /// Chooses the form of each page. `checkpoint` is that of a bulk transaction, whose entry then
+    /// has no pages.
     pub(crate) fn new(commit: &Commit<'a>, checkpoint: Option<Version>) -> EncodedTransaction<'a> {
         assert!(
             commit.lock.is_held(),
@@ -88,6 +103,7 @@ impl<'a> EncodedTransaction<'a> {
         }
     }
 
+    /// Returns the bytes to store for a page: its difference if it has one, or else its image.
     fn bytes(&self, page: PageNo) -> Result<Cow<'_, [u8]>, LogError> {
         match self.transaction.difference(page) {
             Some(difference) => Ok(Cow::Borrowed(difference)),
@@ -98,6 +114,7 @@ impl<'a> EncodedTransaction<'a> {
         }
     }
 
+    /// Describes the log entry. A cluster sets its term and its identity later.
     fn draft(&self) -> Draft<'_> {
         let base = self.transaction.base();
         Draft {
@@ -112,6 +129,7 @@ impl<'a> EncodedTransaction<'a> {
             schema: &self.payload.schema,
             changeset: &self.payload.changeset,
             derived: self.payload.derived,
+            // A bulk transaction is a fast-forward to its checkpoint's bulk tree.
             fast_forward: self.payload.fast_forward || self.checkpoint.is_some(),
             note: Cow::Owned(
                 TransactionNote {
@@ -131,12 +149,15 @@ impl<'a> EncodedTransaction<'a> {
     pub(crate) fn request(&self, alone: bool) -> Result<AppendRequest<'_>, StoreError> {
         let store = self.transaction.base().store();
         let is_large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
+        // Write a large entry to a file of its own now, so that the append lock is held only
+        // briefly.
         let prepared = if is_large {
             store.log().prepare(&self.draft())?
         } else {
             None
         };
         let branch = self.transaction.base().branch();
+        // A base in the tail can still be truncated. The count lets the append detect that.
         let base_truncations = self
             .transaction
             .base()
@@ -163,6 +184,7 @@ impl<'a> EncodedTransaction<'a> {
             .map_or(state.head(), |head| head.version);
         conflict::check(&state.name, base.version(), head)?;
         let asked = self.transaction.page_size() as u32;
+        // The page size is 0 until the store's first transaction, which may still be in the tail.
         let store_page_size = if index.page_size() == 0 {
             tail.page_size
         } else {
@@ -191,6 +213,7 @@ impl<'a> EncodedTransaction<'a> {
             .pages
             .iter()
             .filter(move |(_, stored)| keeps_images || !stored.is_image());
+        // `shared` returns `None` for a page that is not in memory.
         pages.filter_map(|(page, _)| Some((*page, self.transaction.shared(*page)?)))
     }
 
@@ -202,6 +225,8 @@ impl<'a> EncodedTransaction<'a> {
         let lineage = index.lineage(base.branch(), version);
         let mut assembled = epoch.assembled.lock();
         for (page, image) in self.assembled() {
+            // The first step of the lineage is the branch itself, which has the frames of this
+            // commit.
             if let Some(newest) = index.find(&lineage[..1], page) {
                 // Evict the previous image: it is rarely read, and its memory is warm for reuse.
                 if let Some(older) = index.older(newest) {
@@ -229,12 +254,14 @@ fn check_stored(
             let is_tagged = index
                 .tags()
                 .any(|tag| (tag.branch, tag.version) == (branch, at));
+            // The version is still there if it is the branch's state in the oldest checkpoint.
             at < *oldest && !is_tagged && index.version_at(branch, *oldest) > at
         }
         _ => epochs
             .pruned_dependency(index, &checkpoints, branch, at)?
             .is_some(),
     };
+    // A log that starts at version 0 is complete, so the source can be read from it.
     if is_pruned && log.start()? > Version(0) {
         Err(epochs.pruned_error(format!("version {at}"), checkpoints[0]))
     } else {

@@ -2,6 +2,9 @@
 //!
 //! A process that dies leaves its record behind. The next writer of that branch replaces it, and a
 //! listing asks the lock itself.
+//!
+//! `HEAD` is a file that all processes map. It has `HOLDERS` slots, and a slot is free if its
+//! `since` is 0.
 
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;
@@ -66,7 +69,10 @@ impl HolderRecord {
     /// Records the holder of a lock. If all slots are taken, it replaces another branch's record.
     pub(crate) fn write(log: &Log, branch: BranchId, process: u32) -> HolderRecord {
         let slots = log.head().holders();
+        // The time must not be 0, which marks a free slot.
         let since_ns = log.disk().monotonic_ns().max(1);
+        // Search from a slot that depends on the branch, so that writers of different branches
+        // rarely compete.
         let first = branch.0 as usize % HOLDERS;
         let try_claim = |slot: &HolderSlot| {
             let recorded_ns = slot.since.load(SeqCst);
@@ -121,6 +127,7 @@ pub(crate) fn recorded_holders(log: &Log) -> Vec<LockHolder> {
             });
         }
     }
+    // Of several records of a branch, the one that is held for the shortest time is the newest.
     holders.sort_by_key(|holder| (holder.branch, holder.held_for));
     holders.dedup_by_key(|holder| holder.branch);
     holders

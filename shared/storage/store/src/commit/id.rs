@@ -1,4 +1,7 @@
 //! Identifies transactions that are proposed to a cluster.
+//!
+//! A transaction's *identity* is a random number in its log entry. Its *base* is the version on
+//! which it was built.
 
 use std::fmt;
 
@@ -48,7 +51,8 @@ impl CommitId {
         }
     }
 
-    /// Parses the text that `Display` produces.
+    /// Parses the text that `Display` produces: branch, base and identity, separated by hyphens.
+    /// Returns `None` for any other text.
     pub fn parse(text: &str) -> Option<CommitId> {
         let [branch, base, identity] = text.split('-').collect::<Vec<_>>()[..] else {
             return None;

@@ -2,6 +2,8 @@
 //!
 //! SQLite's busy handler reads no clock: it adds up the sleeps that it has asked for. A request
 //! takes the place of such a sleep. If it lasts longer, later sleeps are skipped to make up for it.
+//!
+//! A *lease* is the leader's permission for one node to write to a branch.
 
 use std::time::Duration;
 
@@ -62,8 +64,9 @@ impl LeaseWait {
         }
     }
 
-    /// Calls `request` with the last two arguments of `Cluster::lease`, or repeats the last refusal
-    /// if there is no time for that.
+    /// Calls `request`, or repeats the last refusal if there is no time for that. `request`
+    /// receives how long to wait for the lease, and how much of the commit timeout has been used.
+    /// `Ok(None)` means that another node holds the lease.
     pub(crate) fn attempt(
         &mut self,
         attempt: LeaseAttempt,
@@ -75,6 +78,8 @@ impl LeaseWait {
             LeaseAttempt::AfterSnapshot(waited) => (Duration::ZERO, waited, true),
         };
         let started = now();
+        // An old refusal belongs to an earlier statement, unless SQLite is still in its busy
+        // handler.
         let last = self
             .0
             .take()
@@ -85,6 +90,7 @@ impl LeaseWait {
             Some(last) if is_reported && !last.is_reported => last.repeat(),
             // Earlier requests have already used up this sleep, so skip it.
             Some(last) if !is_reported && last.overrun > sleep => last.repeat(),
+            // Only the first request of a series may use the commit timeout. Wait for this sleep.
             Some(_) => request(sleep, Duration::MAX),
         };
 

@@ -1,5 +1,8 @@
 //! Commits that were acknowledged before the cluster committed them, as `synchronous` NORMAL and
 //! OFF allow. A local read that starts after such a commit must see it, and therefore waits for it.
+//!
+//! The log's truncation count is part of a commit's identity, because a new leader can remove an
+//! uncommitted entry and reuse its version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,12 +42,14 @@ impl PendingCommits {
         if !head.is_replica() {
             return None;
         }
+        // A truncation may have removed acknowledged entries, so count only those still in the log.
         let pending = head.acknowledged().min(head.written());
         (pending > head.visible()).then_some(pending)
     }
 
     /// Waits until all pending commits are visible or lost. After a timeout, this process does not
-    /// wait for the same commits again.
+    /// wait for the same commits again. `timeout` supplies the cluster's commit timeout, if it is
+    /// known.
     pub(crate) fn wait(
         &self,
         timeout: impl FnOnce() -> Option<Duration>,

@@ -1,4 +1,13 @@
 //! The input and the result of an append, with or without a cluster.
+//!
+//! The *index* describes the visible entries.
+//!
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
+//! - A *note* is the metadata of a log entry, whose meaning depends on the entry's kind.
 
 use std::borrow::Cow;
 
@@ -20,6 +29,7 @@ pub(crate) struct AppendRequest<'a> {
     pub is_control: bool,
     /// The base version and the truncation count when it was read, if it was not visible then.
     pub truncations: Option<(Version, TruncationCount)>,
+    /// The body of a large entry, if it has been written to a file of its own in advance.
     pub prepared: Option<Box<Prepared>>,
     pub draft: MakeDraft<'a>,
 }
@@ -27,6 +37,7 @@ pub(crate) struct AppendRequest<'a> {
 pub(crate) struct Appended {
     /// The version of the first entry; the others follow it.
     pub first: Version,
+    /// Set if a cluster has acknowledged the entry before committing it.
     pub pending: Option<PendingCommit>,
 }
 
@@ -38,6 +49,7 @@ pub(crate) struct ControlEntry {
     note: Vec<u8>,
 }
 
+/// Builds a control entry. `base` is the version of `branch` to which it refers.
 pub(crate) fn control_entry(
     kind: EntryKind,
     branch: BranchId,

@@ -22,8 +22,11 @@ const MAX_SYNC_NS: u64 = 250_000;
 /// One writer's history of returns, and its current slice.
 #[derive(Default)]
 pub(super) struct TimeSlice {
+    /// Rises by one with each prompt return, and falls by `MIN_CREDIT` with each pause.
     credit: u32,
+    /// The end of the last transaction, until the next request.
     released: Option<u64>,
+    /// The end of the current slice, if there is one.
     end: Option<u64>,
     start: u64,
     /// The transactions that have ended in the current slice.
@@ -39,6 +42,7 @@ impl TimeSlice {
 
     /// Records a request for the lock. Returns true if a pause has ended a slice.
     pub(crate) fn requested(&mut self, now: u64) -> bool {
+        // No transaction has ended since the last request, so there is no pause to measure.
         let Some(released) = self.released.take() else {
             return false;
         };

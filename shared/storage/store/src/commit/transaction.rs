@@ -1,4 +1,8 @@
 //! Buffers the pages of an open transaction.
+//!
+//! The *base* is the snapshot on which the transaction started. Pages that exceed the memory limit
+//! go to *packs*, the immutable files of checkpoints, so that the commit need not write them again.
+//! A *spill file* is a temporary file for the pages that cannot go there.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -210,6 +214,7 @@ impl Transaction {
         self.compared.clear();
         match self.pages.get_mut(&no) {
             Some(PageSlot::Memory(page)) => match Arc::get_mut(page) {
+                // Overwrite the buffer in place, unless a cache shares it.
                 Some(page) => page.copy_from_slice(bytes),
                 None => *page = bytes.into(),
             },
@@ -234,6 +239,7 @@ impl Transaction {
                     .map_err(StoreError::io(self.path(), "spill pages in"))?;
                 self.spilled += 1;
                 self.pages.insert(no, PageSlot::Spilled(n));
+                // The page may have an older copy in the packs, which no longer counts.
                 if let Some(bulk) = &mut self.bulk {
                     bulk.get_mut().pages.remove(no);
                 }
@@ -245,6 +251,7 @@ impl Transaction {
     /// Writes a page to the packs, which are started on first use. Returns false if the page must
     /// be spilled instead.
     fn write_to_packs(&mut self, no: PageNo, bytes: &[u8]) -> Result<bool, StoreError> {
+        // Packs are immutable, so a page that is written again must be spilled.
         if self.is_in_packs(no) {
             return Ok(false);
         }
@@ -259,6 +266,7 @@ impl Transaction {
             }
         }
 
+        // A spill file without packs means that an earlier attempt to start them has failed.
         if self.bulk.is_none() && self.spill.is_none() {
             let bulk =
                 BulkWrite::begin(self.base.store(), self.page_size, self.lock_timeout, || {
@@ -266,10 +274,12 @@ impl Transaction {
                 })?;
             self.bulk = bulk.map(|bulk| Box::new(RwLock::new(bulk)));
         }
+        // There are no packs in a cluster, or if the checkpoint lock stayed busy.
         let Some(bulk) = &mut self.bulk else {
             return Ok(false);
         };
         let pages = &mut bulk.get_mut().pages;
+        // An earlier attempt to commit has closed the packs.
         if pages.is_finished() {
             return Ok(false);
         }
@@ -279,6 +289,7 @@ impl Transaction {
 
     /// Trains a dictionary on the pages in memory.
     fn train(&self) -> Option<Dictionary> {
+        // Take evenly spaced pages, up to `MAX_SAMPLE_BYTES` in total.
         let step = 1 + self.pages.len() * self.page_size as usize / MAX_SAMPLE_BYTES;
         let samples: Vec<_> = self
             .pages
@@ -311,6 +322,7 @@ impl Transaction {
     }
 
     /// Writes all pages into a checkpoint, if some are in packs. Only the first call can do that.
+    /// `None` means that the commit must go through the log.
     pub(crate) fn checkpoint(&self) -> Result<Option<BulkCheckpoint>, StoreError> {
         let Some(bulk) = &self.bulk else {
             return Ok(None);
@@ -385,20 +397,26 @@ impl Transaction {
         // Compute no differences for a large transaction, since they would be held in memory.
         let is_small = self.bulk.is_none() && self.pages.len() <= LARGE_TRANSACTION_PAGES;
         for no in self.pages.keys().copied() {
+            // A new page has nothing to be compared with.
             if no.0 > self.base.page_count() {
                 changed.push(no);
                 continue;
             }
+            // A difference is allowed only if it follows the branch's own recent copy of the page
+            // in the log.
             let (before, allows_difference) = self
                 .base
                 .stored_before(no, self.verified.take(no))
                 .map_err(|error| self.read_error(&error))?;
             let now = self.page(no).map_err(|error| self.read_error(&error))?;
+            // With a limit of 0, the comparison only reports whether the page has changed.
             let limit = if is_small && allows_difference {
                 now.len() / DIFFERENCE_DIVISOR
             } else {
                 0
             };
+            // `None` is a page that was never written, and reads as zeroes. `Far` means that the
+            // page is stored as a full image.
             let comparison = match before.bytes() {
                 Some(page) => delta::compare(page, &now, limit),
                 None if now.iter().all(|byte| *byte == 0) => Comparison::Same,
@@ -409,6 +427,8 @@ impl Transaction {
                 _ => changed.push(no),
             }
             if is_small {
+                // Keep the old image for `before`. Mapped images would have to be copied, so only
+                // the first few are kept.
                 let before = match before {
                     StoredPage::Assembled(page) => Some(page),
                     StoredPage::Opened(page) => Some(page.into()),
@@ -460,6 +480,7 @@ impl Transaction {
                 .map_err(|error| self.read_error(&error))
         };
         for no in self.pages.keys().copied() {
+            // A page beyond the end of the base is always a change.
             if no.0 > self.base.page_count() || page(self, no)? != page(&self.base, no)? {
                 return Ok(false);
             }
@@ -541,6 +562,7 @@ impl PageSource for Transaction {
             {
                 Ok(Cow::Owned(page))
             }
+            // A new page that has not been written reads as zeroes.
             None if no.0 > self.base.page_count() => {
                 Ok(Cow::Owned(vec![0; self.page_size as usize]))
             }
@@ -549,6 +571,8 @@ impl PageSource for Transaction {
     }
 
     fn changed_bytes(&self, no: PageNo) -> Range<usize> {
+        // `reach` is the range from the first changed byte to the last. Without a difference, any
+        // byte may have changed.
         self.difference(no)
             .and_then(delta::reach)
             .unwrap_or(0..self.page_size as usize)

@@ -1,4 +1,12 @@
 //! The per-branch lock that serializes writers across processes and cluster nodes.
+//!
+//! A writer may release the lock *early*, when its entry is written but not yet durable, so that
+//! the next writer shares its fsync. Until the entry is visible, it then shares the branch's
+//! *pending lock*, which shows that the entry has not been abandoned. Waiting writers stand in a
+//! queue, in which `ticket` is this connection's place.
+//!
+//! A *lease* is the leader's permission for one node to write to a branch. A *replica*
+//! (`is_replica`) is a node or a read replica of a cluster.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -34,6 +42,7 @@ pub struct WriteLock {
     pending: Cell<bool>,
     /// The snapshot that includes the last commit, taken at the early release.
     handover_snapshot: Cell<Option<Snapshot>>,
+    /// The last commit, if the cluster has acknowledged it before committing it.
     unconfirmed: Cell<Option<PendingCommit>>,
     ticket: Arc<QueueTicket>,
     /// The failed attempts that preceded the last acquisition.
@@ -43,6 +52,7 @@ pub struct WriteLock {
     lease_wait: LeaseWait,
     /// The id of this process, which would cost a system call at each acquisition.
     process: u32,
+    /// The entry in `HEAD` that names this process as the holder, for error messages.
     record: Cell<Option<HolderRecord>>,
 }
 
@@ -93,6 +103,7 @@ impl WriteLock {
     /// # Errors
     /// `Log` if the lock file cannot be used.
     pub fn try_acquire(&mut self) -> Result<bool, StoreError> {
+        // Refuse a forked child, which shares its parent's file locks.
         self.store.check_process()?;
         if !self.held.get()
             && !self.ticket.must_wait()
@@ -108,6 +119,7 @@ impl WriteLock {
             }
         }
         if !self.held.get() {
+            // Record the refusal for the fairness of the queue, and for the deadline of the lease.
             self.ticket.refused();
             self.lease_wait
                 .refused_locally(Duration::from_nanos(self.store.disk().monotonic_ns()));
@@ -195,7 +207,11 @@ impl WriteLock {
         let is_node = self.store.is_replica();
         // The writers of earlier in-flight commits finish first, and are likely to write again.
         let min_in_flight = if is_node { WRITERS_PER_ROUND } else { 1 };
+        // `overlay_commits` counts the commits under this one that were not visible when it
+        // started.
         let follows_others = base.overlay_commits() >= min_in_flight && !base.is_acknowledged();
+        // A writer with a time slice keeps the lock if its fsync is faster than a change of
+        // writers.
         if !self.held.get() || self.ticket.keeps_lock_to_sync() {
             return;
         }
@@ -254,6 +270,7 @@ fn cluster_of_node(store: &Store) -> Option<&dyn Cluster> {
 
 impl Drop for WriteLock {
     fn drop(&mut self) {
+        // The record of a forked child is its parent's, and must stay.
         if self.store.check_process().is_ok() {
             self.erase_holder();
         }

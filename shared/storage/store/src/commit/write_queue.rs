@@ -8,6 +8,10 @@
 //! The queue is a table in the mapped `HEAD` file. It provides only fairness and prompt wake-ups;
 //! the write lock provides mutual exclusion. If a queued process dies, the others skip its slot
 //! once it is stale. A writer with a [`TimeSlice`] keeps its slot between its commits.
+//!
+//! A *ticket* is an increasing number that gives the order of the queue. Ticket 0 marks a free
+//! slot, and `u64::MAX` stands for a writer after all others. A slot's `since` is its writer's last
+//! sign of life.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -137,6 +141,7 @@ impl QueueTicket {
             };
             let slot = head.slot(n);
             slot.since.store(self.now(), SeqCst);
+            // Another writer has reclaimed the slot as abandoned.
             if slot.ticket.load(SeqCst) != ticket {
                 break;
             }
@@ -185,6 +190,7 @@ impl QueueTicket {
     /// Returns the unused time of a wait that has just ended, at most once per wait.
     pub fn remaining_wait(&self) -> Option<Duration> {
         let FinishedWait { woken, deadline } = self.last_wait.lock().take()?;
+        // After this time the other writers no longer wait for this one, so the wait is over.
         if self.now() - woken >= STALE_AWAKE_NS {
             return None;
         }
@@ -201,6 +207,7 @@ impl QueueTicket {
             last: now,
         });
         *refusals = Some(Refusals { first, last: now });
+        // The lock is reserved for a polling writer only if it has lost for long to queued ones.
         if now - first > MAX_POLLING_NS && self.store.log().head().queued() > 0 {
             let Some(Reservation { slot, ticket }) = self.enter() else {
                 return;
@@ -256,6 +263,7 @@ impl QueueTicket {
                 slot.since.store(self.now(), SeqCst);
             }
         }
+        // During a slice, this writer's own slot is the first, and no other writer is woken.
         wake_first(&self.store, self.branch, GRANTED, |_| true);
     }
 
@@ -270,6 +278,7 @@ impl QueueTicket {
 
     /// Records the end of a write transaction, from which the writer's pause is measured.
     pub(crate) fn finished(&self) {
+        // Without a queue there are no time slices, so the pause does not matter.
         if self.store.log().head().queued() > 0 {
             self.slice.lock().released(self.now());
         }
@@ -293,6 +302,7 @@ impl QueueTicket {
         if self.store.log().head().queued() == 0 {
             return false;
         }
+        // The writer has paused during its time slice, and so loses its place at the front.
         if self.slice.lock().requested(self.now()) {
             self.leave();
         }
@@ -355,6 +365,7 @@ impl QueueTicket {
         self.slice.lock().end();
         let head = self.store.log().head();
         let slot = head.slot(slot);
+        // Free the slot only if no other writer has reclaimed it.
         if slot
             .ticket
             .compare_exchange(ticket, 0, SeqCst, SeqCst)
@@ -368,6 +379,7 @@ impl QueueTicket {
 
 impl Drop for QueueTicket {
     fn drop(&mut self) {
+        // In a forked child, the slot belongs to the parent.
         if self.store.check_process().is_ok() {
             self.leave();
         }

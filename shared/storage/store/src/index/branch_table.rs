@@ -13,8 +13,9 @@ pub(crate) struct BranchTable {
     next: BranchId,
     /// The live branches by name.
     names: HashMap<String, BranchId>,
-    /// The live branches, each after its parent.
+    /// The parent and the id of each live branch.
     children: BTreeSet<(BranchId, BranchId)>,
+    /// The placeholder that indexing returns for a forgotten branch.
     forgotten: BranchState,
 }
 
@@ -68,6 +69,7 @@ impl BranchTable {
             .map(|(_, child)| *child)
     }
 
+    /// Adds a live branch under the next id.
     pub(crate) fn push(&mut self, state: BranchState) {
         self.names.insert(state.name.clone(), self.next);
         if let Some(parent) = state.parent {

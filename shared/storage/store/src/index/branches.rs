@@ -1,4 +1,9 @@
 //! The state of a branch in the index.
+//!
+//! An index covers the log after one checkpoint.
+//!
+//! A *fast-forward* is a commit that takes all pages of another version or of a checkpoint, without
+//! copying them. A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 use maniac_base::{BranchId, Version};
 use maniac_chunk::Root;
@@ -13,6 +18,7 @@ pub(crate) type Point = (BranchId, Version);
 pub(crate) struct BranchState {
     pub name: String,
     pub parent: Option<BranchId>,
+    /// The parent's version from which the branch starts.
     pub fork: Version,
     pub created_ms: i64,
     pub dropped: bool,
@@ -24,6 +30,7 @@ pub(crate) struct BranchState {
     pub(super) merges: Vec<(Version, BranchId, Version)>,
     /// The commits since the index's checkpoint that have replaced all pages by those of a source.
     pub(super) fast_forwards: Vec<(Version, FastForward)>,
+    /// The newest copy in the log of each page that the branch has written since the checkpoint.
     pub(super) heads: Heads,
 }
 
@@ -62,6 +69,7 @@ impl BranchState {
         }
     }
 
+    /// Returns the state of a branch as a manifest records it, without later commits.
     pub(super) fn at_checkpoint(branch: &BranchRecord) -> BranchState {
         let BranchRecord {
             name,
@@ -87,6 +95,7 @@ impl BranchState {
         }
     }
 
+    /// Returns the placeholder for a forgotten branch: dropped, nameless and without pages.
     pub(super) fn forgotten() -> BranchState {
         let at_checkpoint = Some(AtCheckpoint {
             head: Version(0),
@@ -104,6 +113,7 @@ impl BranchState {
         Some((self.parent?, self.fork))
     }
 
+    /// Returns the newest commit: from the index, else from the checkpoint, else the fork point.
     pub(crate) fn head(&self) -> Version {
         let before = self
             .at_checkpoint

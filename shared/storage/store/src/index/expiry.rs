@@ -1,5 +1,16 @@
 //! Forgets dropped branches and their merges after the retention. See
 //! docs/design/merges.md#merge-bases.
+//!
+//! A dropped branch has *expired* if it was dropped before the oldest checkpoint, and its last
+//! commit precedes the retention. Its record, and the merges from it, are kept only while they
+//! decide a *merge base*: the newest common ancestor of two versions.
+//!
+//! The *tips* are the versions through which anything that is still readable reaches the expired
+//! history. The *anchors* are the versions whose ancestry must be preserved: the tips and their
+//! merge bases. A merge is *neutral* if both of its sides include the same anchors, so that
+//! removing it changes no anchor's descendants.
+//!
+//! A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +27,8 @@ impl Index {
     pub(crate) fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
         let horizon = self.horizon(oldest);
         let is_expired = |id: BranchId| {
+            // The branch existed before the oldest checkpoint, and was dropped or forgotten by
+            // then.
             id < oldest.next_branch
                 && oldest.branches.get(&id).is_none_or(|record| record.dropped)
                 && self.branches[id].head() <= horizon
@@ -34,6 +47,7 @@ impl Index {
         );
         let mut unreached = std::mem::take(&mut draft.branches);
         while let Some(id) = pending.pop() {
+            // The record has been visited already, or does not exist.
             let Some(mut record) = unreached.remove(&id) else {
                 continue;
             };
@@ -88,6 +102,7 @@ impl Index {
             tips.insert((id, state.head().min(horizon)));
         }
 
+        // A retained merge makes its source a tip. An older one may go if its source has expired.
         let mut candidates = BTreeSet::new();
         let mut anchors = BTreeSet::new();
         for (merge, source) in self.all_merges() {
@@ -98,8 +113,9 @@ impl Index {
             } else if is_expired(source_branch) {
                 candidates.insert(merge);
             }
-            // A migration asks whether a branch has inherited the cutover of a dropped one, so keep
-            // the paths to the start of such a branch.
+            // A migration works on an internal branch, and later asks whether another branch has
+            // merged that one, even after it was dropped. Keep the paths to the first commit of
+            // such a branch.
             let state = &self.branches[source_branch];
             if state.name.starts_with(RESERVED_PREFIX) && state.name != STAGING_BRANCH {
                 anchors.insert((source_branch, state.fork.next()));
@@ -111,11 +127,12 @@ impl Index {
 
         anchors.extend(&tips);
         let graph = VersionGraph::new(self, &anchors);
+        // The empty set ignores no merge, so these are the true bases.
         anchors.extend(graph.bases(&tips, &BTreeSet::new()));
         loop {
             let obsolete = &graph.neutral_merges(&anchors) & &candidates;
-            // Without these merges, a superseded version that is no anchor may look like a base.
-            // Make such versions anchors, and try again.
+            // Without these merges, a common ancestor that a newer one includes may look like a
+            // base. Make such versions anchors, and try again.
             let bases = graph.bases(&tips, &obsolete);
             if bases.is_subset(&anchors) {
                 return obsolete;

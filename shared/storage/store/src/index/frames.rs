@@ -4,6 +4,9 @@
 //! laid out as a skew-binary list (Myers 1983, "An applicative random-access stack"). Finding the
 //! newest frame as of a version therefore takes O(log n) steps, even for page 1, which every
 //! transaction writes. A frame costs 24 bytes, and the head of a chain 4.
+//!
+//! A *frame* is one page in one log entry, stored as a full image or as a difference from the
+//! previous frame.
 
 use maniac_base::PageNo;
 use maniac_log::{FrameRef, Stored};
@@ -17,11 +20,15 @@ pub(crate) const OFFSET_UNIT: u64 = 8;
 pub(crate) struct Frame {
     /// The position of the entry in the index.
     pub entry: u32,
+    /// The previous frame of the chain, or `NONE`.
     older: u32,
+    /// An older frame of the chain. The oldest one points to itself.
     jump: u32,
+    /// The number of older frames in the chain.
     depth: u32,
     /// Offset in the entry, in units of 8 bytes.
     pub offset: u32,
+    /// The form (image or difference) and the length.
     pub stored: Stored,
 }
 

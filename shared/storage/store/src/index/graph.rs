@@ -1,5 +1,11 @@
 //! Answers questions about all branches at once, by passes over their forks and merges. See
 //! docs/design/merges.md#merge-bases.
+//!
+//! A *tip* is a version whose merge bases (newest common ancestors) with the other tips are wanted.
+//! A version *includes* all its ancestors, through forks and merges.
+//!
+//! A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
+//! version.
 
 use std::collections::BTreeSet;
 
@@ -50,12 +56,14 @@ impl<'i> VersionGraph<'i> {
                 .chain(merges)
                 .map(|at| index.owner(at)),
         );
+        // A parent has a lower version than its children, so this order puts parents first.
         points.sort_unstable_by_key(|&(branch, version)| (version, branch));
         points.dedup();
 
         let sources = FxHashMap::from_iter(index.all_merges());
         let mut nodes = Vec::new();
         let mut positions = FxHashMap::default();
+        // The last node that was created on each branch.
         let mut newest = FxHashMap::default();
         for (n, point) in points.into_iter().enumerate() {
             let find = |point: Point| positions.get(&index.owner(point)).copied();
@@ -91,6 +99,7 @@ impl<'i> VersionGraph<'i> {
     ) -> BTreeSet<Point> {
         let mut level = Vec::from_iter(tips.iter().copied());
         let mut bases = BTreeSet::new();
+        // Each round finds the bases of the previous round's points. A single point has no pairs.
         for _ in 0..=MAX_BASE_DEPTH {
             if level.len() < 2 {
                 break;
@@ -102,7 +111,7 @@ impl<'i> VersionGraph<'i> {
     }
 
     /// Returns the nodes that more tips include than any one of their children. Any other node is
-    /// superseded by a child, for each pair of tips.
+    /// no merge base, because a child is a newer common ancestor of the same tips.
     fn junctions(&self, mut tips: Vec<Point>, ignored: &BTreeSet<Point>) -> Vec<Point> {
         // In this order, the tips that include a version of a shared branch are consecutive.
         tips.sort_by_cached_key(|&(branch, at)| {
@@ -143,7 +152,8 @@ impl<'i> VersionGraph<'i> {
         junctions
     }
 
-    /// Returns the merges whose two sides include the same `anchors`.
+    /// Returns the merges whose two sides include the same `anchors`. Removing such a merge does
+    /// not change which of these points any version includes.
     pub(crate) fn neutral_merges(&self, anchors: &BTreeSet<Point>) -> BTreeSet<Point> {
         let mut last_child = vec![None; self.nodes.len()];
         for (n, node) in self.nodes.iter().enumerate() {
@@ -151,6 +161,7 @@ impl<'i> VersionGraph<'i> {
                 last_child[parent] = Some(n);
             }
         }
+        // An anchor without a child is included by no other node, and needs no number.
         let numbers = self.number(
             anchors
                 .iter()

@@ -2,6 +2,14 @@
 //!
 //! A page lineage lists where a snapshot's pages are. At a fast-forward, it continues with the
 //! source of that merge instead of the parent, so it can name a branch several times.
+//!
+//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
+//!   previous frame.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
 
 use maniac_base::{BranchId, PageNo, Version};
 use maniac_chunk::Root;
@@ -70,6 +78,8 @@ impl Index {
             let state = &self.branches[id];
             match state.fast_forward_at(limit) {
                 Some((_, FastForward::Merged(source, version))) => Some((source, version)),
+                // A bulk transaction takes all its pages from the checkpoint, so the lookup ends
+                // here.
                 Some((_, FastForward::Bulk(_))) => None,
                 None => Some((state.parent?, limit.min(state.fork))),
             }
@@ -84,7 +94,8 @@ impl Index {
             .map(|(version, _)| version)
     }
 
-    /// Returns the first commit of a lineage whose merge brought `ancestor` into it.
+    /// Returns the first commit of a lineage whose merge brought `ancestor` into it. Returns `None`
+    /// if no merge did, or if the lineage has it without one.
     pub(crate) fn merge_of(
         &self,
         lineage: &Lineage,
@@ -93,6 +104,7 @@ impl Index {
         if has(lineage, ancestor) {
             return None;
         }
+        // Only a merge after the ancestor's version can include it.
         let mut merges: Vec<_> = self.merges(lineage, ancestor.1).collect();
         merges.sort_unstable();
         merges
@@ -113,6 +125,7 @@ impl Index {
             .iter()
             .filter(|(_, state)| wanted(&state.name));
         let merged = named.filter_map(|(id, state)| {
+            // Any commit of the branch includes the version just after its fork point.
             let version = self.merge_of(lineage, (id, state.fork.next()))?;
             Some(MergedBranch {
                 version,
@@ -144,24 +157,30 @@ impl Index {
     pub(crate) fn origin(&self, lineage: &Lineage) -> (usize, Origin) {
         for (n, (branch, limit)) in lineage.iter().enumerate() {
             match self.branches[*branch].fast_forward_at(*limit) {
+                // The pages come from the merged version, which is the next step.
                 Some((_, FastForward::Merged(..))) => continue,
                 Some((version, FastForward::Bulk(root))) => {
                     return (n + 1, Origin::Checkpoint(version, root));
                 }
                 None => (),
             }
+            // The version precedes the index, but the checkpoint has a pin of it.
             if *limit < self.start
                 && let Some((version, root)) = self.pin(*branch, *limit)
             {
                 return (n + 1, Origin::Checkpoint(version, root));
             }
             match &self.branches[*branch].at_checkpoint {
+                // The branch had no commit between the checkpoint's head and the version, apart
+                // from indexed ones.
                 Some(checkpoint) if *limit >= checkpoint.head => {
                     return (n + 1, Origin::Checkpoint(checkpoint.head, checkpoint.root));
                 }
                 // The branch had no commit of its own yet, so continue with its parent.
                 Some(_) if lineage.get(n + 1).is_some_and(|(_, next)| next == limit) => (),
+                // The version is older than the checkpoint's head, and is not pinned.
                 Some(_) => return (n + 1, Origin::Before),
+                // The branch was created after the checkpoint, so continue with its parent.
                 None => (),
             }
         }
@@ -173,6 +192,7 @@ impl Index {
     /// examines only the frames written after their shared versions, and ignores pages from before
     /// the index.
     pub(crate) fn differing(&self, a: &Lineage, b: &Lineage) -> Vec<PageNo> {
+        // The steps at the end that both lineages share give the same frames.
         let common = a
             .iter()
             .rev()
@@ -199,6 +219,8 @@ impl Index {
                     .map(|(_, limit)| *limit)
                     .collect()
             });
+            // Version 0 selects all frames of the branch. That is needed if only one side has the
+            // branch, if a side has it twice, or if a fast-forward lies between the two.
             let shared = match (&one[..], &other[..]) {
                 ([one], [other])
                     if state.fast_forward_at(*one) == state.fast_forward_at(*other) =>
@@ -245,6 +267,7 @@ impl Index {
     /// Returns the versions before the index that forks, tags and merges reference and the
     /// checkpoint lacks.
     pub(crate) fn unpinned_references(&self) -> Vec<Version> {
+        // A branch that the checkpoint knows has its fork point pinned there already.
         let forks = self
             .branches
             .iter()

@@ -3,6 +3,12 @@
 //! The search follows forks and merges from both sides, newest version first, and marks each branch
 //! with the sides that have reached it. A version that both have reached is a base. Its ancestors
 //! are marked as superseded, and the search ends when a side has no other versions left.
+//!
+//! The *superseded* versions are those that a base includes, so they cannot be bases themselves. A
+//! merge is recorded as its own version, the source branch and the source's version.
+//!
+//! A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
+//! version.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
@@ -69,6 +75,7 @@ impl Index {
         let mut marks = FxHashMap::<BranchId, u8>::default();
         let mut bases = Vec::new();
         loop {
+            // Collect the sides that the queued steps still carry.
             let pending = steps.iter().map(|(_, step, branch)| match step {
                 SearchStep::Mark(marks) => *marks,
                 _ => marks[branch],
@@ -85,6 +92,8 @@ impl Index {
             };
 
             let state = &self.branches[branch];
+            // Returns the step for the branch's merge before the one with index `end`, if there is
+            // one.
             let merge_before = |end: usize| {
                 end.checked_sub(1)
                     .map(|n| (state.merges[n].0, SearchStep::Merge(n), branch))
@@ -100,6 +109,7 @@ impl Index {
                     }
                     let branch_marks = marks.entry(branch).or_insert(0);
                     *branch_marks |= new;
+                    // Both sides have reached this version, and no newer base includes it.
                     if *branch_marks == ONE | OTHER {
                         *branch_marks |= SUPERSEDED;
                         bases.push((branch, version));
@@ -118,6 +128,7 @@ impl Index {
             }
         }
         if bases.is_empty() {
+            // All branches descend from the empty start of `main`.
             vec![(BranchId::MAIN, Version(0))]
         } else {
             bases
@@ -126,6 +137,7 @@ impl Index {
 
     /// Returns true if `point` includes the changes of `ancestor`, by forks or by merges.
     pub(crate) fn includes(&self, point: Point, ancestor: Point) -> bool {
+        // An ancestor is the only merge base of itself and a descendant.
         self.merge_bases(point, &[ancestor]) == [self.owner(ancestor)]
     }
 
@@ -156,6 +168,7 @@ impl Index {
     /// Returns true if `point` includes `other`, or both versions that `other` has merged.
     pub(crate) fn is_up_to_date(&self, point: Point, other: Point) -> bool {
         let (branch, version) = self.owner(other);
+        // This is `Some` if `other` is itself a merge commit.
         let merge = self.branches[branch]
             .merges_up_to(version)
             .last()
@@ -176,6 +189,7 @@ impl Index {
         ancestor: Point,
         point: Point,
     ) -> BTreeMap<(Version, BranchId), Parents> {
+        // A node has its version first, so that nodes sort by age.
         let node = |point: Point| (point.1, self.owner(point).0);
         let start = node(ancestor);
 
@@ -190,6 +204,8 @@ impl Index {
                 Some(&(merge, source, of)) if merge == version => {
                     Parents::Merge([node((branch, Version(version.0 - 1))), node((source, of))])
                 }
+                // Skip the ordinary commits back to the last merge or the fork, but not beyond the
+                // ancestor.
                 merge => Parents::Commits(node((
                     branch,
                     merge.map_or(state.fork, |merge| merge.0).max(start.0),
@@ -255,6 +271,7 @@ impl Index {
             .branches()
             .map(|(id, state)| (id, state.head()))
             .collect();
+        // The empty set ignores no merge.
         let bases = VersionGraph::new(self, &heads).bases(&heads, &BTreeSet::new());
         ancestors.extend(bases.into_iter().filter(|base| !self.is_discarded(*base)));
         // A fork point that precedes the parent's own commits is also one of the grandparent.

@@ -7,6 +7,18 @@
 //! - `expiry` forgets dropped branches.
 //!
 //! An entry costs 32 bytes, and each page in it 24.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
+//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
+//!   previous frame.
+//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
+//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
+//!   without copying them.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - A *note* is the metadata of a log entry, whose meaning depends on the entry's kind.
+//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 mod branch_table;
 mod branches;
@@ -90,6 +102,7 @@ pub(crate) struct Index {
     /// Bytes of its entries in the log.
     bytes: u64,
     fast_forwards: usize,
+    /// The checkpoint's bulk tree, which one of the indexed entries may commit.
     bulk_root: Option<Root>,
 }
 
@@ -233,7 +246,8 @@ impl Index {
         self.bulk_root.is_some() && self.branches.iter().any(|(_, branch)| is_replaced(branch))
     }
 
-    /// Returns true if the entries span a retention step, which is at least `min_ms`.
+    /// Returns true if the entries span a retention step: the interval at which history is pruned,
+    /// which is at least `min_ms`.
     pub(crate) fn spans_step(&self, min_ms: u64) -> bool {
         let span = self
             .entries
@@ -289,6 +303,7 @@ impl Index {
         version.0.saturating_sub(self.start.0)
     }
 
+    /// Returns the number of indexed frames, including differences.
     pub(crate) fn page_images(&self) -> usize {
         self.frames.len()
     }
@@ -316,6 +331,7 @@ impl Index {
         self.page_size
     }
 
+    /// Returns the entry with this version, or `None` if it is outside the index.
     pub(crate) fn entry(&self, version: Version) -> Option<&EntryMeta> {
         self.entries
             .get((self.entries_to(version) as usize).checked_sub(1)?)
@@ -366,6 +382,7 @@ impl Index {
             ));
         }
         let takes_effect = match header.kind {
+            // A newer build wrote an entry that may be skipped.
             None => {
                 self.has_unknown = true;
                 false
@@ -376,6 +393,8 @@ impl Index {
             Some(EntryKind::BranchCreated) => self.apply_branch_creation(entry)?,
             Some(EntryKind::BranchDropped) => {
                 self.check_branch(header.branch)?;
+                // In a cluster, another node may have forked the branch meanwhile. The drop then
+                // has no effect.
                 let has_children = self.branches.children(header.branch).next().is_some();
                 !has_children && self.branches.mark_dropped(header.branch)
             }
@@ -414,6 +433,7 @@ impl Index {
         let header = &entry.header;
         let note = BranchNote::decode(&note(entry)?).ok_or("a branch's note is malformed")?;
         self.add_placeholder_branches(header.branch);
+        // Ids are given in order, the highest one is reserved, and a parent precedes its children.
         if header.branch > self.next_branch()
             || header.branch.0 == u32::MAX
             || note.parent.0 >= header.branch.0
@@ -461,6 +481,7 @@ impl Index {
             }
             Some(EntryKind::Tagged) => {
                 let note = TagNote::decode(&note(entry)?).ok_or("a tag's note is malformed")?;
+                // The tagged branch may have been created in a part of the log that is missing.
                 self.add_placeholder_branches(BranchId(header.branch.0 + 1));
                 if header.branch >= self.next_branch() || note.version >= header.version {
                     return Err(format!(
@@ -506,7 +527,8 @@ impl Index {
         }
     }
 
-    /// Adds the branches that were created in the missing start of the log, named after their ids.
+    /// Adds the branches before `id` that were created in the missing start of the log, named after
+    /// their ids. It does nothing if a checkpoint or the log's start is there.
     fn add_placeholder_branches(&mut self, id: BranchId) {
         while self.lacks_base() && self.next_branch() < id {
             let name = format!("#{}", self.next_branch());
@@ -522,6 +544,7 @@ impl Index {
         let start = self.start;
         let lacks_base = self.lacks_base();
         let has_checkpoint = self.has_checkpoint;
+        // The branch is forgotten, so the transaction has no effect.
         let Some(branch) = self.branches.get_mut(header.branch) else {
             return Ok(false);
         };
@@ -544,6 +567,8 @@ impl Index {
         let TransactionNote {
             merged, checkpoint, ..
         } = match header.note_len as usize {
+            // A note that is empty, or has only a cluster's proposal id, names no merge or
+            // checkpoint.
             0 | TransactionNote::IDENTITY => TransactionNote::default(),
             _ => {
                 entry
@@ -557,6 +582,8 @@ impl Index {
         {
             return Err("a merge refers to a branch or version that does not exist".into());
         }
+        // Find the pages that a fast-forward takes: the checkpoint's bulk tree, or a merged
+        // version.
         let source = match (checkpoint, merged) {
             _ if !header.fast_forward => None,
             (Some(checkpoint), _) => match self.bulk_root {
@@ -575,6 +602,7 @@ impl Index {
         // The transaction takes effect: index its frames, and record it on its branch.
         self.fast_forwards += usize::from(header.fast_forward);
         let ordinal = u32::try_from(self.entries.len()).map_err(|_| "more than 2^32 entries")?;
+        // A forgotten source has no record that the merge could refer to.
         let merged = merged.filter(|(source, _)| !self.is_forgotten(*source));
         let Index {
             frames, branches, ..

@@ -1,4 +1,6 @@
 //! Manifest files. They are named by version and stored in `catalog/`, with copies in `chunks/`.
+//!
+//! A manifest describes one checkpoint. The *catalog* is the set of all manifests of a store.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -76,6 +78,7 @@ pub(crate) fn names_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<OsString>, Sto
     }
 }
 
+/// Returns the versions of the files in `dir` that are named `<16 hex digits>.manifest`, sorted.
 fn list_in(disk: &dyn Disk, dir: &Path) -> Result<Vec<Version>, StoreError> {
     let version = |name: &OsString| {
         let stem = name

@@ -6,6 +6,9 @@
 //! | manifest, salts of its packs, encrypted (n) | tag (16) | checksum (8)
 //! encrypted: length of the manifest (8) | manifest | salt of each pack (16)
 //! ```
+//!
+//! A manifest describes a checkpoint, and packs are the files with its pages. A *salt* is the
+//! random value in a file's header from which that file's own key is derived.
 
 use std::path::{Path, PathBuf};
 
@@ -55,6 +58,7 @@ pub(crate) fn encrypt(
     for salt in packs.iter() {
         out.extend_from_slice(salt);
     }
+    // The header stays readable, but the tag authenticates it with the body.
     let (header, body) = out.split_at_mut(HEADER);
     let tag = key
         .cipher(Purpose::Manifest, &salt)
@@ -78,6 +82,7 @@ pub(crate) fn decrypt(
     version: Version,
     keys: &dyn DataKeys,
 ) -> Result<(Vec<u8>, Vec<Salt>), Unreadable> {
+    // This checks the magic, the format, the minimum length and the checksum, and strips the last.
     let bytes = verify_file(bytes, MAGIC, FORMAT..=FORMAT, HEADER + TAG)?;
     if bytes[at::STORE..][..16] != id.0.to_be_bytes()
         || bytes[at::VERSION..][..8] != version.0.to_le_bytes()

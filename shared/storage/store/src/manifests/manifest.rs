@@ -1,4 +1,12 @@
 //! The manifest: the immutable description of a checkpoint. See docs/format.md.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
+//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -198,6 +206,8 @@ impl ManifestFiles<'_> {
         self.read(&catalog::path_of_copy(self.store, version), version)
     }
 
+    /// Reads, decrypts and validates the file at `path`, which must describe the checkpoint
+    /// `version`.
     fn read(&self, path: &Path, version: Version) -> Result<Manifest, StoreError> {
         let ManifestFiles {
             disk,
@@ -213,6 +223,8 @@ impl ManifestFiles<'_> {
                 let (plain, salts) =
                     encrypted_manifest::decrypt(&bytes, id, version, keys).map_err(&unreadable)?;
                 let manifest = Manifest::decode(&plain, id).map_err(&unreadable)?;
+                // The manifest records the random salt of each pack, which exposes a substituted
+                // pack.
                 encrypted_manifest::check_packs(disk, store, &manifest.packs, &salts)?;
                 manifest
             }
@@ -254,6 +266,7 @@ impl Manifest {
     pub(crate) fn read(log: &Log, version: Version) -> Result<Manifest, StoreError> {
         let files = ManifestFiles::of(log);
         let error = match files.read_original(version) {
+            // A manifest of a newer build is not damaged, so its copy would not help.
             Err(error) if error.kind() != Kind::NewerFormat => error,
             original => return original,
         };
@@ -273,10 +286,12 @@ impl Manifest {
             .collect()
     }
 
+    /// Returns the checkpoint's set of packs in the open store, without opening any.
     pub(crate) fn packs(&self, log: &Log) -> Packs {
         packs_of(log, self.page_size, self.packs.iter().copied())
     }
 
+    /// Like `packs`, for a directory that is not an open store.
     pub(crate) fn packs_in(
         &self,
         disk: &Arc<dyn Disk>,
@@ -331,6 +346,8 @@ impl Manifest {
         trees
     }
 
+    /// Encodes the header, the branches, pins, tags and pack numbers, the size limits and the bulk
+    /// tree, followed by a checksum. The order of the header's fields is that of `header_at`.
     pub(crate) fn encode(&self, id: StoreId) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
@@ -374,7 +391,10 @@ impl Manifest {
         with_checksum(out)
     }
 
+    /// Decodes what `encode` has written for the store `id`, in this or an older format.
     pub(crate) fn decode(bytes: &[u8], id: StoreId) -> Result<Manifest, Unreadable> {
+        // This checks the magic, the format, the minimum length and the checksum, and strips the
+        // last.
         let bytes = verify_file(bytes, MAGIC, OLDEST_FORMAT..=FORMAT, HEADER)?;
         if bytes[header_at::STORE..header_at::VERSION] != id.0.to_be_bytes() {
             return Err("the manifest belongs to another store".into());
@@ -394,6 +414,7 @@ impl Manifest {
         for _ in 0..bytes.u32_at(header_at::BRANCH_COUNT) {
             let (record, forgotten) = BranchRecord::decode(&mut take)?;
             branches.insert(next_branch, record);
+            // Ids are not stored: the next record's id follows after the forgotten ones.
             next_branch.0 = next_branch
                 .0
                 .saturating_add(forgotten)
@@ -498,6 +519,7 @@ pub(crate) fn packs_of(log: &Log, page_size: u32, numbers: impl IntoIterator<Ite
 impl Pin {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.branch.0.to_le_bytes());
+        // The zeroes here and at the end pad the record to `PIN` bytes.
         out.extend_from_slice(&[self.root.levels, 0, 0, 0]);
         out.extend_from_slice(&self.at.0.to_le_bytes());
         out.extend_from_slice(&self.version.0.to_le_bytes());
@@ -533,6 +555,7 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
+/// Builds a root from its stored fields. `address` starts with the position of the top node.
 fn decode_root(levels: u8, address: &[u8], pages: u32) -> Result<Root, &'static str> {
     if (1..=4).contains(&levels) {
         Ok(Root {
@@ -549,6 +572,7 @@ impl Tag {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.branch.0.to_le_bytes());
         out.extend_from_slice(&(self.name.len() as u16).to_le_bytes());
+        // The zeroes align the next field.
         out.extend_from_slice(&[0; 2]);
         out.extend_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&self.created_ms.to_le_bytes());
@@ -576,6 +600,7 @@ impl BranchRecord {
         let has_parent = if self.parent.is_some() { HAS_PARENT } else { 0 };
         out.extend_from_slice(&[dropped | has_parent, self.root.levels]);
         out.extend_from_slice(&(self.name.len() as u16).to_le_bytes());
+        // Without `HAS_PARENT`, the stored id is ignored.
         out.extend_from_slice(&self.parent.unwrap_or(BranchId(0)).0.to_le_bytes());
         out.extend_from_slice(&self.fork.0.to_le_bytes());
         out.extend_from_slice(&self.created_ms.to_le_bytes());

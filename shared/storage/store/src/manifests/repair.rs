@@ -1,4 +1,7 @@
 //! Repairs manifests from their second copies, and the copies from the manifests.
+//!
+//! A manifest describes a checkpoint. The originals are in `catalog/`, and the copies in `chunks/`,
+//! beside the packs that hold the pages.
 
 use maniac_log::{Log, segment_path};
 
@@ -14,6 +17,7 @@ pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
     let path = log.path();
     let originals = catalog::list_originals(disk, path)?;
     let mut lost = catalog::list_copies(disk, path)?;
+    // Skip the copies of versions that this log has not reached.
     lost.retain(|version| !originals.contains(version) && *version <= log.visible());
     if lost.is_empty() {
         return Ok(0);
@@ -23,6 +27,7 @@ pub(crate) fn restore_catalog(log: &Log) -> Result<usize, StoreError> {
     ensure_directory(disk, &dir)?;
     for version in lost {
         let copy = ManifestFiles::of(log).read_copy(version);
+        // An unreadable copy cannot restore anything.
         let Some(copy) = StoreError::readable(copy)? else {
             continue;
         };
@@ -52,6 +57,7 @@ pub(crate) fn repair_manifests(log: &Log) -> Result<usize, StoreError> {
     for version in catalog::list(disk, path)? {
         let original = StoreError::readable(files.read_original(version))?;
         let copy = StoreError::readable(files.read_copy(version))?;
+        // `None` is an unreadable or missing file. A missing copy is left to the next pruning.
         match (original, copy) {
             (None, Some(_)) => catalog::restore(disk, path, version)?,
             (Some(_), None) if copies.contains(&version) => catalog::copy(disk, path, version)?,

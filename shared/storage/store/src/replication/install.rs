@@ -6,6 +6,14 @@
 //!
 //! The store is unchanged until `arrived/` exists. After that, an interrupted installation is
 //! completed by the next process that opens the store. Current readers keep their files open.
+//!
+//! An *image* is a checkpoint whose files are open. It is received into `incoming/` and verified,
+//! before it is copied into the store.
+//!
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -75,6 +83,7 @@ impl CheckpointImage {
     pub(crate) fn stage(&self, log: &Log) -> Result<(), StoreError> {
         let disk = log.disk();
         let arriving = log.path().join(ARRIVING);
+        // Remove what an interrupted attempt has left.
         if disk.stat(&arriving).is_ok() {
             disk.remove_directory(&arriving)
                 .map_err(StoreError::io(&arriving, "remove"))?;
@@ -138,6 +147,7 @@ impl CheckpointImage {
             return Err(error.into());
         }
         for number in self.packs() {
+            // This verifies the pack's own index of its chunks, which the trees do not lead to.
             packs.check_names(*number)?;
         }
         packs.release();
@@ -180,6 +190,7 @@ impl CheckpointImage {
         take: &mut PieceSink<'_>,
     ) -> Result<(), StoreError> {
         if let Err(error) = self.verify() {
+            // On a node, the marker file reports the corruption to the process that runs it.
             CorruptionMarker(log).record(error.kind(), &error);
             return Err(error);
         }
@@ -238,6 +249,7 @@ impl IncomingCheckpoint {
     /// # Errors
     /// `Log` if the write fails or the manifest is too large.
     pub fn write(&mut self, pack: Option<u32>, bytes: &[u8]) -> Result<(), StoreError> {
+        // A piece without a pack number belongs to the manifest, which is collected in memory.
         let Some(number) = pack else {
             if self.manifest.len() + bytes.len() > MAX_MANIFEST {
                 return Err(StoreError::corrupt(
@@ -250,6 +262,7 @@ impl IncomingCheckpoint {
             return Ok(());
         };
         let path = pack_path(&self.directory.join("chunks"), number);
+        // The pieces of a pack arrive in order, so another number starts the next file.
         if self.pack.as_ref().is_none_or(|open| open.number != number) {
             let file = self
                 .store
@@ -323,6 +336,7 @@ pub(crate) fn publish_checkpoint(log: &Log) -> Result<(), StoreError> {
 pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
     let disk = &**log.disk();
     let arrived = log.path().join(ARRIVED);
+    // Another process has finished the installation, or none was begun.
     if disk.stat(&arrived).is_err() {
         return Ok(());
     }
@@ -330,6 +344,7 @@ pub(super) fn finish_install(log: &Arc<Log>) -> Result<(), StoreError> {
     let chunks = pack_directory(log);
     ensure_directory(disk, &catalog)?;
     ensure_directory(disk, &chunks)?;
+    // Without a manifest, an earlier attempt was complete but for removing the directory.
     if let Some(version) = catalog::list(disk, &arrived)?.first().copied() {
         // Remove the old manifests first, because the new packs may reuse their pack numbers.
         for older in catalog::list(disk, log.path())? {

@@ -1,5 +1,14 @@
 //! The sending side of replication. Durable entries and checkpoints can be read while other
 //! processes write.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
+//!   tree of a checkpoint, the *bulk tree*.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,6 +98,7 @@ impl<'a> ReplicationSource<'a> {
         from: Option<LogPosition>,
         max: Option<Version>,
     ) -> Result<Vec<LogPiece>, StoreError> {
+        // Do not end inside a commit over several branches, which a replica must get whole.
         let to = self
             .epochs
             .last_complete_version()?
@@ -162,11 +172,13 @@ impl<'a> ReplicationSource<'a> {
             offset: 0,
         };
         let Some(from) = from else {
+            // Without a position, start at the oldest segment.
             return Ok(begin(segments.first().copied().unwrap_or(Version(1))));
         };
         let next = from.version.next();
         // Ignore a segment after the end of the log: a crashed writer left it.
         let has_next = segments.contains(&next) && next <= self.log.head().end().segment;
+        // The next entry starts a local segment, so continue at the start of that.
         if has_next && from.segment != next {
             return Ok(begin(next));
         }
@@ -188,12 +200,14 @@ impl<'a> ReplicationSource<'a> {
     /// `InDoubt` if the end of the segment is not committed in time, and `Log` on an I/O error.
     pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogPiece, Vec<u8>)>, StoreError> {
         if self.log.head().end().segment == from.segment {
+            // End the segment whatever its size (0), and wait until its entries are committed.
             let end = self.log.end_segment(0)?.version;
             self.store
                 .wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
         }
         let first = from.version.next();
         let pieces = self.log_pieces(Some(from), None)?;
+        // A segment starts just after `from`, so nothing has to be bridged.
         if self.log.list()?.contains(&first) {
             return Ok(None);
         }
@@ -203,6 +217,7 @@ impl<'a> ReplicationSource<'a> {
                 reason: "the end of the log is not committed yet".into(),
             });
         };
+        // An excerpt is a range of entries with a new segment header.
         let bytes = self
             .log
             .shipping()
@@ -307,6 +322,7 @@ impl<'a> ReplicationSource<'a> {
                 continue;
             }
             let files = self.first_checkpoint(before, [version].into_iter());
+            // `readable` turns a corrupt manifest into `None`, which is skipped.
             if let Some(files) = StoreError::readable(files)?.flatten()
                 && files.has_bulk_tree
             {

@@ -1,4 +1,9 @@
 //! The receiving side of replication: a store that follows a leader or a bucket.
+//!
+//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +92,7 @@ impl<'a> ReplicationTarget<'a> {
         key_file: Option<&[u8]>,
     ) -> Result<Arc<Store>, StoreError> {
         let path = self.log.path();
+        // Load the key from the source with which this store was opened.
         let given = key_choice(self.log)
             .find()
             .map_err(|reason| StoreError::BadKey {
@@ -101,6 +107,7 @@ impl<'a> ReplicationTarget<'a> {
                 "is encrypted, and its key has been withdrawn: give it again before you join",
             ));
         }
+        // The two stores must both be plain, or both be encrypted with the same master key.
         let keys = match (key_file, &given) {
             (None, None) => None,
             (Some(file), Some(given)) => match open_key_file(path, file, Some(given)) {
@@ -143,6 +150,8 @@ impl<'a> ReplicationTarget<'a> {
     /// completes the installation.
     pub fn install(&self, image: &CheckpointImage) -> Result<(), StoreError> {
         with_checkpoint_lock(self.log, || {
+            // `stage` copies the files into the store's directory, and `finish_install` swaps them
+            // in.
             image.stage(self.log)?;
             finish_install(self.log)
         })?;
@@ -170,6 +179,7 @@ impl<'a> ReplicationTarget<'a> {
                 .map(|stat| stat.length)
                 .sum()
         };
+        // A checkpoint is first received into one directory, and then copied into the other.
         bytes_in(INCOMING) + bytes_in(ARRIVING)
     }
 }

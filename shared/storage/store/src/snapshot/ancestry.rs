@@ -1,4 +1,10 @@
 //! Relates snapshots through forks and merges.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
+//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
+//! - A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
+//!   version.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +47,8 @@ impl Snapshot {
             let epoch = self.store.epochs().current();
             let ours = self.point();
             let theirs = Vec::from_iter(merged.iter().map(Snapshot::point));
+            // Fail if a branch was dropped so long ago that its forks and merges are no longer
+            // recorded.
             for point in theirs.iter().chain([&ours]) {
                 self.store
                     .epochs()
@@ -89,6 +97,8 @@ impl Snapshot {
     ) -> Result<Option<Snapshot>, StoreError> {
         self.store.epochs().retry_if_pruned(|| {
             let epoch = self.store.epochs().current();
+            // A checkpoint keeps no pages of a dropped branch, unless a merge may need them as a
+            // base.
             let is_discarded = epoch.index.read().is_discarded((branch, version));
             if is_discarded {
                 return Ok(None);
@@ -162,6 +172,7 @@ impl Snapshot {
                 .find(|(branch, _)| *branch == id)
                 .map(|(_, at)| *at)
         };
+        // The nearest branch that both lineages have is shared up to the lower of their two limits.
         let fork = self
             .lineage
             .iter()

@@ -39,6 +39,7 @@ pub(crate) fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
         while end - start <= limit.min(usize::from(u16::MAX) - WORD) {
             match differing_bits(before, now, end) {
                 0 => break,
+                // The words are little-endian, so the leading zero bits are equal bytes at the end.
                 bits => end += WORD - bits.leading_zeros() as usize / 8,
             }
         }
@@ -68,6 +69,7 @@ fn next_difference(before: &[u8], now: &[u8], from: usize) -> Option<usize> {
         .step_by(WORD)
         .find_map(|at| match differing_bits(before, now, at) {
             0 => None,
+            // The words are little-endian, so the trailing zero bits are equal bytes at the start.
             bits => Some(at + bits.trailing_zeros() as usize / 8),
         })
 }
@@ -100,7 +102,8 @@ fn decode_head(head: &[u8; HEAD]) -> (usize, usize) {
     (usize::from(start), usize::from(length))
 }
 
-/// Returns the byte range from the first run of a difference to the end of its last.
+/// Returns the byte range from the first run of a difference to the end of its last, or `None` if
+/// the difference is empty or cut short.
 pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
     let mut reach: Option<Range<usize>> = None;
     let mut rest = difference;

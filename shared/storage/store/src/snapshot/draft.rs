@@ -1,4 +1,7 @@
 //! Edits a copy of a snapshot without committing anything.
+//!
+//! A *draft* holds the pages in which the copy differs from its base. A *spill file* is a temporary
+//! file for those that exceed the memory limit.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -40,6 +43,7 @@ impl Draft {
                 asked: bytes.len() as u32,
             });
         }
+        // Page numbers start at 1.
         let no = PageNo((offset / bytes.len() as u64) as u32 + 1);
         let store = &self.base.store;
         self.page_count = self.page_count.max(no.0);
@@ -68,6 +72,7 @@ impl Draft {
 
     /// Makes the database end after `size` bytes.
     pub fn truncate(&mut self, size: u64) {
+        // The page size of an empty store is 0, which must not become a divisor.
         self.page_count = size.div_ceil(self.page_size().max(1) as u64) as u32;
     }
 
@@ -79,6 +84,7 @@ impl Draft {
         Snapshot(Arc::new(SnapshotState {
             page_count,
             draft: Some(Arc::new(self)),
+            // The cached database header is the original's, so start without one.
             header: OnceLock::new(),
             ..base
         }))
@@ -115,6 +121,7 @@ impl PageSource for Draft {
                     .map_err(|error| io_error(error.to_string()))?;
                 Ok(Cow::Owned(page))
             }
+            // A new page that has not been written reads as zeroes.
             None if no.0 > self.base.page_count => Ok(Cow::Owned(vec![0; self.page_size()])),
             None => self.base.page(no),
         }
@@ -143,6 +150,7 @@ impl Snapshot {
         })
     }
 
+    /// Returns this snapshot's draft, and then those on which it was built.
     fn drafts(&self) -> impl Iterator<Item = &Draft> {
         std::iter::successors(self.draft.as_deref(), |draft| draft.base.draft.as_deref())
     }

@@ -1,4 +1,20 @@
 //! Takes and compares snapshots.
+//!
+//! A page is looked up first in the *overlay*, a writer's view of the commits that are not visible
+//! yet (the *tail*). Next come the frames in the epoch's index, along the *page lineage*: the
+//! branches and versions that supply the snapshot's pages, nearest first. The remaining pages come
+//! from the *origin*, which is a checkpoint's tree or a snapshot in an earlier epoch. A *draft* is
+//! an edited copy of a snapshot that is never committed.
+//!
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it. `refresh` indexes the visible entries, and returns the newest version.
+//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
+//!   previous frame.
+//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
+//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
 
 mod ancestry;
 pub(crate) mod delta;
@@ -104,6 +120,7 @@ impl Snapshot {
         at: Version,
         reach: Reach,
     ) -> Result<Snapshot, StoreError> {
+        // If the version is pruned during the call, try again: a newer checkpoint may have kept it.
         store.epochs().retry_if_pruned(|| {
             let head = store.epochs().refresh()?;
             let epoch = store.epochs().current();
@@ -122,6 +139,7 @@ impl Snapshot {
         })
     }
 
+    /// Returns the store's newest version, and a snapshot of the branch as of it.
     pub(crate) fn newest(
         store: &Arc<Store>,
         branch: BranchId,
@@ -163,11 +181,13 @@ impl Snapshot {
             .iter()
             .find(|(branch, _)| *branch < index.next_branch());
         let (existing, at) = *existing.expect("main is there from the start");
+        // Fail if the branch was dropped so long ago that its record is gone.
         store.epochs().check_remembered(&index, (existing, at))?;
         let page_lineage = index.page_lineage(existing, at);
         let (depth, origin) = index.origin(&page_lineage);
         let newest = index.newest_commit(&page_lineage[..depth]);
         let version = newest.unwrap_or_else(|| index.version_at(existing, at));
+        // The start of the log is missing, and no checkpoint replaces it.
         if version <= index.start() && index.lacks_base() {
             let state = index
                 .branch_or_dropped(existing)
@@ -231,6 +251,8 @@ impl Snapshot {
         let (earlier, at) = if is_pinned {
             (current, at)
         } else {
+            // This may return the oldest checkpoint's version instead, if the branch is the same
+            // there.
             store.epochs().with_branch(epoch, (branch, at), reach)?
         };
         rest[0] = (branch, at);
@@ -285,6 +307,7 @@ impl Snapshot {
         self.overlay.as_ref().map(|overlay| overlay.truncations)
     }
 
+    /// Returns the number of commits in the snapshot that were not visible when it was taken.
     pub(crate) fn overlay_commits(&self) -> usize {
         self.overlay
             .as_ref()
@@ -317,6 +340,8 @@ impl Snapshot {
             "snapshots of one store"
         );
         if self.is_draft() || newer.is_draft() {
+            // Compare the stored snapshots under the drafts, and add the pages that the drafts
+            // wrote.
             let mut pages = self.original().differing_pages(newer.original())?;
             pages.extend(self.draft_pages().chain(newer.draft_pages()));
             return Ok(self.in_order(pages, newer));
@@ -375,6 +400,7 @@ impl Snapshot {
     fn in_epoch(&self, epoch: &Arc<Epoch>) -> Result<Snapshot, StoreError> {
         let (branch, at) = self.lineage[0];
         let visible = Snapshot::from_epoch(&self.store, epoch, branch, at)?;
+        // Keep the fields that an overlay determines, and take the rest from the later epoch.
         let SnapshotState {
             version,
             page_count,
@@ -409,6 +435,7 @@ impl Snapshot {
                     pages.extend(old_root.differing(&new_root, &old_packs.and(new_packs))?);
                 }
             }
+            // Only one side has a tree, so all pages of that tree may differ.
             (Some((packs, root)), None) | (None, Some((packs, root))) => {
                 pages.extend(Root::EMPTY.differing(&root, packs)?);
             }
@@ -478,6 +505,7 @@ impl Snapshot {
             PageErrorKind::Io => {
                 LogError::io(path, "read a page")(std::io::Error::other(error.to_string()))
             }
+            // `Gone` means that a new leader has replaced the commits of the overlay.
             PageErrorKind::Gone => self.store.lost(version),
             PageErrorKind::Corrupt | PageErrorKind::OutOfRange => {
                 LogError::corrupt(path, 0, error.to_string())

@@ -1,4 +1,17 @@
 //! Reads the pages of a snapshot from the tail, the log or a checkpoint.
+//!
+//! A page is looked up first in the *overlay*, which holds a writer's commits from the tail, then
+//! in the epoch's index, and finally in the `Backing` from before the epoch.
+//!
+//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
+//!   may see them.
+//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
+//!   previous frame.
+//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
+//!   after it.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -37,6 +50,7 @@ impl PageSource for Snapshot {
 }
 
 impl Snapshot {
+    /// Reads `out.len()` bytes of a page from the offset `from`.
     fn read_part(&self, no: PageNo, from: usize, out: &mut [u8]) -> Result<(), PageError> {
         if out.len() == self.page_size as usize {
             return self.read_whole(no, out);
@@ -126,6 +140,7 @@ impl Snapshot {
 
     /// Reads a full page, decrypting or decompressing directly into `out` where possible.
     fn read_whole(&self, no: PageNo, out: &mut [u8]) -> Result<(), PageError> {
+        // Two cases need no intermediate buffer: a full image in the log, and a checkpoint's page.
         if self.overlay.is_none() && self.draft.is_none() && no.0 != 0 && no.0 <= self.page_count {
             match (self.locate(no), &self.origin) {
                 (Some((_, newest)), _) if newest.stored.is_image() => {
@@ -138,6 +153,7 @@ impl Snapshot {
                     let is_stored = packs
                         .read(root, no, out)
                         .map_err(|error| self.page_error(no, &error.into()))?;
+                    // The page was never written.
                     if !is_stored {
                         out.fill(0);
                     }
@@ -150,6 +166,8 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Returns a page from the draft (an uncommitted, edited copy), the overlay or the visible
+    /// data.
     fn stored_page(&self, no: PageNo) -> Result<StoredPage<'_>, PageError> {
         if let Some(draft) = &self.draft {
             return Ok(draft.page(no)?.into());
@@ -194,6 +212,7 @@ impl Snapshot {
             return Ok(None);
         };
         self.check_overlay(no)?;
+        // The caller's fallback reports a page that is out of range.
         if no.0 == 0 || no.0 > self.page_count {
             return Ok(None);
         }
@@ -251,6 +270,7 @@ impl Snapshot {
             return Ok(());
         }
         let error = self.store.lost(self.version);
+        // `Stale` means that a new leader has replaced the entries. Otherwise an fsync has failed.
         let kind = if error.kind() == Kind::Stale {
             PageErrorKind::Gone
         } else {
@@ -347,6 +367,7 @@ impl Snapshot {
         match &self.origin {
             Backing::Nothing => {
                 let index = self.epoch.index.read();
+                // The start of the log is missing, so the page is lost instead of never written.
                 if index.lacks_base() {
                     let reason = format!(
                         "it was written before version {}, where the log begins",
@@ -390,6 +411,8 @@ impl Snapshot {
             return Ok(self.stored(&self.epoch, no, &newest)?.into());
         }
         let pieces = self.epoch.index.read().pieces(frame);
+        // The differences apply to the oldest piece if that is a full image, and otherwise to the
+        // page from before the epoch.
         let (mut page, differences) = match pieces.split_last() {
             Some((image, differences)) if image.stored.is_image() => (
                 self.stored(&self.epoch, no, image)?.into_owned(),
