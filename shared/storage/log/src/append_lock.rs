@@ -5,6 +5,9 @@
 //! detect a dead holder.
 //!
 //! This is mutex 2 of Drepper's "Futexes Are Tricky". See docs/design/log.md#locks.
+//!
+//! `HEAD` is a file that all processes of a store map, and `LOCK` is the file of their byte-range
+//! locks.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -34,10 +37,13 @@ pub(crate) struct AppendGuard<'a> {
 }
 
 impl AppendLock {
+    /// Gives this open log a number that no live log has, and locks that number's byte.
     pub(crate) fn new(locks: LockFile, head: &Head) -> Result<AppendLock, LogError> {
         loop {
             // The number has 31 bits, because the word's lowest bit is `CONTENDED`.
             let number = head.next_ticket() as u32 & (u32::MAX >> 1);
+            // The number 0 would look like a free lock. After a wrap-around, a number may be in
+            // use.
             if number != 0 && locks.try_lock(LockName::Alive(number))? {
                 return Ok(AppendLock { locks, number });
             }

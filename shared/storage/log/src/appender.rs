@@ -1,4 +1,7 @@
 //! Serialises changes to the log among threads and processes.
+//!
+//! The `Tail` writes and repairs the end of the log. The append lock is a futex in the shared file
+//! `HEAD`, which one process can hold at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +82,7 @@ impl Appender {
         &self,
         run: impl FnOnce(&Tail) -> Result<T, E>,
     ) -> Result<T, E> {
+        // This busy handler never gives up.
         self.with_lock_or_busy(&|| true, run)
     }
 
@@ -107,6 +111,7 @@ impl Appender {
                 let (lock, tail) = writer
                     .as_ref()
                     .ok_or_else(|| LogError::ReadOnly { path: path() })?;
+                // `None` means that a live process has held the lock for the whole attempt.
                 if let Some(guard) = lock.take(&self.head, disk, timeout)? {
                     let outcome = run(tail);
                     guard.release();
@@ -116,6 +121,7 @@ impl Appender {
 
             let now_ns = disk.monotonic_ns();
             let waited = Duration::from_nanos(now_ns - *first_failure_ns.get_or_insert(now_ns));
+            // Once the handler has given up, it is not called again.
             is_handler_waiting = is_handler_waiting && busy_handler();
             if !is_handler_waiting && waited >= MIN_WRITER_WAIT {
                 return Err(LogError::AppendLockBusy { path: path() }.into());
@@ -123,7 +129,9 @@ impl Appender {
         }
     }
 
-    /// Repairs the tail and runs a closure under the lock. See `Log::try_with_append_lock`.
+    /// Repairs what an interrupted append or a failed fsync has left, and runs a closure under the
+    /// lock. Returns `None` if the log is read-only, if the lock is not available after one
+    /// attempt, or if `should_run` returns false.
     pub(crate) fn try_with_lock<T, E: From<LogError>>(
         &self,
         should_run: impl FnOnce(&LockFile) -> Result<bool, E>,

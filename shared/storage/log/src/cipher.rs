@@ -6,6 +6,9 @@
 //!
 //! Checksums cover the ciphertext, so a torn tail can be distinguished from corruption without a
 //! key.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{PageNo, Version};
 use maniac_crypto::{Cipher, DecryptError, NONCE, Nonce, TAG};
@@ -26,6 +29,7 @@ pub(crate) struct EntryContext<'a> {
 impl<'a> EntryContext<'a> {
     /// Returns the tag that authenticates an entry's header, frame list and position.
     pub(crate) fn head_tag(&self, nonce: Nonce, header: &[u8], frames: &[u8]) -> [u8; TAG] {
+        // Nothing is encrypted: the head is only associated data. It is the piece at offset 0.
         self.cipher.encrypt(
             piece_nonce(nonce, 0),
             &self.context(header, frames),
@@ -42,6 +46,7 @@ impl<'a> EntryContext<'a> {
         tag: &[u8],
     ) -> Result<(), DecryptError> {
         let mut tag: [u8; TAG] = tag.try_into().expect("sixteen bytes");
+        // The ciphertext is empty, so the buffer has only the tag.
         self.cipher.decrypt_in_place(
             piece_nonce(nonce, 0),
             &self.context(header, frames),

@@ -72,6 +72,7 @@ impl Claims {
     pub(crate) fn check(&self, file: SharedFile, inode: u64) -> Result<(), LogError> {
         let region = file.region();
         let byte = file.byte(inode);
+        // Test the whole region except this inode's own byte.
         if self.is_held(region.start..byte)? || self.is_held(byte + 1..region.end)? {
             Err(self.replaced(file))
         } else {
@@ -84,6 +85,7 @@ impl Claims {
         self.is_held(file.region())
     }
 
+    /// Returns the error that reports the file as deleted or replaced.
     pub(crate) fn replaced(&self, file: SharedFile) -> LogError {
         let name = match file {
             SharedFile::Lock => "LOCK",

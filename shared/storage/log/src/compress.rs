@@ -1,4 +1,11 @@
 //! Replaces closed segments with compressed ones.
+//!
+//! A compressed segment has the same contents in another order, and keeps every entry's offset.
+//!
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//!   *parts* are the schema changeset, the row changeset and the note.
+//! - *Purging* removes the oldest segments.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,9 +59,11 @@ impl SegmentCompressor {
         let segments = self.files.list()?;
         for first in segments.into_iter().rev().skip_while(|first| *first > end) {
             let info = match SegmentInfo::read(&**self.files.disk(), self.files.path(), first) {
+                // The segment was purged after the listing, so the walk ends here.
                 Err(error) if error.is_missing_file() => None,
                 info => info?,
             };
+            // Stop at the first segment that is compressed, gone or unreadable.
             let Some(info) = info.filter(|info| !info.is_compressed) else {
                 break;
             };
@@ -84,7 +93,9 @@ impl SegmentCompressor {
     ) -> Result<bool, LogError> {
         let disk = &**self.files.disk();
         let locks = LockFile::open(disk, self.files.path())?;
+        // Only one process compresses at a time. The locks end when `locks` is dropped.
         locks.lock(LockName::Compress)?;
+        // The old segment is opened only for reading (`false`).
         let old = match self.files.open_segment(first, false) {
             Err(error) if error.is_missing_file() => return Ok(false),
             old => old?,
@@ -161,12 +172,14 @@ impl SegmentCompressor {
     ) -> Result<(), E> {
         let disk = self.files.disk();
         let contents = Contents::read(old)?;
+        // The blocks get a key of their own from this salt. A plain segment needs none.
         let salt = if key.is_some() {
             disk.random()
                 .map_err(LogError::io(path, "generate random bytes"))?
         } else {
             0
         };
+        // Set the header's flag that marks the segment as compressed.
         let header = with_compression(header, true);
         let footer = contents.footer(salt.to_le_bytes());
 
@@ -197,6 +210,7 @@ impl SegmentCompressor {
             }
         }
         let mut memory = MappedBytes::default();
+        // Versions of one page are stored next to each other, because they compress well together.
         for n in frame_order(contents.frames.iter().map(|(_, frame)| frame.page)) {
             let (entry, frame) = &contents.frames[n];
             let stored = old.stored(*entry, frame)?;
@@ -217,6 +231,7 @@ impl SegmentCompressor {
     ) -> Result<(), Stopped> {
         let files = &self.files;
         let length = old.file_length()?;
+        // Open the new file for reading (`false`), with a block cache of its own.
         let new = Segment::open_file(
             &**files.disk(),
             (files.path(), path),
@@ -261,6 +276,7 @@ impl From<LogError> for Stopped {
 struct MappedBytes(usize);
 
 impl MappedBytes {
+    /// Counts bytes that were read, and drops the segment's mapped pages at the limit.
     fn count(&mut self, bytes: usize, segment: &Segment) {
         self.0 += bytes;
         if self.0 > MAX_MAPPED_BYTES {
@@ -287,9 +303,11 @@ impl<'s> Contents<'s> {
             end: HEADER,
         };
         let length = segment.file_length()?;
+        // A closed segment has at least one entry, so an empty file fails in the first read.
         while contents.end < length || contents.entries.is_empty() {
             let offset = contents.end;
             let entry = segment.entry(contents.end)?;
+            // A newer build wrote this entry, so this one cannot be sure to reproduce it.
             if entry.header.kind.is_none() {
                 return Err(
                     Defect::Corrupt("an entry of an unknown kind cannot be compressed")
@@ -306,6 +324,7 @@ impl<'s> Contents<'s> {
         Ok(contents)
     }
 
+    /// Returns the footer, whose sizes are those of the plaintext without padding or checksums.
     fn footer(&self, salt: [u8; 16]) -> Footer {
         let head_bytes = self.heads.len() as u64;
         let last = self.entries[self.entries.len() - 1].1.header;

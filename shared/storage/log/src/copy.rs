@@ -1,6 +1,9 @@
 //! Entries in transit: proposed to a cluster, or replicated between nodes.
 //!
 //! A copy has the layout of an unencrypted entry. The receiving log assigns its version and term.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -44,6 +47,7 @@ impl EntryCopy {
     fn trusted(bytes: Arc<[u8]>) -> Result<EntryCopy, Defect> {
         let entry = EntryRef::open(&bytes, None)?;
         let header = entry.header;
+        // `more` marks an entry that commits only together with its successor.
         if header.length != bytes.len() as u64 || header.kind.is_none() || header.more {
             return Err(Defect::Corrupt(
                 "the bytes are not exactly one self-contained entry",
@@ -69,6 +73,7 @@ impl EntryCopy {
     pub fn of(entry: &EntryRef<'_>, (path, offset): (&Path, u64)) -> Result<EntryCopy, LogError> {
         let corrupt = |defect: Defect| defect.at(path, offset);
         entry.check_body().map_err(corrupt)?;
+        // A plain entry of an uncompressed segment already has the layout of a copy.
         if !entry.header.encrypted
             && let Some(bytes) = entry.bytes()
         {
@@ -125,7 +130,8 @@ impl EntryCopy {
     /// Returns its time in a log whose last entry has `last_ms`. Raft's own entries have no time.
     pub fn time_after(&self, last_ms: i64) -> i64 {
         let time_ms = self.0.header.time_ms;
-        // A time far before the last one is kept. See `CLOCK_TOLERANCE_MS`.
+        // A time far before the last one corrects a clock that was ahead, so it is kept. The time 0
+        // of Raft's own entries, and any slightly early one, are raised to the last.
         if (1..last_ms.saturating_sub(CLOCK_TOLERANCE_MS)).contains(&time_ms) {
             time_ms
         } else {
@@ -149,6 +155,7 @@ impl EntryCopy {
         note
     }
 
+    /// Returns the schema changeset, the row changeset and the note.
     fn parts(&self) -> [&[u8]; 3] {
         self.0.header.stored_parts(&self.0.bytes)
     }
@@ -209,12 +216,15 @@ impl Draft<'_> {
     /// # Errors
     /// Passes on errors of [`Draft::stored`].
     pub fn copy(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
+        // The receiving log assigns the version, so that and the durable version are 0. The entry
+        // is not part of a group, and is not encrypted.
         let header = self.header(Version(0), time_ms, Version(0), false, false);
         let bytes = RefCell::new(Vec::with_capacity(header.length as usize));
         let write = |piece: &[u8], _| {
             bytes.borrow_mut().extend_from_slice(piece);
             Ok(())
         };
+        // A copy has no cipher, and starts at offset 0 of its buffer.
         let head = header.head(self.frames(false), None);
         self.write_body(header, None, head, 0, &write)?;
         Ok(EntryCopy::trusted(bytes.into_inner().into()).expect("the entry was just encoded"))

@@ -1,4 +1,10 @@
 //! Creates logs, and examines a directory without opening its log.
+//!
+//! `HEAD` is the shared file that caches the end of the log, and `KEY` holds the keys of an
+//! encrypted store.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry. A *torn
+//! tail* is an incomplete write at the end of the log, which a crash has left.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,6 +56,7 @@ pub fn create_joining_log(
     key: Option<&GivenKey>,
 ) -> Result<(), LogError> {
     create_after(disk, path, key, || {
+        // The file `JOINING` must be durable before the log exists.
         let marker = joining_path(path);
         disk.open(&marker, Open::Create)
             .and_then(|file| file.sync_all())
@@ -76,6 +83,7 @@ fn create_after(
             None => Ok(None),
         }
     };
+    // Without an id, the new store gets a random one.
     create_with(disk, path, &lock_recovery(&**disk, path)?, None, data_key)
 }
 

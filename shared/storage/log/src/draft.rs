@@ -1,4 +1,7 @@
 //! Entries that have not been appended yet, and their encoding.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note.
 
 use std::borrow::Cow;
 
@@ -111,6 +114,7 @@ impl<'a> Draft<'a> {
         Header {
             kind: Some(self.kind),
             encrypted,
+            // `with_length` computes this below.
             length: 0,
             version,
             term: self.term,
@@ -130,6 +134,7 @@ impl<'a> Draft<'a> {
             derived: self.derived,
             fast_forward: self.fast_forward,
             more,
+            // A distance that does not fit is stored as 0, which means unknown.
             unsynced: u16::try_from(version.0 - durable.0).unwrap_or(0),
         }
         .with_length()
@@ -157,6 +162,7 @@ impl<'a> Draft<'a> {
         write: &WriteAt<'_>,
     ) -> Result<u64, LogError> {
         let mut end = start;
+        // `offset` is the position within the entry, from which each page's nonce is derived.
         let mut offset = header.frames_start();
         let mut sink = |bytes: &[u8]| -> Result<(), LogError> {
             write(bytes, end)?;

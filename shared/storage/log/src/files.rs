@@ -1,4 +1,8 @@
 //! The segment files of one log.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry. A *data
+//! key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with the user's
+//! *master key*.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -86,12 +90,14 @@ impl LogFiles {
         let mut open = self.open.lock();
         open.retain(|segment| segment.strong_count() > 0);
         let mut segments = open.iter().filter_map(Weak::upgrade);
+        // A handle is not reused if its file has been replaced, as by compression or re-encryption.
         if let Some(segment) =
             segments.find(|segment| segment.first == first && segment.is_in_place(&*self.disk))
         {
             return Ok(segment);
         }
 
+        // Readers open it read-only (`false`), and share the log's cache of decompressed blocks.
         let file = (self.path(), segment_path(&self.path, first));
         let segment = Arc::new(Segment::open_file(
             &*self.disk,
@@ -112,6 +118,7 @@ impl LogFiles {
         Ok(segment)
     }
 
+    /// Starts a segment in a temporary file, which gets its name when it is finished.
     pub(crate) fn begin_segment(&self) -> Result<NewSegment, LogError> {
         NewSegment::begin(&self.disk, &self.path, self.data_keys())
     }

@@ -19,6 +19,15 @@
 //!
 //! No wake-up is lost: a waiter registers, loads its futex and then tests its condition, whereas
 //! a notifier changes the condition, increments the futex and then looks for waiters.
+//!
+//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
+//!   once readers may see it.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
+//!   so that a replaced file is detected.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
@@ -149,6 +158,7 @@ impl Head {
             Err(error) => return Err(LogError::io(&path, "open")(error)),
         };
         let stat = file.stat().map_err(LogError::io(&path, "stat"))?;
+        // A file of another size is incomplete, or was written by another build.
         if stat.length != HEAD_BYTES as u64 {
             return Ok(None);
         }
@@ -182,6 +192,7 @@ impl Head {
     ) -> Result<Head, LogError> {
         let path = head_path(dir);
         let temporary = dir.join("HEAD.new");
+        // Refuse a file system on which locks or shared mappings do not work.
         disk.check_file_system(&temporary)
             .map_err(LogError::io(dir, "test its locks and mappings"))?;
         let file = disk
@@ -217,6 +228,7 @@ impl Head {
         committed: Option<Committed>,
     ) -> Head {
         let words = HeadWords::default();
+        // Private memory has no inode (0).
         fill(&words, disk.boot(), store, 0, end, committed);
         Head {
             private: true,
@@ -231,11 +243,13 @@ impl Head {
         store: StoreId,
         claims: &Claims,
     ) -> Result<(), LogError> {
+        // There is nothing to do if the file was mapped from the start, or is attached already.
         if !self.private || self.shared.get().is_some() {
             return Ok(());
         }
         let in_use = claims.is_in_use(SharedFile::Head)?;
         // A file that is behind the private head would take readers back in time.
+        // The process may not write, so it maps the file read-only (`false`).
         if let Some(shared) = Head::open(&self.disk, dir, store, false, in_use)?
             && shared.visible() >= self.visible()
         {
@@ -397,6 +411,7 @@ impl Head {
         words.truncations.store(truncations + 1, SeqCst);
         // No byte may be overwritten before the new count is visible.
         fence(Release);
+        // No version in `HEAD` may exceed the new end.
         words.full.fetch_min(end.version.0, SeqCst);
         words.durable.fetch_min(end.version.0, SeqCst);
         words.segment.store(end.segment.0, SeqCst);
@@ -451,6 +466,7 @@ impl Head {
         self.writable_words()
             .current_until
             .store(deadline_ns, SeqCst);
+        // Readers wait only while the node is not current.
         if !was_current {
             self.notify();
         }
@@ -571,6 +587,7 @@ impl Head {
 
     /// Wakes all threads in [`Head::wait`], in every process.
     pub fn notify(&self) {
+        // A read-only process cannot change the futex.
         if !self.writable {
             return;
         }
@@ -614,7 +631,8 @@ fn is_this_boot(disk: &dyn Disk, boot: &[u64]) -> bool {
     boot != [0, 0] && boot == disk.boot()
 }
 
-/// Initializes the words of a new head. The magic comes last, because it makes them valid.
+/// Initializes the words of a new head. `committed` is given for a cluster's log, whose later
+/// entries stay invisible. The magic comes last, because it makes the words valid.
 fn fill(
     words: &HeadWords,
     boot: [u64; 2],
@@ -641,6 +659,7 @@ fn fill(
     words.durable.store(end.version.0, SeqCst);
     let visible = committed.map_or(end.version, |committed| committed.version.min(end.version));
     words.visible.store(visible.0, SeqCst);
+    // In a copy of a node, the invisible entries may have been acknowledged to clients.
     if visible < end.version && committed.is_some_and(|committed| committed.unconfirmed) {
         words.appending.store(UNCONFIRMED, SeqCst);
     }
@@ -685,7 +704,8 @@ pub(crate) fn is_of_this_boot(disk: &dyn Disk, dir: &Path) -> bool {
         && words[word::INODE] == inode
 }
 
-/// Returns true if a build with another protocol version created this store's `HEAD`.
+/// Returns true if a build with another protocol version created this store's `HEAD`. A copied
+/// file, which records another inode than its own, does not count.
 pub(crate) fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -> bool {
     let Some((words, inode)) = read_words(disk, dir) else {
         return false;
@@ -697,7 +717,8 @@ pub(crate) fn is_of_another_build(disk: &dyn Disk, dir: &Path, store: StoreId) -
         && words[word::INODE] == inode
 }
 
-/// Reads this store's `HEAD`, even if it is copied or from an earlier boot.
+/// Reads this store's `HEAD`, even if it is copied or from an earlier boot. Returns `None` if it is
+/// missing, too short or another store's.
 pub(crate) fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Option<StaleHead> {
     let (words, inode) = read_words(disk, dir)?;
     if words.len() * 8 < COMMON_BYTES
@@ -709,6 +730,7 @@ pub(crate) fn read_stale_head(disk: &dyn Disk, dir: &Path, store: StoreId) -> Op
     Some(StaleHead {
         durable: Version(words[word::DURABLE]),
         visible: Version(words[word::VISIBLE]),
+        // The file records its own inode, which a copy does not have.
         copied: words[word::INODE] != inode,
         end: LogEnd {
             version: Version(words[word::WRITTEN]),

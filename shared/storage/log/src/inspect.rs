@@ -2,6 +2,10 @@
 //!
 //! Writers may run concurrently, so an invalid entry is read again before it is reported. A torn
 //! tail is not corruption: recovery truncates it.
+//!
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *torn tail* is an incomplete write at the end of the log, which a crash has left.
+//! - *Purging* removes the oldest segments.
 
 use std::path::Path;
 
@@ -40,6 +44,7 @@ pub fn inspect(
     let mut n = 0;
     while n < segments.len() {
         let first = segments[n];
+        // The oldest segment may start anywhere, because earlier ones may have been purged.
         let expected = if n == 0 { first } else { inspected.end.next() };
         if expected < first {
             let reason = format!(
@@ -53,9 +58,11 @@ pub fn inspect(
             ));
         }
         n += 1;
+        // The segment is opened only for reading (`false`).
         match Segment::open(disk, path, first, false, keys) {
             Ok(segment) => {
                 if *inspected.store.get_or_insert(segment.store) != segment.store {
+                    // The store's id is at byte 8 of the header.
                     report(LogError::corrupt(
                         segment.path(),
                         8,
@@ -72,6 +79,7 @@ pub fn inspect(
                 inspected.end = inspector.inspect(report)?;
             }
             Err(error) => {
+                // Opening reports a wrong magic as `NotAStore`, but in a store it is corruption.
                 if let LogError::NotAStore { .. } = error {
                     let segment = segment::segment_path(path, first);
                     report(LogError::corrupt(&segment, 0, "it has no segment header"));
@@ -123,10 +131,12 @@ impl SegmentInspector<'_> {
                 Checked::Valid(header) => {
                     format!("version {} follows version {last}", header.version)
                 }
+                // An entry of a newer build cannot be skipped, so the check of this segment ends.
                 Checked::Newer(defect) => {
                     report(defect.at(segment.path(), offset));
                     return Ok(last);
                 }
+                // A closed segment ends exactly after its last entry.
                 _ if !self.is_last && offset >= segment.file_length()? => return Ok(last),
                 _ => "an entry is corrupt".to_owned(),
             };
@@ -136,7 +146,9 @@ impl SegmentInspector<'_> {
             let is_later = |header: &Header| {
                 header.version > last.next() && (!self.is_last || header.durable_before() > last)
             };
+            // Entries start at multiples of eight bytes.
             let later = segment.next_entry(offset + 8, &is_later)?;
+            // `HEAD` records how far the log was durable, even if it is from an earlier boot.
             let head = read_stale_head(self.disk, self.path, segment.store).unwrap_or_default();
 
             // A writer may have completed the entry meanwhile, so check it once more.
@@ -165,6 +177,7 @@ impl SegmentInspector<'_> {
                 // A writer has started the next segment meanwhile.
                 None if segment::exists(self.disk, self.path, last.next()) => return Ok(last),
                 None => {
+                    // A copy of a live store may have a `HEAD` that is newer than its log.
                     let is_copy = head.copied && segment.is_missing_from(offset)?;
                     if head.durable > last && !is_copy {
                         let lost = versions(last.next(), head.durable.next());
@@ -201,6 +214,7 @@ impl SegmentInspector<'_> {
                 "the versions of the compressed segment are not consecutive",
             ));
         }
+        // Only a closed segment is compressed, so it must have a successor.
         if self.is_last && !segment::exists(self.disk, self.path, compressed.footer().last.next()) {
             return Err(LogError::corrupt(
                 path,
@@ -213,6 +227,7 @@ impl SegmentInspector<'_> {
 
     /// Verifies the authentication tags of an encrypted entry.
     fn authenticate(&self, offset: u64, header: &Header, report: &mut dyn FnMut(LogError)) {
+        // The checksums that the caller has verified are all that a plain entry has.
         if !header.encrypted && !self.segment.is_encrypted() {
             return;
         }

@@ -3,6 +3,9 @@
 //! `KEY` holds the data keys, wrapped with the master key. Each process that has the store open for
 //! writing locks a slot in `LOCK`, and stores a public key there. A rotation adds the new wrapping
 //! key to `KEY`, encrypted for each of these public keys.
+//!
+//! The *master key* is the user's. The *wrapping key* is derived from it, and encrypts the *data
+//! keys*, from which each file's key is derived. An *envelope* is the parsed `KEY` file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,6 +42,7 @@ pub(crate) fn read(disk: &dyn Disk, store: &Path) -> Result<Option<Vec<u8>>, Log
     }
 }
 
+/// Returns a closure for `map_err` that reports `KEY` as corrupt.
 fn corrupt(store: &Path) -> impl Fn(String) -> LogError {
     let path = path_of(store);
     move |reason| LogError::corrupt(&path, 0, reason)
@@ -125,6 +129,7 @@ pub(crate) fn create(
     id: StoreId,
     master: &MasterKey,
 ) -> Result<DataKey, LogError> {
+    // The first data key has the number 0, and the second random value is the file's salt.
     let data = DataKey::new(id.0, 0, random_key(disk, store)?);
     let envelope = OpenEnvelope::new(data.clone(), master, random(disk, store)?);
     write(disk, store, &envelope)?;
@@ -202,6 +207,7 @@ impl KeySlot {
 
     /// Generates a key pair, and writes its public key to the slot.
     fn publish_key(&mut self, disk: &dyn Disk, store: &Path) -> Result<(), LogError> {
+        // Without a slot, this process cannot receive a new key.
         let Some(number) = self.number else {
             return Ok(());
         };
@@ -228,6 +234,7 @@ impl KeySlot {
         let slots = file.stat().map_err(LogError::io(&path, "stat"))?.length / SLOT_BYTES;
         let mut public_keys = Vec::new();
         for n in 0..slots.min(MAX_SLOTS) {
+            // An unlocked slot has the leftover key of a process that has closed the store.
             if self.lock.is_held_elsewhere(LockName::KeySlot(n))? {
                 let mut public = PublicKey::default();
                 file.read_exact_at(&mut public, n * SLOT_BYTES)
@@ -337,6 +344,7 @@ impl Keys {
         }
     }
 
+    /// Reads and decrypts `KEY`. The caller holds `LockName::Keys` if it has a `slot`.
     fn reload_locked(&self, slot: Option<&mut KeySlot>) -> Result<(), LogError> {
         let bytes = read(&*self.disk, &self.store)?
             .ok_or_else(|| corrupt(&self.store)("it is missing".into()))?;
@@ -433,6 +441,7 @@ impl Keys {
             let mut new = (*self.envelope()).clone();
             let now = self.disk.now_ms();
             let unused_since = new.unused_since_ms;
+            // There is no old key, or it is in use and no grace period has begun.
             if new.keys().len() == 1 || (needed && unused_since == 0) {
                 return Ok(());
             }
@@ -467,6 +476,7 @@ impl DataKeys for Keys {
         if let Some(key) = self.open.read().find(fits) {
             return Ok(Some(key.clone()));
         }
+        // Another process may have rotated the key, so read `KEY` again.
         self.reload().map_err(|error| match error {
             LogError::NoDataKey { reason, .. } => NoKey::Changed(reason),
             error => NoKey::Changed(error.to_string()),

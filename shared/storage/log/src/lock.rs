@@ -1,4 +1,7 @@
 //! The store's `LOCK` file.
+//!
+//! The locks are advisory byte-range locks, which the kernel releases when their handle is closed
+//! or their process ends.
 
 use std::path::{Path, PathBuf};
 
@@ -34,6 +37,7 @@ pub enum LockName {
 }
 
 impl LockName {
+    /// Returns the lock's offset in the file. The gaps are used by the store through `Other`.
     fn byte(self) -> u64 {
         match self {
             LockName::Recover => 1,
@@ -71,10 +75,13 @@ impl LockFile {
     /// As for [`LockFile::open`].
     pub fn open_to_query(disk: &dyn Disk, store: &Path) -> Result<LockFile, LogError> {
         LockFile::open_with(disk, store, |path| {
+            // Without permission to write, open the file in the mode that allows only shared locks.
             disk.locks(path).or_else(|_| disk.shared_locks(path))
         })
     }
 
+    /// Opens `LOCK`, and fails if another process still uses an earlier file of that name. Such a
+    /// process has *claimed* the earlier inode by a lock on the log's directory.
     fn open_with(
         disk: &dyn Disk,
         store: &Path,

@@ -1,4 +1,8 @@
 //! Creates segments atomically, by renaming a temporary file.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry. A *data
+//! key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with the user's
+//! *master key*.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -130,8 +134,10 @@ impl NewSegment {
             .rename(&self.path, &path)
             .map_err(LogError::io(&path, "rename into place"))?;
         self.finished = true;
+        // The rename is durable only once the directory is synced.
         sync_dir(&*self.disk, &log_dir(&self.store))?;
         let key = self.key.as_ref().map(|key| &key.data_key as &dyn DataKeys);
+        // The new segment is opened for appending (`true`).
         Segment::open(&*self.disk, &self.store, first, true, key)
     }
 }

@@ -4,6 +4,12 @@
 //! and is truncated. However, if the old `HEAD` or a later entry shows that more was durable, the
 //! log is reported as corrupt. A copied store is exempt if the entry is missing rather than
 //! altered, because it may have been written during the copy.
+//!
+//! - `HEAD` is the mapped file in which all processes share the end of the log.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
+//!   so that a replaced file is detected.
+//! - An *atomic group* is a run of entries that commit together, one for each branch.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +36,8 @@ pub(crate) fn open_head(
     claims: &Claims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Head, LogError> {
+    // A read-only process uses a valid file if there is one. Otherwise it scans the log without
+    // repairing it, and keeps the result in private memory.
     let Some(lock) = lock else {
         if let Some(head) = existing_head(disk, path, id, false, claims, keys)? {
             head.claim(claims)?;
@@ -65,10 +73,13 @@ fn open_or_rebuild_head(
             path: path.to_owned(),
         });
     }
+    // Another process still uses a `HEAD` that has been deleted or overwritten. With a second one,
+    // the two would append at the same offset.
     if claims.is_in_use(SharedFile::Head)? {
         return Err(claims.replaced(SharedFile::Head));
     }
 
+    // `true` allows a torn tail to be truncated.
     let end = find_end(&**disk, path, id, true, keys)?;
     tracing::info!(store = %path.display(), version = %end.version, "rebuilding HEAD from the log");
     let committed = committed(&**disk, path, id, end)?;
@@ -90,6 +101,8 @@ fn existing_head(
     let Some(head) = Head::open(disk, path, id, writable, in_use)? else {
         return Ok(None);
     };
+    // In both cases, bytes after the recorded end are expected: another process may be appending,
+    // or the next writer will discard the interrupted append.
     if in_use || head.append_was_cut_short() {
         return Ok(Some(head));
     }
@@ -117,6 +130,7 @@ pub(crate) fn has_entry_after(
 ) -> Result<bool, LogError> {
     let mut start = [0; 8];
     match segment.read(end.position, &mut start) {
+        // Zeroes are preallocated space, so the full check is rarely needed.
         Ok(()) => Ok(start != [0; 8] && matches!(segment.check(end.position)?, Checked::Valid(_))),
         Err(LogError::Io { source, .. }) if source.kind() == std::io::ErrorKind::UnexpectedEof => {
             // The file ends here, so the next entry would start a segment of its own.
@@ -141,6 +155,7 @@ fn committed(
     // So trust the `HEAD` of a copy only if it ends where the log does.
     let old_head =
         read_stale_head(disk, path, id).filter(|old_head| !old_head.copied || old_head.end == end);
+    // Without this node's own `HEAD`, later entries may have been acknowledged to clients.
     let unconfirmed = old_head.is_none_or(|old_head| old_head.copied || old_head.unconfirmed);
     let purged = state.purged.map_or(Version(0), |purged| purged.version);
     // Only committed entries are ever purged.
@@ -166,6 +181,7 @@ fn find_end(
         .last()
         .expect("the log has a segment");
     let segment = Segment::open(disk, path, last, repair, keys)?;
+    // Only a closed segment is compressed, so it must have had a successor.
     if segment.compressed_entries().is_some() {
         return Err(LogError::corrupt(
             segment.path(),
@@ -222,6 +238,8 @@ fn find_end(
 
 /// Fails if the log ends before a version that is known to have been durable.
 fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), LogError> {
+    // Each entry records which versions were durable when it was written. Search the rest of the
+    // file for one that vouches for the broken entry.
     if !segment.is_zero_from(end.position)?
         && let Some((later, Header { version, .. })) = segment
             .next_entry(end.position, &|header| {
@@ -262,6 +280,7 @@ fn valid_group(segment: &Segment, mut offset: u64) -> Result<Option<Vec<Header>>
             Checked::Valid(header) => {
                 offset += header.length;
                 group.push(header);
+                // `more` marks all but the last entry of a group.
                 if !header.more {
                     return Ok(Some(group));
                 }

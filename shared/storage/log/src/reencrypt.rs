@@ -2,6 +2,11 @@
 //!
 //! A re-encrypted segment keeps every entry's offset, and atomically replaces the old file. Cursors
 //! are therefore valid in both files.
+//!
+//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
+//!   the user's *master key*.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - *Purging* removes the oldest segments.
 
 use std::sync::Arc;
 
@@ -63,6 +68,8 @@ impl<'a> LogRekeying<'a> {
             // Sync, so that the segment is not empty after a power failure either.
             self.syncer
                 .durable_to(self.head.written(), self.head.truncations())?;
+            // Flag the rotation in `HEAD` first, so that each writer reloads `KEY` before it
+            // appends.
             self.head.begin_rekey();
             keys.change(master)?;
             Ok(true)
@@ -101,10 +108,12 @@ impl<'a> LogRekeying<'a> {
         self.appender.check_process()?;
         let stable = self.head.visible().min(self.head.durable());
         let next = self.files.list()?.into_iter().find(|later| *later > first);
+        // A segment's last version is the one before its successor's first.
         if next.is_none_or(|next| next.0 - 1 > stable.0) {
             return Ok(false);
         }
 
+        // The old segment is opened only for reading (`false`).
         let old = self.files.open_segment(first, false)?;
         if old.compressed_entries().is_some()
             && let Some(keys) = self.files.data_keys()
@@ -150,6 +159,7 @@ impl<'a> LogRekeying<'a> {
         }
         new.write(&buffer, written)?;
         new.finish(old.store, first, old.created_ms)?;
+        // Drop the old file's pages from resident memory.
         old.release();
         Ok(true)
     }

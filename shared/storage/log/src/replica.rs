@@ -2,6 +2,12 @@
 //!
 //! Committed entries are visible to readers. Later entries may be truncated and replaced. Only Raft
 //! appends and publishes: entries that a killed process left are not known to be committed.
+//!
+//! A *replica* is a log that belongs to a cluster. The file `RAFT` holds its node's state. To
+//! *publish* an entry is to make it visible.
+//!
+//! `HEAD` is the mapped file in which all processes share the end of the log. A *segment* is one
+//! file of the log. It is named after the version of its first entry.
 
 use maniac_base::{Term, Version};
 use maniac_disk::replace_whole;
@@ -60,6 +66,7 @@ impl<'a> ReplicaLog<'a> {
             return state.write(&**self.files.disk(), self.files.path(), self.files.id());
         }
         self.appender.with_lock(|tail| {
+            // Clean up after an interrupted append or a failed fsync, and commit what remains.
             tail.repair()?;
             self.syncer
                 .publish_up_to(self.head.written(), self.head.truncations())?;
@@ -156,6 +163,7 @@ impl<'a> ReplicaLog<'a> {
         last_ms: i64,
     ) -> Result<AppendedRange, LogError> {
         self.appender.with_lock(|tail| {
+            // A writer has died in the middle of an append, so remove its bytes.
             if self.head.append_was_cut_short() {
                 tail.discard_partial_append()?;
             }
@@ -176,6 +184,7 @@ impl<'a> ReplicaLog<'a> {
                 };
                 version = version.next();
                 time_ms = copy.time_after(time_ms);
+                // Each entry commits by itself (`false`). The durable version 0 is a placeholder.
                 let header = draft.header(
                     version,
                     time_ms,
@@ -214,6 +223,7 @@ impl<'a> ReplicaLog<'a> {
     /// Makes the committed entries up to `version` visible.
     pub fn publish_committed(&self, version: Version) {
         self.head.publish(version.min(self.head.written()));
+        // All entries are committed now, so a copied log no longer hides any.
         if version >= self.head.written() {
             self.head.confirm();
         }
@@ -242,10 +252,13 @@ impl<'a> ReplicaLog<'a> {
             self.head.begin_append();
             // Readers find the end of a closed segment by its file length, so cut off its zeroes.
             self.syncer.active_segment()?.truncate(end.position)?;
+            // An interrupted earlier attempt may have created it.
             if !old_segments.contains(&first) {
                 let now = self.files.disk().now_ms();
                 self.files.create_segment(first, now)?;
             }
+            // `cut` moves the end in `HEAD`, and tells other processes that invisible entries are
+            // gone.
             self.head.cut(LogEnd {
                 version,
                 segment: first,
@@ -291,10 +304,12 @@ impl<'a> ReplicaLog<'a> {
 
             // Find the new end, and record it durably.
             let segments = self.files.list()?;
+            // The segment with the first removed entry becomes the active one.
             let containing = segments.iter().rfind(|first| **first <= version.next());
             let first = *containing.unwrap_or(&end.segment);
             let segment = self.files.open_segment(first, true)?;
             let position = end_of(&segment, version)?;
+            // If this process dies from here on, the next writer completes the removal.
             self.head.begin_append();
             self.head.cut(LogEnd {
                 version,

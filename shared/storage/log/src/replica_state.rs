@@ -1,4 +1,6 @@
 //! The file `RAFT`, which marks a log as part of a cluster and holds the node's persistent state.
+//!
+//! A *membership* is the set of the cluster's nodes, in an encoding that the Raft crate defines.
 
 use std::path::{Path, PathBuf};
 
@@ -125,15 +127,19 @@ impl ReplicaState {
         }
     }
 
+    /// Decodes the file of the store `id`. `path` is for error messages.
     fn decode(bytes: &[u8], id: StoreId, path: &Path) -> Result<ReplicaState, LogError> {
         let corrupt = |offset: usize, reason: &str| LogError::corrupt(path, offset as u64, reason);
         let point = |at: usize| LogPoint {
             term: Term(bytes.u64_at(at)),
             version: Version(bytes.u64_at(at + 8)),
         };
+        // This checks the magic, the format, the minimum length and the checksum, and strips the
+        // last.
         let end = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::NODES)
             .map_err(LogError::unreadable(path))?
             .len();
+        // The two memberships follow the fixed fields, and `LENGTHS` has the length of each.
         let adopted_start = at::NODES + bytes.u32_at(at::LENGTHS) as usize;
         if adopted_start + bytes.u32_at(at::LENGTHS + 4) as usize != end {
             return Err(corrupt(at::LENGTHS, "its length does not match its header"));
@@ -171,6 +177,8 @@ impl ReplicaState {
         })
     }
 
+    /// Encodes the fixed fields at the offsets of `at`, and then both memberships and a checksum. A
+    /// flag says which optional fields are present.
     fn encode(&self, id: StoreId) -> Vec<u8> {
         let adopted = self
             .adopted

@@ -20,6 +20,7 @@ impl Segment {
         mut find: impl FnMut(u64, &[u8]) -> Result<Option<T>, LogError>,
     ) -> Result<Option<T>, LogError> {
         let mut buffer = vec![0; BUFFER_BYTES as usize + 8];
+        // `within_file` supplies the file's length, and starts again if the file shrinks.
         self.within_file(|length| {
             let end = length.min(to);
             for at in (from..end).step_by(BUFFER_BYTES as usize) {
@@ -43,6 +44,7 @@ impl Segment {
         let magic = entry::MAGIC.to_le_bytes();
         self.search(offset.next_multiple_of(8), u64::MAX, |at, piece| {
             // Entries start at multiples of eight bytes.
+            // The magic has four bytes, all of which must lie in this block.
             for n in (0..piece.len().saturating_sub(3)).step_by(8) {
                 if piece[n..n + 4] == magic
                     && let Checked::Valid(header) = self.check(at + n as u64)?
@@ -69,6 +71,7 @@ impl Segment {
     /// Returns true if the entry at `offset` is incomplete rather than altered: its missing bytes
     /// are zero, or past the end of the file.
     pub(crate) fn is_missing_from(&self, offset: u64) -> Result<bool, LogError> {
+        // The rest of the entry's first page is empty, so the entry was not begun.
         let next_page = (offset + 1).next_multiple_of(PAGE);
         if self.is_zero(offset, next_page)? {
             return Ok(true);

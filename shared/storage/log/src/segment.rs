@@ -2,6 +2,10 @@
 //!
 //! Zeroes may follow the last entry: overwriting preallocated space makes fsync cheaper than
 //! extending the file does.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note. A *data key* encrypts the
+//! store's files. The file `KEY` holds the data keys, encrypted with the user's *master key*.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -175,6 +179,7 @@ impl Segment {
                 reason: format!("{} does not start with WALS", path.display()),
             });
         }
+        // This checks the format and the checksum of the header.
         verify_file(&header, MAGIC, FORMAT..=FORMAT, 0).map_err(LogError::unreadable(&path))?;
         let features = header.u64_at(at::FEATURES);
         let encrypted = features & ENCRYPTED != 0;
@@ -211,6 +216,7 @@ impl Segment {
         let key = match keys.map(|keys| keys.numbered((features >> KEY_SHIFT) as u32)) {
             None => None,
             Some(Ok(key)) => Some(key),
+            // The store does not have this key, so the file does not belong to it.
             Some(Err(no_key @ NoKey::Unknown(_))) => {
                 return Err(LogError::corrupt(
                     &path,
@@ -218,6 +224,7 @@ impl Segment {
                     no_key.to_string(),
                 ));
             }
+            // Another process has rotated the key, and this one could not load the new one.
             Some(Err(NoKey::Changed(reason))) => {
                 return Err(LogError::NoDataKey {
                     path: store.to_owned(),
@@ -331,6 +338,7 @@ impl Segment {
     /// Returns mapped bytes, which must lie before the end of the log.
     pub(crate) fn bytes(&self, offset: u64, length: u64) -> Result<&[u8], LogError> {
         let end = offset + length;
+        // The cached length may be out of date, so ask the file system before failing.
         if end > self.length.load(Acquire) && end > self.file_length()? {
             return Err(LogError::corrupt(
                 &self.path,
@@ -341,6 +349,7 @@ impl Segment {
         let Contents::Plain(map) = &self.contents else {
             unreachable!("only an uncompressed segment is sliced")
         };
+        // A very large entry can reach beyond the address space that was set aside at the opening.
         let map = if end <= map.length() as u64 {
             &**map
         } else {
@@ -379,6 +388,7 @@ impl Segment {
             .read_exact_at(&mut header, 0)
             .map_err(LogError::io(&self.path, "read"))?;
         if self.compressed_entries().is_some() {
+            // Clear the flag that marks the segment as compressed.
             return Ok(with_compression(header, false));
         }
         Ok(header)
@@ -445,6 +455,7 @@ impl Segment {
                 .check()
                 .map_err(|(offset, defect)| defect.at(&self.path, offset));
         }
+        // A range from the start of the file includes the segment's header, which is no entry.
         let mut offset = range.start.max(HEADER);
         while offset < range.end {
             let mut read = |at: u64, buffer: &mut [u8]| self.read(offset + at, buffer);
@@ -529,6 +540,7 @@ impl Segment {
             .directory()
             .map_err(|defect| defect.at(&self.path, HEADER))?
             .entries();
+        // Start with the entry that contains the first byte of the range.
         let first = entries
             .partition_point(|entry| entry.offset <= range.start)
             .saturating_sub(1);
@@ -543,6 +555,7 @@ impl Segment {
                 at += bytes.len() as u64;
                 Ok(())
             };
+            // With the same key, position and nonce, the encryption reproduces the original bytes.
             entry.encode(
                 self.context_at(offset).zip(entry.nonce()),
                 &|defect| defect.at(&self.path, offset),
@@ -659,6 +672,7 @@ pub(crate) fn open_first<T>(
         };
         match open(first) {
             Ok(opened) => return Ok(Some(opened)),
+            // The segment was purged after the listing, so try the new oldest one.
             Err(error) if error.is_missing_file() && oldest() != Some(first) => {}
             Err(error) => return Err(error),
         }
@@ -744,6 +758,7 @@ pub(crate) fn key_of(disk: &dyn Disk, store: &Path, first: Version) -> Result<u3
         .open(&path, Open::Read)
         .map_err(LogError::io(&path, "open"))?;
     let mut number = [0; 4];
+    // The number is the upper half of the little-endian word of features.
     let at = at::FEATURES as u64 + u64::from(KEY_SHIFT / 8);
     file.read_exact_at(&mut number, at)
         .map_err(LogError::io(&path, "read"))?;

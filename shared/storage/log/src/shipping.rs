@@ -2,6 +2,11 @@
 //!
 //! The copy receives whole entries in order. If the entries that it needs next have been purged, it
 //! skips to a later segment, and a checkpoint covers the gap.
+//!
+//! The `Tail` writes and repairs the end of the log, under the append lock.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry. *Purging*
+//! removes the oldest segments.
 
 use std::ops::Range;
 use std::path::Path;
@@ -48,8 +53,10 @@ impl<'a> LogShipping<'a> {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn excerpt(&self, segment: Version, offsets: Range<u64>) -> Result<Vec<u8>, LogError> {
+        // The segment is opened only for reading (`false`).
         let old = self.files.open_segment(segment, false)?;
         let oldest = old.entry(offsets.start)?.header;
+        // The new segment is named and dated after its first entry.
         let first = oldest.version;
         let created_ms = oldest.time_ms;
         let key = match self.files.data_keys() {
@@ -99,6 +106,7 @@ impl<'a> LogShipping<'a> {
     pub fn downloaded_segment(&self, first: Version, path: &Path) -> Result<Segment, LogError> {
         let files = self.files;
         let file = (self.files.path(), path.to_owned());
+        // It is opened for reading (`false`), with a cache of decompressed blocks of its own.
         Segment::open_file(
             &**files.disk(),
             file,
@@ -123,8 +131,10 @@ impl<'a> LogShipping<'a> {
         download: impl FnOnce(&Path) -> Result<(), E>,
     ) -> Result<(), E> {
         self.appender.with_lock(|tail| {
+            // Clean up after an interrupted append or a failed fsync.
             tail.repair()?;
             let start = self.head.end();
+            // If the active segment is still empty, it already has that name and is continued.
             let starts_segment =
                 first == start.version.next() && offset == 0 && first != start.segment;
             let continues_segment = first == start.segment && offset == start.position;
@@ -141,6 +151,7 @@ impl<'a> LogShipping<'a> {
                 .into());
             }
 
+            // If this process dies from here on, the next writer discards the partial download.
             self.head.begin_append();
             let downloaded = if starts_segment {
                 self.download_segment(tail, first, start, download)
@@ -185,6 +196,7 @@ impl<'a> LogShipping<'a> {
             };
             let downloaded = self.download_segment(tail, first, end, download);
             let end = self.finish_download(tail, downloaded, first, start, to)?;
+            // The checkpoint covers everything before the new segment.
             self.head.set_durable(start.version);
             self.head.publish(end.version);
             Ok(())

@@ -1,4 +1,7 @@
 //! Examines and truncates segments of a log that is not open, as for a point-in-time restore.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry. An *atomic
+//! group* is a run of entries that commit together, one for each branch.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +15,8 @@ use crate::error::LogError;
 use crate::key::{self, Keys};
 use crate::segment::{HEADER, Segment, SegmentInfo, log_dir, segment_path};
 
-/// Opens a segment if it is compressed. Only then does an encrypted store need its key.
+/// Opens a segment if it is compressed, and otherwise returns `None`. Only a compressed segment of
+/// an encrypted store needs its key.
 fn open_compressed(
     disk: &Arc<dyn Disk>,
     store: &Path,
@@ -24,8 +28,10 @@ fn open_compressed(
         return Ok(None);
     };
     let key = if info.key.is_some() { key } else { None };
+    // Fail with a clear error if the key is missing or wrong.
     key::open(&**disk, store, key)?;
     let keys = match key {
+        // Load the keys without registering for rotations, as a read-only store does (`false`).
         Some(key) => Some(Keys::begin(disk, store, key, false)?),
         None => None,
     };
@@ -44,6 +50,7 @@ pub fn visit_headers(
     first: Version,
     mut visit: impl FnMut(&Header),
 ) -> Result<(), LogError> {
+    // For a plain segment, reuse the scan of `shorten`. It removes nothing if all entries are kept.
     let Some(segment) = open_compressed(disk, store, first, key)? else {
         let keep_all = |header: &Header| {
             visit(header);

@@ -1,4 +1,11 @@
 //! Group commit, and the background flush for commits that do not wait for an fsync.
+//!
+//! One thread of each process syncs for the others, and the lock `Sync` selects one process. The
+//! *active* segment is the log file to which entries are appended.
+//!
+//! `HEAD` is the mapped file in which all processes share the end of the log. A *truncation*
+//! removes entries that are not visible yet, after a failed fsync or a change of leader. Their
+//! versions are reused, so the count of truncations identifies which entry is meant.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -129,6 +136,7 @@ impl Syncer {
             // No thread of this process is syncing, so this one does it for all of them.
             state.running = true;
             drop(state);
+            // The guard clears `running` and wakes the other threads, even after an error.
             let leading = SyncLeader(self);
             self.sync_for_all(version, truncations)?;
             drop(leading);
@@ -209,6 +217,7 @@ impl Syncer {
         let number = self.head.syncs();
         let now_ns = self.files.disk().monotonic_ns();
         let mut awaited = self.awaited.lock();
+        // A new fsync has begun, so the measurement starts again.
         awaited.take_if(|awaited| awaited.number != number);
         let awaited = awaited.get_or_insert(AwaitedSync {
             number,
@@ -224,6 +233,7 @@ impl Syncer {
             return Ok(());
         }
         let written = self.head.written();
+        // Announce the version, so that waiters can tell whether this fsync covers them.
         self.head.begin_sync(written);
         self.sync_up_to(written)
     }
@@ -270,6 +280,7 @@ impl Syncer {
         drop(state);
         let leading = SyncLeader(self);
         lock.lock(LockName::Sync)?;
+        // Create the guard first, so that `Sync` is released if the second lock fails.
         let stopped = SyncsStopped {
             head: &self.head,
             lock,
@@ -296,6 +307,7 @@ impl Syncer {
         let segment = self.active_segment()?;
         let end = self.head.end();
         let mut offset = segment::HEADER;
+        // Writing each entry again marks its pages dirty, so that the next fsync stores them.
         while offset < end.position {
             offset += segment.rewrite(offset)?;
         }
@@ -376,6 +388,7 @@ impl Drop for ScheduledFlush {
     }
 }
 
+/// Waits for the flush interval, and then syncs the log unless it was cancelled or closed.
 fn flush_later(disk: &dyn Disk, cancelled: &AtomicU32, syncer: &Weak<Syncer>) {
     // A spurious wakeup only makes the flush earlier.
     disk.wait(cancelled, 0, FLUSH_INTERVAL);

@@ -5,6 +5,14 @@
 //! - An entry is written before `HEAD.written` advances.
 //! - A `Durability::Full` entry is synced before `HEAD.visible` advances. Other entries are visible
 //!   at once, unless they follow such an entry that is not yet synced.
+//!
+//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
+//!   once readers may see it.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - An *atomic group* is a run of entries that commit together, one for each branch.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -137,6 +145,7 @@ impl Tail {
         let end = self.write_with_headers(start, entries)?;
 
         // Visible entries are never truncated, so none may follow an entry that still can be.
+        // `full` is the newest version that was written with `Durability::Full`.
         let published = durability != Durability::Full && self.head.full() <= self.head.durable();
         if published {
             self.head.publish(end.version);
@@ -195,6 +204,8 @@ impl Tail {
         }
     }
 
+    /// Writes entries from `start` on, in a new segment if necessary, and returns the new end. A
+    /// *prepared* entry already has its body in a temporary segment of its own.
     fn write_entries(
         &self,
         start: LogEnd,
@@ -247,6 +258,7 @@ impl Tail {
                 }
                 None => segment.write(bytes, offset),
             };
+            // Both are `None` if the store is not encrypted.
             let context = segment.context_at(end.position);
             let nonce = self.files.nonce_for(&header)?;
             let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
@@ -272,6 +284,7 @@ impl Tail {
     ) -> Result<LogEnd, LogError> {
         let Prepared { segment, nonce } = prepared;
         let context = segment.context_at(header.version, header.time_ms, segment::HEADER);
+        // The *head* is the entry's header and page list, for which the body has left a gap.
         let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
         segment.write(&head, segment::HEADER)?;
         segment.finish(self.files.id(), header.version, header.time_ms)?;
@@ -329,7 +342,9 @@ impl Tail {
         let segment = self.syncer.active_segment()?;
         let position = end_of(&segment, keep)?;
         tracing::warn!(store = %self.files.path().display(), after = %keep, "discarding entries after a failed fsync");
+        // If this process dies from here on, the next writer completes the removal.
         self.head.begin_append();
+        // `cut` moves the end in `HEAD`, and counts a truncation.
         self.head.cut(LogEnd {
             version: keep,
             segment: end.segment,
@@ -370,6 +385,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// Extends the file with zeroes if the next entry does not fit. The amount grows with the segment,
 /// because any excess is wasted when a checkpoint closes it.
 fn preallocate(segment: &Segment, position: u64, length: u64) -> Result<(), LogError> {
+    // The cached length saves a system call in the common case.
     if segment.reaches(position + length) {
         return Ok(());
     }
@@ -377,6 +393,7 @@ fn preallocate(segment: &Segment, position: u64, length: u64) -> Result<(), LogE
     if position + length <= file_length {
         return Ok(());
     }
+    // Add between 64 and 256 KiB, or a sixteenth of a large segment, and at least the entry.
     let extension = position
         .clamp(64 << 10, 256 << 10)
         .max(position / 16)

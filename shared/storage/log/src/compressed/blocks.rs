@@ -1,4 +1,7 @@
 //! Stores a stream of bytes as Zstandard blocks that can be read independently.
+//!
+//! The stream is the content of a compressed log segment. Every block but the last holds
+//! `BLOCK_BYTES` of it.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -63,6 +66,7 @@ impl<'a, E> BlockWriter<'a, E> {
 
     /// Appends bytes to the stream, and writes each block that they fill.
     pub(crate) fn push(&mut self, mut bytes: &[u8]) -> Result<(), E> {
+        // `split_off` takes the bytes that fill the block, or returns `None` if there are too few.
         while let Some(fitting) = bytes.split_off(..BLOCK_BYTES as usize - self.buffer.len()) {
             self.buffer.extend_from_slice(fitting);
             self.flush()?;
@@ -78,6 +82,7 @@ impl<'a, E> BlockWriter<'a, E> {
             .compress(&mut stored, &self.buffer, LEVEL)
             .expect("the output buffer has the maximum size");
         if let Some(BlockCipher { cipher, context }) = &self.cipher {
+            // The file has a key of its own, so the block's number is a unique nonce.
             let tag = cipher.encrypt(
                 counter_nonce(self.blocks.len() as u64),
                 context,
@@ -188,6 +193,7 @@ impl BlockReader {
         self.map.release();
     }
 
+    /// Returns block `n` from the cache, or decompresses and caches it.
     fn block(&self, n: usize) -> Result<Arc<Vec<u8>>, Defect> {
         if let Some(cached) = &mut *self.cache.blocks.lock()
             && let Some(block) = cached.get(&(self.id, n))
@@ -204,6 +210,7 @@ impl BlockReader {
         Ok(block)
     }
 
+    /// Verifies, decrypts and decompresses block `n`.
     fn decompress(&self, n: usize) -> Result<Vec<u8>, Defect> {
         let StoredBlock {
             offset,
@@ -229,6 +236,7 @@ impl BlockReader {
             None => None,
         };
 
+        // Only the last block is shorter than `BLOCK_BYTES`.
         let expected = (self.content_bytes - n as u64 * BLOCK_BYTES).min(BLOCK_BYTES) as usize;
         let mut block = Vec::with_capacity(expected);
         match zstd_safe::decompress(&mut block, decrypted.as_deref().unwrap_or(stored)) {

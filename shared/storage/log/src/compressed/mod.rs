@@ -8,6 +8,9 @@
 //! The content has no padding, checksums or authentication tags of single items, because each block
 //! has its own. All of them can be computed again, so a compressed segment keeps the offsets of its
 //! entries and can reproduce the original file byte for byte.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note.
 
 pub(crate) mod blocks;
 pub(crate) mod directory;
@@ -64,6 +67,8 @@ impl CompressedEntries {
         &self.blocks
     }
 
+    /// Returns the positions of the entries. The first call decompresses their heads, and an error
+    /// is cached too.
     pub(crate) fn directory(&self) -> Result<&Directory, Defect> {
         let read = || {
             let heads = self.blocks.read(0, self.footer.head_bytes)?;

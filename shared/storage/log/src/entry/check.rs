@@ -1,4 +1,7 @@
 //! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{Checksum, LittleEndian, checksum};
 
@@ -57,6 +60,8 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     let mut frame = Vec::new();
     for item in head[header.size()..].chunks_exact(ITEM) {
         let stored = Stored::from_item(item);
+        // The frames of an entry of an unknown, skippable kind may have any form, so only their
+        // checksums are verified.
         match stored.check(header.page_size) {
             Err(newer @ Defect::Newer(..)) if header.kind.is_some() => {
                 return Ok(Checked::Newer(newer));

@@ -1,4 +1,7 @@
 //! Frames, each of which stores one page of an entry.
+//!
+//! The *frame list* follows an entry's header, and has the page number and the `Stored` of each
+//! frame.
 
 use maniac_base::{LittleEndian, PageNo, strip_checksum};
 use maniac_crypto::TAG;
@@ -87,6 +90,7 @@ impl Stored {
         } else if form == Form::EncryptedImage as u8 {
             self.bytes() == page_size + TAG as u32
         } else if form == Form::EncryptedDifference as u8 {
+            // A length below that of the tag wraps around, and so fails the test.
             (1..=page_size).contains(&self.bytes().wrapping_sub(TAG as u32))
         } else {
             return Err(Defect::Newer("a page of form", form));
@@ -98,7 +102,7 @@ impl Stored {
         }
     }
 
-    /// Decodes an item of the frame list.
+    /// Decodes an item of the frame list, in which this value follows the page number.
     pub(super) fn from_item(item: &[u8]) -> Stored {
         Stored(item.u32_at(4))
     }

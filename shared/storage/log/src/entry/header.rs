@@ -1,4 +1,10 @@
 //! The fixed part of an entry.
+//!
+//! A *form* says how a page or a part is stored, for example encrypted.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note. An *atomic group* is a run of
+//! entries that commit together, one for each branch.
 
 use maniac_base::{BranchId, LittleEndian, PageNo, Term, Version, with_checksum};
 use maniac_crypto::{NONCE, Nonce, TAG};
@@ -199,6 +205,7 @@ impl Header {
         };
         let mut head = Vec::with_capacity(capacity as usize);
         head.extend_from_slice(&self.encode());
+        // An encrypted header is longer. `finish_head` fills in its nonce and tag.
         head.resize(self.size(), 0);
         for (page, stored) in frames {
             head.extend_from_slice(&page.0.to_le_bytes());
@@ -320,6 +327,8 @@ impl Header {
             return Err(Defect::Corrupt("an entry lacks a required flag"));
         }
         let header = Header {
+            // An unknown kind is `None` here. `check_understood` refuses it if it must not be
+            // skipped.
             kind: EntryKind::from_byte(bytes[at::KIND]).unwrap_or(None),
             encrypted: flags & ENCRYPTED != 0,
             length: bytes.u64_at(at::LENGTH),
@@ -345,6 +354,7 @@ impl Header {
         // below.
         let is_page_size_valid =
             header.page_size.is_power_of_two() && (512..=65536).contains(&header.page_size);
+        // An entry without pages may have the page size 0.
         if !is_page_size_valid && header.frames > 0 {
             return Err(Defect::Corrupt(
                 "an entry's page size is not a power of two from 512 to 65536",
@@ -364,6 +374,7 @@ impl Header {
     pub(super) fn check_understood(&self, bytes: &[u8]) -> Result<(), Defect> {
         match EntryKind::from_byte(bytes[at::KIND]) {
             Err(kind) => return Err(Defect::Newer("an entry of kind", kind)),
+            // An entry of an unknown kind that may be skipped is not examined further.
             Ok(None) => return Ok(()),
             Ok(Some(_)) => (),
         }
@@ -372,6 +383,7 @@ impl Header {
             return Err(Defect::Newer("an entry with flags", unknown_flags));
         }
         let [schema, changeset, note] = self.part_forms();
+        // The bytes after the three forms are reserved.
         let expected = [schema, changeset, note, 0, 0, 0, 0, 0];
         for (&form, expected) in bytes[at::PART_FORMS..HEADER].iter().zip(expected) {
             if form != expected {

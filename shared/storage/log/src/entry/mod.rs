@@ -9,6 +9,10 @@
 //! The head checksum covers the header and the frame list, so a store can be indexed without
 //! reading pages. The body checksum covers the frames' checksums and the rest of the body. Integers
 //! are little-endian. The header of an encrypted entry has 128 bytes.
+//!
+//! The first line is the *head*, and its list of pages is the *frame list*. The rest is the *body*:
+//! the *frames*, which hold the pages, and the three *parts*. In a compressed segment, the body is
+//! *detached* from the head.
 
 mod check;
 mod frame;
@@ -150,6 +154,8 @@ impl<'a> EntryRef<'a> {
         let header = &self.header;
         let mut total = 0;
         for frame in self.frames() {
+            // The frames of an unknown, skippable kind may have forms that this build does not
+            // know.
             if header.kind.is_some() {
                 frame.stored.check(header.page_size)?;
                 if frame.stored.is_encrypted() != header.encrypted {
@@ -194,6 +200,7 @@ impl<'a> EntryRef<'a> {
             return Ok(());
         }
         let mut sum = Checksum::default();
+        // Only each frame's own checksum is added, so the pages are not read.
         for frame in self.frames() {
             let end = (frame.offset + frame.bytes()) as usize;
             sum.with(&self.bytes[end - CHECKSUM..end]);
@@ -316,8 +323,10 @@ impl<'a> EntryRef<'a> {
         self.part(Part::Changeset)
     }
 
-    /// Returns [`TransactionNote::checkpoint`], if the entry is an intact bulk transaction.
+    /// Returns the version of the checkpoint that holds this entry's pages, if it is an intact bulk
+    /// transaction: one that was too large to go through the log.
     pub fn bulk_checkpoint(&self) -> Option<maniac_base::Version> {
+        // Such an entry takes all its pages from elsewhere, and has none of its own.
         if !self.header.fast_forward || self.header.frames != 0 {
             return None;
         }
@@ -334,6 +343,7 @@ impl<'a> EntryRef<'a> {
         self.part(Part::Note)
     }
 
+    /// Returns one part, decrypted if necessary.
     fn part(&self, part: Part) -> Result<Cow<'a, [u8]>, Defect> {
         if let Body::Detached(bodies, number) = self.body {
             let lengths = self.header.plain_part_lengths();
@@ -351,6 +361,7 @@ impl<'a> EntryRef<'a> {
                     .map(Cow::Owned)
                     .map_err(|_| Defect::Corrupt("a part of an entry has been altered"))
             }
+            // An empty part is stored without encryption.
             _ => Ok(Cow::Borrowed(stored)),
         }
     }

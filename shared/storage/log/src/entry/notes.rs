@@ -1,4 +1,7 @@
 //! Encodes notes: the metadata that is specific to each kind of entry.
+//!
+//! A *resync* brings a store up to date with the plain file that it records, after commits to that
+//! file were missed. A *bulk transaction* has its pages in a checkpoint instead of the log.
 
 use maniac_base::{BranchId, Version};
 
@@ -67,6 +70,7 @@ impl TransactionNote {
         // The other fields have no tags. Their sizes make the length of each combination unique:
         // 1 for a resync, 8 for a checkpoint, 12 for a merge and 16 for an identity.
         let (merged, identity) = match note.len() {
+            // The note is empty, or has only a merge.
             0 | 12 => (note, None),
             1 if note == [RESYNC] => {
                 return Some(TransactionNote {
@@ -74,6 +78,7 @@ impl TransactionNote {
                     ..TransactionNote::default()
                 });
             }
+            // A checkpoint comes last, alone or after a resync or a merge.
             8 | 9 | 20 => {
                 let (rest, version) = note.split_last_chunk()?;
                 let checkpoint = Some(Version(u64::from_le_bytes(*version)));
@@ -82,6 +87,7 @@ impl TransactionNote {
                     ..TransactionNote::decode(rest)?
                 });
             }
+            // An identity comes last, alone or after a merge.
             16 | 28 => {
                 let (merged, identity) = note.split_last_chunk()?;
                 (merged, Some(u128::from_le_bytes(*identity)))

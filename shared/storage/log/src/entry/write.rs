@@ -1,4 +1,7 @@
 //! Writes the body of an entry.
+//!
+//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
+//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{Checksum, checksum};
 
@@ -35,6 +38,7 @@ impl<'a, E> BodyWriter<'a, E> {
 
     /// Adds a frame, whose stored bytes `put` appends.
     pub(crate) fn page(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), E> {
+        // Add the previous frame's checksum to the body checksum, before the buffer may be flushed.
         if self.last < self.buffer.len() {
             self.sum.with(&self.buffer[self.last..]);
         }
@@ -45,6 +49,7 @@ impl<'a, E> BodyWriter<'a, E> {
 
         let start = self.buffer.len();
         put(&mut self.buffer);
+        // Pad the page to a multiple of eight bytes. Its checksum follows at `last`.
         self.last = start + (self.buffer.len() - start).next_multiple_of(CHECKSUM);
         self.buffer.resize(self.last, 0);
         let sum = checksum(&self.buffer[start..]);
@@ -64,6 +69,7 @@ impl<'a, E> BodyWriter<'a, E> {
             .zip(parts)
         {
             match cipher {
+                // An empty part is stored without an authentication tag.
                 Some(cipher) if !bytes.is_empty() => {
                     let (offset, _) = header.part(part);
                     cipher.append(&mut self.buffer, Piece::Part(part as usize), offset, bytes);

@@ -1,4 +1,14 @@
 //! An open log: its state, appending, and purging.
+//!
+//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
+//!   once readers may see it.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - *Purging* removes the oldest segments.
+//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+//!   leader. Their versions are reused, so the count of truncations identifies which entry is
+//!   meant.
+//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
+//!   the user's *master key*.
 
 mod open;
 pub(crate) mod reader;
@@ -186,6 +196,8 @@ impl Log {
 
     /// Returns the newest version that readers may see. This normally costs one atomic load.
     pub fn visible(&self) -> Version {
+        // A read-only log may have a private copy of `HEAD`. Switch to the shared file once a
+        // writer has created it, so that new commits appear.
         if !self.is_writable()
             && let Err(error) = self
                 .head
@@ -264,6 +276,8 @@ impl Log {
             return Ok(None);
         }
         let segment = self.files.begin_segment()?;
+        // Only the layout matters here. The version, the time and the durable version are assigned
+        // when the entry is appended.
         let header = draft.header(Version(0), 0, Version(0), false, segment.cipher().is_some());
         let start = segment::HEADER + header.frames_start();
         let nonce = self.files.nonce_for(&header)?;
@@ -271,6 +285,7 @@ impl Log {
             .cipher()
             .zip(nonce)
             .map(|(cipher, nonce)| EntryCipher { cipher, nonce });
+        // Leave a gap for the head, which is written at the append.
         draft.write_body(header, cipher, Vec::new(), start, &|bytes, offset| {
             segment.write(bytes, offset)
         })?;
@@ -290,6 +305,7 @@ impl Log {
         durability: Durability,
         propose: impl FnOnce() -> Result<Proposal<'a>, E>,
     ) -> Result<AppendedRange, E> {
+        // The busy handler returns false, so the wait for the lock is not extended.
         self.append_with_busy_handler(durability, &|| false, propose)
     }
 
@@ -310,6 +326,7 @@ impl Log {
                 }
                 .into());
             }
+            // Clean up after an interrupted append or a failed fsync of any process.
             tail.repair()?;
             Ok(tail.append(durability, propose()?)?)
         })
@@ -321,6 +338,7 @@ impl Log {
     /// `Io` or `Lost` if an fsync failed, in which case the entries are discarded. `Io` if the
     /// background flush cannot be started, in which case they may be visible.
     pub fn publish(&self, durability: Durability, written: &AppendedRange) -> Result<(), LogError> {
+        // `Normal` promises an fsync within a second, which a background thread runs.
         if durability == Durability::Normal {
             self.syncer.sync_soon()?;
         }
@@ -431,6 +449,7 @@ impl Log {
             // Freeing a file's blocks is slow and happens on close, so close it outside the lock.
             let open = self.appender.with_lock(|_| self.unlink_some(version))?;
             removed += open.len();
+            // A batch that is not full was the last.
             if open.len() < PURGE_BATCH {
                 self.files.sync_directory()?;
                 return Ok(removed);
@@ -440,6 +459,7 @@ impl Log {
 
     /// Unlinks one batch of segments, and returns them open. The caller holds the append lock.
     fn unlink_some(&self, version: Version) -> Result<Vec<Box<dyn File>>, LogError> {
+        // Never remove an entry that is not yet both visible and durable.
         let mut keep_from = version.min(self.head.visible().min(self.head.durable()).next());
         // Keep the entries that Raft has not purged: a follower may still need them.
         if let Some(state) = self.files.replica_state()? {
@@ -485,6 +505,7 @@ impl Log {
             let ended = tail
                 .close_segment(&segment, end)
                 .and_then(|()| self.files.create_segment(first, self.disk().now_ms()));
+            // Close the cached handle of the old segment, which may be purged soon.
             self.syncer.release_segment();
             tail.finish_append(ended.map(|_| LogEnd {
                 version: end.version,
@@ -497,6 +518,7 @@ impl Log {
 
 impl Drop for Log {
     fn drop(&mut self) {
+        // A forked child must leave its parent's log alone.
         if self.is_writable() && self.check_process().is_ok() {
             self.syncer.flush();
         }

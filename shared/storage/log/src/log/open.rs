@@ -1,4 +1,11 @@
 //! Opens a log and assembles its parts.
+//!
+//! - `HEAD` is the mapped file in which all processes share the end of the log.
+//! - A *segment* is one file of the log. It is named after the version of its first entry.
+//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
+//!   so that a replaced file is detected.
+//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
+//!   the user's *master key*.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,6 +57,8 @@ impl Log {
         Log::open_as(disk, path, key, Open::Read)
     }
 
+    /// Checks the key, takes the locks of an open log, and opens it. With `Open::Write`, it falls
+    /// back to reading if the directory is not writable.
     fn open_as(
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -73,6 +82,7 @@ impl Log {
         let claims = Claims::open(&*disk, &segment::log_dir(&path))?;
         if let Some(lock) = &lock {
             claims.claim(SharedFile::Lock, lock.inode()?)?;
+            // This lock shows other builds that the store is open for writing.
             lock.share(LockName::Open)?;
         }
         let keys = match key {
@@ -90,6 +100,7 @@ impl Log {
     /// Fails like [`Log::open`].
     pub fn open_backup(&self, path: &Path) -> Result<Log, LogError> {
         let claims = Claims::open(&**self.disk(), &segment::log_dir(path))?;
+        // Without a lock file, the backup is opened read-only.
         Log::open_with_keys(
             self.disk().clone(),
             path.to_owned(),
@@ -109,10 +120,12 @@ impl Log {
     ) -> Result<Log, LogError> {
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);
         let open = |first| Segment::open(&*disk, &path, first, false, data_keys);
+        // The oldest segment supplies the store's id and its creation time.
         let first = segment::open_first(&*disk, &path, open)?.ok_or_else(|| empty(&path))?;
         if let Some(keys) = data_keys
             && keys.store() != first.store.0
         {
+            // The store's id is at byte 8 of `KEY`.
             return Err(LogError::corrupt(
                 &path.join("KEY"),
                 8,
@@ -121,6 +134,8 @@ impl Log {
         }
 
         let head = open_head(&disk, &path, first.store, lock.as_ref(), &claims, data_keys)?;
+        // The file `JOINING` marks a new store that waits for its cluster. `FENCED` marks one that
+        // is in the place of a node but has other data. Neither may take standalone commits.
         let is_joining = || head.written() == Version(0) && disk.stat(&joining_path(&path)).is_ok();
         let is_fenced = || disk.stat(&fenced_path(&path)).is_ok();
         // A process may have been killed between writing `RAFT` and updating `HEAD`, so complete
@@ -175,6 +190,7 @@ impl Log {
         let path = self.path();
         // Prevent other processes from creating a log while there is none.
         let lock = lock_recovery(&**disk, path)?;
+        // Another process has replaced the log already.
         if !self.is_in_place() {
             return Ok(true);
         }
@@ -223,6 +239,7 @@ impl Log {
     /// `Io` if the operating system reports an error.
     pub fn finish_backup(&self, copy: &Path, end: LogEnd) -> Result<(), LogError> {
         key::copy(&**self.disk(), self.path(), copy)?;
+        // A backup is a standalone store, so all its entries count as committed (`None`).
         Head::create(self.disk(), copy, self.id(), end, None)?.sync(copy)?;
         segment::sync_dir(&**self.disk(), &segment::log_dir(copy))?;
         segment::sync_dir(&**self.disk(), copy)

@@ -1,4 +1,7 @@
 //! Reads entries sequentially.
+//!
+//! A *segment* is one file of the log. It is named after the version of its first entry. *Purging*
+//! removes the oldest segments.
 
 use std::sync::Arc;
 
@@ -71,6 +74,7 @@ impl LogReader {
         let segment = self.segment(cursor.segment);
         let next = last.next();
         // Segments are named after their first version.
+        // The cursor is at the end of a closed segment, so continue in the next one.
         if segment.first != active && cursor.offset >= segment.full_length(truncations)? {
             // After `reset_after`, an empty segment can briefly remain before the gap.
             let purged = || LogError::Purged {
@@ -82,6 +86,7 @@ impl LogReader {
             }
             let opened = match log.files.shared_segment(next) {
                 Ok(opened) => opened,
+                // If the file exists, the failure has another cause than purging.
                 Err(error) if segment::exists(&**log.disk(), log.path(), next) => {
                     return Err(error);
                 }
@@ -89,6 +94,7 @@ impl LogReader {
             };
             // Release the finished segment, whose scanned pages would otherwise stay resident.
             segment.release();
+            // Another cursor of this reader may have reached the segment before.
             let existing = self
                 .segments
                 .iter()

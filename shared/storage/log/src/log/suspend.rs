@@ -3,6 +3,10 @@
 //! To other processes, a suspended log looks closed: it is synced, and has no claims. Its files may
 //! therefore be deleted, replaced or overwritten, and nothing reads their mappings until `resume`
 //! has validated them.
+//!
+//! `HEAD` is the mapped file in which all processes share the end of the log. A *claim* is a shared
+//! lock by which an open log announces the inode of its `LOCK` or `HEAD`, so that a replaced file
+//! is detected.
 
 use std::sync::Arc;
 
@@ -42,6 +46,7 @@ impl SuspendedLog {
             (SharedFile::Lock, lock_inode),
             (SharedFile::Head, log.head.inode()),
         ];
+        // The path now leads to another directory than the one that is open.
         if log
             .directory
             .stat()
@@ -76,6 +81,7 @@ impl SuspendedLog {
         let log = &self.log;
         log.appender
             .with_lock_file(|lock| lock.share(LockName::Open))?;
+        // Fail if the caller's key does not suit the store.
         key::open(&**log.disk(), log.path(), key)?;
         // Claim the files before checking them, so that no other opener replaces them in between.
         for (file, inode) in self.inodes {
@@ -85,6 +91,9 @@ impl SuspendedLog {
         let [(_, lock_inode), (_, head_inode)] = self.inodes;
         let lock = stat(log, &log.path().join("LOCK"))?;
         let head = stat(log, &log.path().join("HEAD"))?;
+        // The segments, `LOCK` and `HEAD` must be the same files as before. `HEAD` must also have
+        // its full length, still describe this store, and not have gone back. A store that has
+        // joined a cluster is opened from the start.
         let is_valid = stat(log, &log_dir(log.path()))? == self.directory
             && lock.identity.1 == lock_inode
             && head.identity.1 == head_inode
