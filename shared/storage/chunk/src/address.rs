@@ -1,4 +1,7 @@
 //! Addresses of items in packs.
+//!
+//! A pack is a numbered, immutable file of a checkpoint. Its *items* are pages, and the nodes and
+//! chunks of the trees that lead to them.
 
 /// The location of an item: a pack number and a byte offset that is a multiple of 8.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,6 +25,7 @@ impl PackAddress {
             offset.is_multiple_of(8) && offset / 8 < 1 << OFFSET_BITS,
             "offset {offset} in a pack"
         );
+        // The pack number has the upper 24 bits, and the offset in units of 8 bytes the lower 40.
         PackAddress((u64::from(pack) << OFFSET_BITS) | (offset / 8))
     }
 

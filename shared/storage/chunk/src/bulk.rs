@@ -1,4 +1,11 @@
 //! Writes pages to new packs as they arrive, before they belong to a tree.
+//!
+//! A transaction that is too large for memory uses this. A *slot* says where and how one page is
+//! stored, and a chunk's *record* is its list of slots in a pack.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -62,6 +69,8 @@ impl WrittenChunk {
         (self.pages >> index) & 1 == 1
     }
 
+    /// Returns the slot of a page, from memory or else from the record. Returns `None` if the page
+    /// is not in the set.
     fn slot(&self, items: &impl Items, index: u8) -> Result<Option<Slot>, ChunkError> {
         if !self.contains(index.into()) {
             return Ok(None);
@@ -135,6 +144,7 @@ impl BulkPages {
         Ok(pages)
     }
 
+    /// Starts the next pack. `dictionary` is the number of the dictionary's pack, or 0.
     fn begin_pack(&mut self, dictionary: u32) -> Result<(), ChunkError> {
         self.writer = Some(Writer::begin(
             &self.packs,
@@ -160,6 +170,8 @@ impl BulkPages {
         Ok(())
     }
 
+    /// Returns the error for a set that has no writer, because it is finished or a write has
+    /// failed.
     fn lost(&self) -> ChunkError {
         ChunkError::io(self.packs.directory(), "use the pages in")(std::io::Error::other(
             "an earlier write has failed",
@@ -172,6 +184,8 @@ impl BulkPages {
     /// `Io` if a file cannot be written, or the set is finished. If pages were lost, later calls
     /// fail too.
     pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ChunkError> {
+        // Without compression there is nothing to batch. Without a writer, `append` reports the
+        // error.
         if self.compression.method == Method::None || self.writer.is_none() {
             return self.append(no, page, None);
         }
@@ -188,6 +202,7 @@ impl BulkPages {
         for compressed in encode_all(&mut self.encoders, &pages) {
             let (no, page) = self.batch.pop_first().expect("a result for each page");
             if let Err(error) = self.append(no, &page, compressed.as_deref()) {
+                // The page may already be recorded in its chunk, and must be in only one place.
                 self.remove(no);
                 self.batch.insert(no, page);
                 return Err(error);
@@ -196,6 +211,7 @@ impl BulkPages {
         Ok(())
     }
 
+    /// Appends a page to the current pack, in its `compressed` form if it has one.
     fn append(
         &mut self,
         no: PageNo,
@@ -235,6 +251,7 @@ impl BulkPages {
         if written.pages == u64::MAX {
             // The chunk is complete, so write its record and free its slots in memory.
             let slots = written.write_over(writer, [None; CHUNK as usize])?;
+            // The null address makes it a full chunk instead of a delta against another.
             written.record = writer.append_chunk(&slots, PackAddress::NULL)?;
             written.slots = Vec::new();
         }
@@ -292,6 +309,7 @@ impl BulkPages {
     /// Removes the pages after number `pages`.
     pub fn truncate(&mut self, pages: u32) {
         self.batch.retain(|no, _| no.0 <= pages);
+        // Drop the chunks that lie wholly after the end, and then the rest of the last one.
         self.chunks.split_off(&pages.div_ceil(CHUNK));
         if let Some(written) = self.chunks.get_mut(&(pages / CHUNK)) {
             written.retain((1 << (pages % CHUNK)) - 1);
@@ -337,6 +355,7 @@ impl BulkPages {
     ) -> Result<Root, ChunkError> {
         let mut chunks = BTreeMap::new();
         for (&no, written) in self.chunks.iter().filter(|(_, written)| written.pages != 0) {
+            // A record that has all 64 pages, with no later change, is the new chunk as it is.
             let address = if written.pages == u64::MAX && written.slots.is_empty() {
                 written.record
             } else {

@@ -1,4 +1,7 @@
 //! Direct-mapped caches of nodes and chunks, so that a page read does not verify its tree again.
+//!
+//! Nodes and chunks are the inner levels and the leaves of a checkpoint's page tree. A pack is
+//! *subject to eviction* if it is read from a bucket through a cache of limited size.
 
 use std::sync::Arc;
 use std::sync::OnceLock;

@@ -1,4 +1,11 @@
 //! Integrity checks of packs.
+//!
+//! A chunk may be a delta against another, its *base*. A *slot* is a chunk's record of one page.
+//! Each pack ends with an index of its chunks by *name*, which is a hash of their pages' checksums.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use std::ops::RangeInclusive;
 
@@ -61,6 +68,7 @@ impl Packs {
         if address.is_null() || !seen.insert(address) {
             return;
         }
+        // The number of chunks that a subtree of this level covers.
         let chunks = u64::from(FANOUT).pow(u32::from(level));
         let pages_before = first_chunk * u64::from(CHUNK);
         // A reported range ends with the database, but has at least one page.
@@ -89,6 +97,7 @@ impl Packs {
         }
 
         // The subtree is a chunk.
+        // Reading the slots below verifies the base too.
         if let Ok((Some(base), _)) = self.base(address) {
             seen.insert(base);
         }
@@ -130,6 +139,7 @@ impl Packs {
             root.walk(self, &mut |visit| match visit {
                 _ if !matches!(outcome, Ok(true)) => false,
                 Visit::Node { address, .. } | Visit::Chunk { address, .. } => {
+                    // Do not descend into an older pack: its items cannot refer to the new ones.
                     let is_new = new.contains(&address.pack()) && seen.insert(address);
                     if is_new && seen.len().is_multiple_of(CHUNKS_PER_RELEASE) {
                         self.release();
@@ -138,6 +148,8 @@ impl Packs {
                     is_new
                 }
                 Visit::Page(slot) if new.contains(&slot.address.pack()) => {
+                    // A pack that is read from a bucket may lose cached bytes during a read, so
+                    // retry then.
                     outcome = self.retry_if_evicted(|| self.slot_page(&slot).map(|_| true));
                     true
                 }
@@ -192,9 +204,11 @@ impl Packs {
                 pack.release();
             }
             // Check the bounds first: `PackAddress::new` panics on a huge offset.
+            // Every chunk has at least eight bytes.
             pack.bytes(offset, 8)?;
             let address = PackAddress::new(number, offset / 8 * 8);
             let chunk = self.item(address, Kind::Chunk)?;
+            // An encrypted pack stores a keyed hash of each name.
             if stored_name(Chunk::new(&chunk).name(), pack.key()) != name {
                 return Err(self.corrupt(
                     address,

@@ -2,6 +2,8 @@
 //!
 //! A full chunk lists all of its pages. A delta chunk lists only those that differ from its base,
 //! which is always a full chunk.
+//!
+//! A *slot* is a chunk's record of one page: where it is stored in a pack, and how.
 
 use maniac_base::{LittleEndian, checksum, strip_checksum, with_checksum};
 
@@ -156,8 +158,10 @@ impl<'a> Chunk<'a> {
         Chunk(bytes)
     }
 
+    /// Verifies the checksum, the header of a delta, and every listed slot.
     pub(crate) fn check(&self, page_size: usize) -> Result<(), &'static str> {
         strip_checksum(self.0).ok_or("a chunk does not match its checksum")?;
+        // Pack numbers start at 1, and the bitmap must have one bit for each listed slot.
         if self.base().is_some_and(|base| {
             base.pack() == 0 || self.0.u64_at(partial::LISTED).count_ones() != self.count()
         }) {

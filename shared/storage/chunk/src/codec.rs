@@ -72,6 +72,7 @@ impl Encoder {
     pub(crate) fn encode<'a>(&'a mut self, page: &'a [u8]) -> (Form, &'a [u8]) {
         let max_bytes = page.len() - page.len() / 16;
         let (form, length) = match (&mut self.zstd, self.compression.method) {
+            // Only an encoder for Zstandard has a context.
             (Some(context), _) => {
                 self.out.resize(max_bytes, 0);
                 // This fails if the output would exceed `max_bytes`.
@@ -86,6 +87,7 @@ impl Encoder {
                     // equally fast.
                     level => {
                         let mode = CompressionMode::HIGHCOMPRESSION(level.into());
+                        // `false` omits the length prefix, because the page size is known.
                         lz4::block::compress_to_buffer(page, Some(mode), false, &mut self.out).ok()
                     }
                 };
@@ -145,6 +147,7 @@ pub(crate) fn encode_all(encoders: &mut [Encoder], pages: &[&[u8]]) -> Vec<Optio
     };
     let (local_encoder, others) = encoders.split_first_mut().expect("an encoder");
     thread::scope(|scope| {
+        // Start no more threads than there are full tasks.
         for encoder in others.iter_mut().take(pages.len() / PAGES_PER_TASK) {
             // If a thread cannot start, the others do its work.
             let _ = thread::Builder::new()

@@ -51,6 +51,8 @@ impl Compression {
     pub fn new(method: Method) -> Compression {
         Compression {
             method,
+            // The level means nothing without a method. 3 is the default of both LZ4 and Zstandard
+            // here.
             level: if method == Method::None { 1 } else { 3 },
         }
     }

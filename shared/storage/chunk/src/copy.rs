@@ -1,4 +1,11 @@
 //! Compaction: copies live items out of obsolete packs.
+//!
+//! A chunk may be a *delta* against another, its *base*. A *slot* is a chunk's record of one page.
+//! The writer remembers each copy, so that items which trees share stay shared.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use crate::address::PackAddress;
 use crate::chunk::Slot;
@@ -38,6 +45,7 @@ impl Writer {
         if let Some(copied) = self.copied.get(&address) {
             return Ok(*copied);
         }
+        // Level 0 is a chunk.
         let copied = if level == 0 {
             self.copied_chunk(address, is_obsolete)?
         } else {
@@ -57,6 +65,8 @@ impl Writer {
         Ok(copied)
     }
 
+    /// Returns the address of an equal chunk that uses no obsolete pack for itself, its base or its
+    /// pages.
     fn copied_chunk(
         &mut self,
         address: PackAddress,
@@ -74,6 +84,7 @@ impl Writer {
         if slots == old && base_stays && !is_obsolete(address.pack()) {
             return Ok(address);
         }
+        // A full chunk stays one: the null address names no base.
         let Some(base) = base else {
             return self.append_chunk(&slots, PackAddress::NULL);
         };
@@ -92,6 +103,7 @@ impl Writer {
         Ok(copied)
     }
 
+    /// Copies a page into the new pack once, and returns its new slot.
     fn copied_page(&mut self, slot: &Slot) -> Result<Slot, ChunkError> {
         if let Some(copied) = self.copied_pages.get(&slot.address) {
             return Ok(*copied);

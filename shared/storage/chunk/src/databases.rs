@@ -1,4 +1,11 @@
 //! Reads pages by number, and measures the live bytes of packs.
+//!
+//! An item is *live* if one of the given trees refers to it. A chunk may be a delta against
+//! another, its *base*.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,6 +28,7 @@ impl Packs {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn page(&self, root: &Root, no: PageNo) -> Result<Option<Cow<'_, [u8]>>, ChunkError> {
+        // A pack that is read from a bucket may lose cached bytes during a read, so retry then.
         self.retry_if_evicted(|| match self.find(root, no)? {
             Some(slot) => self.slot_page(&slot).map(Some),
             None => Ok(None),
@@ -42,6 +50,7 @@ impl Packs {
         })
     }
 
+    /// Returns the location of a page, or `None` if it was never written. Page numbers start at 1.
     fn find(&self, root: &Root, no: PageNo) -> Result<Option<Slot>, ChunkError> {
         let chunk = root.chunk(self, (no.0 - 1) / CHUNK)?;
         if chunk.is_null() {
@@ -68,6 +77,8 @@ impl Packs {
             }
             is_new
         };
+        // The walk descends only where the callback returns true. Each chunk also occupies `NAME`
+        // bytes in its pack's index.
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, bytes } => count(address, u64::from(bytes), true),

@@ -35,6 +35,7 @@ impl Dictionary {
             return None;
         }
         let mut bytes = Vec::with_capacity(max_bytes);
+        // The trainer takes each page as one sample.
         let sizes = vec![page_size; samples.len() / page_size];
         zstd_safe::train_from_buffer(&mut bytes, &samples[..sizes.len() * page_size], &sizes)
             .ok()?;
@@ -67,10 +68,12 @@ impl Dictionary {
         Ok(Dictionary { decoder, item })
     }
 
+    /// Returns the stored form, with its header and checksum.
     pub(crate) fn item(&self) -> &[u8] {
         &self.item
     }
 
+    /// Returns the Zstandard dictionary itself.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.item[HEADER..self.item.len() - 8]
     }

@@ -17,8 +17,10 @@ const MAX_BYTES: u64 = 64 << 10;
 pub(crate) fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> Vec<u8> {
     let prefix = if has_prefix { PREFIX } else { 0 };
     let mut out = Vec::with_capacity(prefix + item.len() + TAG);
+    // Without a prefix, this slice is empty.
     out.extend_from_slice(&(item.len() as u64).to_le_bytes()[..prefix]);
     out.extend_from_slice(item);
+    // The length stays readable, and is authenticated as associated data.
     let (length, bytes) = out.split_at_mut(prefix);
     let tag = cipher.encrypt(counter_nonce(offset), length, bytes);
     out.extend_from_slice(&tag);

@@ -1,4 +1,12 @@
 //! Reads, decrypts and verifies the items of packs: nodes, chunks and pages.
+//!
+//! A *slot* is a chunk's record of one page. A *delta* chunk lists only the slots that differ from
+//! a full one, its *base*. Bytes can be *evicted* if their pack is read from a bucket through a
+//! cache.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -84,6 +92,7 @@ pub(crate) trait Items {
     fn read_item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
         let bytes = match self.cipher(address.pack())? {
             None => {
+                // The first eight bytes of an item determine its length.
                 let length = kind
                     .length(&self.stored(address, 8)?)
                     .map_err(|reason| self.corrupt(address, reason))?;
@@ -96,6 +105,7 @@ pub(crate) trait Items {
                 let length = encrypted::length(&self.stored(address, PREFIX)?)
                     .ok_or_else(|| self.corrupt(address, "there is no item here"))?;
                 let stored = self.stored(address, length)?;
+                // Nodes and chunks are stored with a length prefix (`true`).
                 let decrypted = encrypted::decrypt(cipher, address.offset(), &stored, true)
                     .map_err(|error| self.corrupt(address, &error.to_string()))?;
                 Bytes::Copied(decrypted.into())
@@ -160,6 +170,7 @@ pub(crate) trait Items {
             return self.stored(address, length);
         };
         let stored = self.stored(address, length + TAG)?;
+        // A page has no length prefix (`false`), because its slot has the length.
         encrypted::decrypt(cipher, address.offset(), &stored, false)
             .map(Cow::Owned)
             .map_err(|error| self.corrupt(address, &error.to_string()))
@@ -169,6 +180,7 @@ pub(crate) trait Items {
     fn read_page(&self, slot: &Slot, page: &mut [u8]) -> Result<(), ChunkError> {
         let address = slot.address;
         let cipher = self.cipher(address.pack())?;
+        // An uncompressed page is decrypted directly into the result. Its tag proves it intact.
         if slot.form == Form::Plain
             && let Some(cipher) = cipher
         {
@@ -177,6 +189,7 @@ pub(crate) trait Items {
                 .map_err(|error| self.corrupt(address, &error.to_string()));
         }
 
+        // The slot names the pack of the page's dictionary, or 0 for none.
         let dictionary = match slot.dictionary {
             0 => None,
             pack => Some(self.dictionary(pack)?),

@@ -1,4 +1,7 @@
 //! Encodes tree nodes, which hold the addresses of their children. See docs/format.md.
+//!
+//! A node of level 1 has chunks as its children, each of which lists 64 pages. A null address
+//! stands for a subtree without pages.
 
 use maniac_base::{strip_checksum, with_checksum};
 
@@ -28,6 +31,7 @@ pub(crate) fn encode(level: u8, children: &[PackAddress]) -> Vec<u8> {
         .map_or(0, |last| last + 1);
     let mut out = Vec::with_capacity(MAX_BYTES);
     out.extend_from_slice(&MAGIC);
+    // The zero is the reserved byte.
     out.extend_from_slice(&[level, 0]);
     out.extend_from_slice(&(count as u16).to_le_bytes());
     for address in children[..count].iter() {
@@ -45,6 +49,7 @@ pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
     if header[..4] != MAGIC || header[at::RESERVED] != 0 || count > FANOUT {
         return Err("there is no node here");
     }
+    // Each address has eight bytes, and so does the checksum.
     Ok(HEADER + 8 * count as usize + 8)
 }
 

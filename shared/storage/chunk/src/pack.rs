@@ -1,5 +1,12 @@
 //! A pack: a file of chunks, nodes and pages that is written once, and never changed. See
 //! docs/format.md.
+//!
+//! The file has a header, the items, the chunk index and a footer. The index lists each chunk by
+//! its *name*, a hash of its pages' checksums, so that a writer can find an equal chunk. A key's
+//! *mark* is its number, reduced to one nonzero byte.
+//!
+//! A *chunk* lists the addresses of 64 neighbouring pages. Chunks are the leaves of a database's
+//! tree, and *nodes* are its inner levels.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -98,6 +105,7 @@ impl Header {
 
     fn decode(path: &Path, bytes: &[u8]) -> Result<Header, ChunkError> {
         let corrupt = |reason| ChunkError::corrupt(path, 0, reason);
+        // This checks the magic, the format and the checksum.
         verify_file(bytes, MAGIC, FORMAT..=FORMAT, 0).map_err(|unreadable| match unreadable {
             Unreadable::Format(format) => ChunkError::Format {
                 path: path.to_owned(),
@@ -194,6 +202,7 @@ impl Pack {
                 "the file is too short for a pack",
             ));
         }
+        // The mapping is for random access, so the kernel reads nothing ahead.
         let map = file
             .map_for_lookups(length as usize)
             .map_err(ChunkError::io(&path, "map"))?;
@@ -246,6 +255,7 @@ impl Pack {
         let key = match keys.map(|keys| keys.marked(header.key)) {
             None => None,
             Some(Ok(key)) => Some(key),
+            // The store does not have this key, so the file does not belong to it.
             Some(Err(no_key @ NoKey::Unknown(_))) => {
                 return Err(ChunkError::corrupt(
                     &path,
@@ -253,6 +263,7 @@ impl Pack {
                     no_key.to_string(),
                 ));
             }
+            // Another process has rotated the key, and this one could not load the new one.
             Some(Err(NoKey::Changed(reason))) => {
                 return Err(ChunkError::NoDataKey { path, reason });
             }
@@ -294,6 +305,7 @@ impl Pack {
             return Ok(dictionary);
         }
         let corrupt = |reason: &str| ChunkError::corrupt(&self.path, HEADER, reason);
+        // The dictionary is the pack's only item, and follows the header.
         let item = match &self.cipher {
             None => {
                 let length =
@@ -304,6 +316,7 @@ impl Pack {
                 let length = encrypted::length(self.bytes(HEADER, PREFIX)?)
                     .ok_or_else(|| corrupt("there is no dictionary here"))?;
                 let stored = self.bytes(HEADER, length)?;
+                // A dictionary is stored with a length prefix (`true`).
                 encrypted::decrypt(cipher, HEADER, stored, true)
                     .map_err(|error| corrupt(&error.to_string()))?
             }

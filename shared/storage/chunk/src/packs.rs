@@ -1,4 +1,12 @@
 //! Sets of open packs.
+//!
+//! A pack that is read from a bucket is not *stable*: its cached bytes can be *evicted* at any
+//! time, so they must be copied before they are verified. A chunk's *name* is a hash of its pages'
+//! checksums.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -109,6 +117,7 @@ impl Packs {
         let mut both = self.with(self.numbers());
         for (number, pack) in &others.packs {
             let kept = both.packs.entry(*number).or_default();
+            // Take the other set's pack if ours is not open, or if that one has an older key.
             if kept.get().is_none() || (key(pack).is_some() && key(pack) < key(kept)) {
                 *kept = pack.clone();
             }
@@ -272,6 +281,7 @@ impl Items for Packs {
     }
 
     fn item(&self, address: PackAddress, kind: Kind) -> Result<Bytes<'_>, ChunkError> {
+        // An item of a plain, stable pack is verified once, and then read from the mapping.
         if self.keys.is_none() && self.verified.has(address) {
             let pack = self.pack(address.pack())?;
             let length = kind

@@ -2,6 +2,12 @@
 //!
 //! Live items keep their offsets, and dead items are omitted. The salt is kept, because manifests
 //! identify the pack by it. The remaining checkpoints can therefore use either file.
+//!
+//! An item is *live* if one of the store's trees refers to it. Nodes, chunks and dictionaries are
+//! encrypted with a length *prefix*, and pages without one.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *data key* encrypts
+//! the store's files. The file `KEY` holds the data keys, encrypted with the user's *master key*.
 
 use maniac_crypto::TAG;
 use maniac_disk::{File, discard_temporary};
@@ -49,6 +55,7 @@ impl Packs {
 
         let replace = || {
             let write_error = || ChunkError::io(&partial, "write");
+            // The header names the data key by its mark, a one-byte form of its number.
             let header = Header {
                 key: key.mark(),
                 ..*old.header()
@@ -72,12 +79,14 @@ impl Packs {
                 let item = encrypted::decrypt(old_cipher, offset, stored, has_prefix)
                     .map_err(|error| ChunkError::corrupt(&path, offset, error.to_string()))?;
                 if is_chunk {
+                    // The index has a keyed hash of each chunk's name, which changes with the key.
                     names.push((stored_name(Chunk::new(&item).name(), Some(&key)), offset));
                 }
                 let reencrypted = encrypted::encrypt(&cipher, offset, &item, has_prefix);
                 out.put(offset, &reencrypted).map_err(write_error())?;
             }
 
+            // The chunk index and the footer follow the last live item.
             let end = (out.start + out.bytes.len() as u64).next_multiple_of(8);
             out.put(end, &pack::footer(names)).map_err(write_error())?;
             out.flush().map_err(write_error())?;
@@ -113,6 +122,7 @@ impl Packs {
                 is_chunk,
             }
         };
+        // A dictionary is the only item of its pack, and is not a chunk (`false`).
         if pack.header().has_dictionary {
             let bytes = pack.dictionary()?.item().len() as u32;
             return Ok(vec![prefixed(HEADER, bytes, false)]);
@@ -121,6 +131,7 @@ impl Packs {
         let mut nodes = FxHashSet::default();
         let is_in_pack = |address: PackAddress| address.pack() == number;
         for root in roots {
+            // The walk descends where the callback returns true, so a shared node is visited once.
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, bytes } => {
                     let is_new = nodes.insert(address);
@@ -148,6 +159,7 @@ impl Packs {
                 }
             })?;
         }
+        // Trees share chunks and pages, so these were listed several times.
         needed.sort_unstable();
         needed.dedup();
         Ok(needed)

@@ -1,4 +1,11 @@
 //! Trees of chunks.
+//!
+//! A database is a tree of items in packs, the immutable files of checkpoints. A null address is a
+//! subtree without pages. A chunk may be a delta against another, its *base*, and a *slot* is its
+//! record of one page.
+//!
+//! A *chunk* lists the addresses of 64 neighbouring pages. Chunks are the leaves of a database's
+//! tree, and *nodes* are its inner levels.
 
 use maniac_base::PageNo;
 
@@ -68,6 +75,7 @@ impl Root {
     /// Returns the address of chunk number `no`, which may be null.
     pub(crate) fn chunk(&self, items: &impl Items, no: u32) -> Result<PackAddress, ChunkError> {
         let mut address = self.address;
+        // The chunk lies beyond what a tree of this height can hold.
         if u64::from(no) >= u64::from(FANOUT).pow(u32::from(self.levels)) {
             return Ok(PackAddress::NULL);
         }
@@ -100,6 +108,7 @@ impl Root {
     pub fn differing(&self, other: &Root, packs: &Packs) -> Result<Vec<PageNo>, ChunkError> {
         let mut chunks = Vec::new();
         let levels = self.levels.max(other.levels);
+        // Both trees start with chunk 0.
         differing(
             packs,
             levels,
@@ -146,6 +155,7 @@ fn walk(
     if address.is_null() {
         return Ok(());
     }
+    // Level 0 is a chunk.
     if level == 0 {
         return walk_chunk(packs, address, visit);
     }
@@ -162,6 +172,7 @@ fn walk(
     Ok(())
 }
 
+/// Visits a chunk and, if `visit` returns true for it, its base and its pages.
 fn walk_chunk(
     packs: &Packs,
     address: PackAddress,
@@ -176,6 +187,7 @@ fn walk_chunk(
         return Ok(());
     }
     if let Some(base) = base {
+        // Only the length of the base is needed.
         let (_, bytes) = packs.base(base)?;
         visit(Visit::Base {
             address: base,
@@ -234,6 +246,7 @@ fn differing(
     first_chunk: u32,
     chunks: &mut Vec<DifferingChunk>,
 ) -> Result<(), ChunkError> {
+    // Items are immutable, so equal addresses mean equal subtrees.
     if one.address == other.address {
         return Ok(());
     }
@@ -248,6 +261,7 @@ fn differing(
     let children_of_one = one.children_at(packs, level)?;
     let children_of_other = other.children_at(packs, level)?;
     for n in 0..FANOUT {
+        // Each child covers 256 to the power of `level - 1` chunks.
         let first_chunk = first_chunk + (n << (8 * (u32::from(level) - 1)));
         let one = children_of_one[n as usize];
         let other = children_of_other[n as usize];

@@ -1,4 +1,12 @@
 //! Writes new packs, with deduplication of chunks.
+//!
+//! A *slot* is a chunk's record of one page. A *delta* chunk lists only the slots that differ from
+//! a full one, its *base*. A chunk's *name* is a hash of its pages' checksums, by which an equal
+//! chunk is found.
+//!
+//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
+//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
+//! its inner levels.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -140,6 +148,7 @@ impl Writer {
         number: u32,
         dictionary: &Dictionary,
     ) -> Result<u64, ChunkError> {
+        // A dictionary's own pack refers to no dictionary (0).
         let mut writer = Writer::begin(packs, number, Compression::new(Method::Zstd), 0)?;
         writer.header.has_dictionary = true;
         writer.append(dictionary.item())?;
@@ -186,8 +195,10 @@ impl Writer {
         read: &mut dyn FnMut(PageNo) -> Result<Cow<'p, [u8]>, E>,
     ) -> Result<Root, E> {
         let mut chunks: BTreeMap<u32, PackAddress> = BTreeMap::new();
+        // Handle the changed pages of one chunk at a time. Page numbers start at 1.
         for changed in changed.chunk_by(|a, b| (a.0 - 1) / CHUNK == (b.0 - 1) / CHUNK) {
             let no = (changed[0].0 - 1) / CHUNK;
+            // Pages beyond the new end of the database are ignored.
             let within: Vec<PageNo> = changed
                 .iter()
                 .copied()
@@ -270,7 +281,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the address of a chunk that equals `old` with the given pages replaced.
+    /// Returns the address of a chunk that equals `old` with the given pages replaced. `similar`
+    /// has the corresponding chunks of other trees, whose pages may be reused.
     fn changed_chunk<'p>(
         &mut self,
         old: PackAddress,
@@ -284,6 +296,7 @@ impl Writer {
         for (index, page) in pages {
             let index = index as usize;
             let sum = checksum(page);
+            // Checksums can collide, so an equal one is confirmed by the bytes.
             let is_same = match slots[index] {
                 Some(slot) if slot.checksum == sum => self.slot_page(&slot)? == *page,
                 _ => false,
@@ -327,6 +340,7 @@ impl Writer {
         self.slot_page(slot).is_ok_and(|stored| *stored == *bytes)
     }
 
+    /// Compresses and appends a page. `checksum` is that of the uncompressed page.
     pub(crate) fn append_page(&mut self, page: &[u8], checksum: u64) -> Result<Slot, ChunkError> {
         // The result borrows the encoder, so move that out of `self` while appending.
         let mut encoder = std::mem::take(&mut self.encoder);
@@ -336,6 +350,7 @@ impl Writer {
         slot
     }
 
+    /// Appends a page that is already compressed to `form`, and returns its slot.
     pub(crate) fn append_encoded(
         &mut self,
         form: Form,
@@ -360,6 +375,7 @@ impl Writer {
 
     pub(crate) fn append_stored_page(&mut self, stored: &[u8]) -> Result<PackAddress, ChunkError> {
         self.header.pages += 1;
+        // A page needs no length prefix (`false`), because its slot has the length.
         self.append_item(stored, false)
     }
 
@@ -413,6 +429,8 @@ impl Writer {
     ) -> Result<bool, ChunkError> {
         for index in 0..CHUNK as usize {
             let changed = changed.iter().find(|page| page.index == index);
+            // Compare the candidate with the new page if there is one, and otherwise with the old
+            // slot.
             let is_same = match (changed, &slots[index], &candidate[index]) {
                 (Some(page), _, Some(candidate)) => self.has_content(candidate, page.bytes),
                 (None, Some(slot), Some(candidate)) => {
@@ -452,6 +470,7 @@ impl Writer {
         let difference = if from.is_null() {
             None
         } else {
+            // A base is always a full chunk, so that a lookup reads at most two.
             let base = self.base(from)?.0.unwrap_or(from);
             chunk::encode_difference(slots, base, &self.slots(base)?)
         };
@@ -471,6 +490,7 @@ impl Writer {
         level: u8,
         chunks: &[(u32, PackAddress)],
     ) -> Result<PackAddress, ChunkError> {
+        // Level 0 is a chunk, and exactly one replacement leads here.
         if level == 0 {
             return Ok(chunks[0].1);
         }
@@ -479,6 +499,7 @@ impl Writer {
         }
         let old = tree::children(self, address, level)?;
         let mut children = old;
+        // Group the replacements by the child that leads to them.
         for chunks in
             chunks.chunk_by(|a, b| tree::child_of(a.0, level) == tree::child_of(b.0, level))
         {
@@ -498,9 +519,11 @@ impl Writer {
     pub(crate) fn append(&mut self, item: &[u8]) -> Result<PackAddress, ChunkError> {
         let sum = u64::from_le_bytes(*item.last_chunk().expect("an item ends with its checksum"));
         self.digest = self.digest.rotate_left(7).wrapping_add(sum);
+        // These items get a length prefix (`true`) if they are encrypted.
         self.append_item(item, true)
     }
 
+    /// Appends an item, encrypted if the pack is. Its offset serves as the nonce.
     fn append_item(&mut self, item: &[u8], has_prefix: bool) -> Result<PackAddress, ChunkError> {
         let encrypted = self
             .cipher
@@ -512,6 +535,7 @@ impl Writer {
     fn append_stored(&mut self, bytes: &[u8]) -> Result<PackAddress, ChunkError> {
         let address = PackAddress::new(self.number, self.length());
         self.buffer.extend_from_slice(bytes);
+        // Addresses are multiples of eight bytes.
         self.buffer.resize(self.buffer.len().next_multiple_of(8), 0);
         if self.buffer.len() >= BUFFER {
             self.flush()?;
