@@ -1,4 +1,7 @@
 //! AES-256-GCM with a separate key for each file.
+//!
+//! A *data key* is a store's random key, from which `expand` (HKDF-SHA256) derives the key of each
+//! file.
 
 use std::fmt;
 
@@ -129,6 +132,7 @@ impl Cipher {
         }
         out.copy_from_slice(bytes);
         let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
+        // `0..` says that the ciphertext starts at the beginning of `out`.
         let decrypted =
             self.0
                 .open_in_place_separate_tag(nonce, Aad::from(context), (*tag).into(), out, 0..);

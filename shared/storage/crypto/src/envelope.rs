@@ -5,6 +5,10 @@
 //! encrypted: secret (32) | first key number (4) | zero (4) | unused since (8) | keys (32 each)
 //! tag (16) | handovers (112 each) | checksum (8)
 //! ```
+//!
+//! The *master key* is the user's. The *wrapping key* is derived from it and the salt, and encrypts
+//! the *data keys*, from which each file's key is derived. A *handover* is a new wrapping key,
+//! encrypted for one process that has the store open. `expand` is HKDF-SHA256.
 
 use maniac_base::{LittleEndian, Unreadable, verify_file, with_checksum};
 use zeroize::Zeroizing;
@@ -81,6 +85,8 @@ impl<'a> Envelope<'a> {
                 format!("it has {} bytes, which is not a valid length", bytes.len()).into(),
             );
         }
+        // This checks the magic, the format, the minimum length and the checksum, and strips the
+        // last.
         let content = verify_file(bytes, MAGIC, FORMAT..=FORMAT, at::ENCRYPTED)?;
         let count = |at| usize::from(u16::from_le_bytes(bytes.array_at(at)));
         let keys = count(at::KEYS);
@@ -119,6 +125,7 @@ impl<'a> Envelope<'a> {
         let handover = self
             .handovers()
             .find(|handover| handover[..PUBLIC_KEY] == *recipient.public_key())?;
+        // The handover is bound to the header up to its nonce, and to the store's secret.
         let key = recipient.take(handover, &before.secret, &self.bytes[..at::NONCE])?;
         let master = self.master();
         let salt = self.bytes.array_at(at::SALT);
@@ -144,6 +151,7 @@ impl<'a> Envelope<'a> {
         self.bytes[at::ENCRYPTED + self.encrypted().len()..].chunks_exact(HANDOVER)
     }
 
+    /// Decrypts the keys. The header is authenticated with them.
     fn open_with(&self, wrapping: Wrapping) -> Result<OpenEnvelope, String> {
         let nonce: Nonce = self.bytes.array_at(at::NONCE);
         let mut encrypted = Zeroizing::new(self.encrypted().to_vec());
@@ -155,6 +163,7 @@ impl<'a> Envelope<'a> {
         let opened = opened.map_err(|_| "it has been altered")?;
         let store = u128::from_be_bytes(self.bytes.array_at(at::STORE));
         let first = u32::from_le_bytes(opened.array_at(in_encrypted::FIRST_KEY_NUMBER));
+        // Only the first key's number is stored. The others follow consecutively.
         let keys = opened[FIXED..].chunks_exact(KEY).zip(first..);
         Ok(OpenEnvelope {
             wrapping,
@@ -271,6 +280,7 @@ impl OpenEnvelope {
         }
     }
 
+    /// Encodes the unencrypted start of the file. `handovers` is the number of handovers.
     fn header(&self, nonce: Nonce, handovers: usize) -> [u8; at::ENCRYPTED] {
         let mut out = [0; at::ENCRYPTED];
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);

@@ -5,6 +5,9 @@
 //!
 //! An attacker with the old master key and a copy of all files lacks the private keys. An attacker
 //! without any key cannot forge a handover, because both sides mix in the store's secret.
+//!
+//! The *wrapping key* encrypts a store's data keys in the file `KEY`. A *handover* is that key,
+//! encrypted for one process.
 
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::rand::SystemRandom;
@@ -62,9 +65,11 @@ impl Recipient {
         context: &[u8],
     ) -> Option<Zeroizing<[u8; KEY]>> {
         let (publics, encrypted) = handover.split_at(BOTH_KEYS);
+        // The sender's public key is the second one.
         let cipher = agree(self.private, &publics[PUBLIC_KEY..], publics, secret)?;
         let mut bytes = Zeroizing::new([0; KEY + TAG]);
         bytes.copy_from_slice(encrypted);
+        // The cipher is used only once, so its nonce is fixed.
         let key = cipher
             .decrypt_in_place([0; NONCE], context, &mut *bytes)
             .ok()?;
@@ -79,6 +84,7 @@ pub(crate) fn hand_over(
     secret: &[u8; KEY],
     context: &[u8],
 ) -> Result<Option<[u8; HANDOVER]>, String> {
+    // The sender needs an ephemeral key pair too.
     let sender = Recipient::new()?;
     let mut out = [0; HANDOVER];
     out[..PUBLIC_KEY].copy_from_slice(to);
@@ -95,7 +101,7 @@ pub(crate) fn hand_over(
 }
 
 /// Derives the cipher that both sides share. `publics` is the recipient's public key followed by
-/// the sender's.
+/// the sender's. Returns `None` if `other` is not a valid public key.
 fn agree(
     private: EphemeralPrivateKey,
     other: &[u8],

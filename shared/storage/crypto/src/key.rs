@@ -58,6 +58,7 @@ impl MasterKey {
 
     /// Returns the key for files that several stores with this master key share.
     pub fn shared_key(&self) -> DataKey {
+        // The key belongs to no single store and is never rotated, so its store and number are 0.
         DataKey::new(0, 0, *self.0)
     }
 
@@ -119,6 +120,7 @@ impl DataKey {
     }
 }
 
+/// Maps a key number to 1 through 255. The mark 0 stands for a pack that is not encrypted.
 fn mark_of(number: u32) -> u8 {
     1 + (number % u32::from(u8::MAX)) as u8
 }

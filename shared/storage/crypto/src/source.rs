@@ -74,6 +74,8 @@ impl KeyChoice {
     }
 }
 
+/// Returns the key of the process, else that of `MANIAC_KEY`, else that in the file
+/// `MANIAC_KEYFILE`. Returns `None` if none of them is set.
 fn ambient() -> Result<Option<GivenKey>, String> {
     if let Some(key) = PROCESS.get() {
         return Ok(Some(GivenKey {
