@@ -37,6 +37,7 @@ impl Backoff {
 
     /// Returns the current delay, and doubles the next one.
     pub fn next_delay(&mut self) -> Duration {
+        // The default starts with a delay of zero, which doubling alone would never raise.
         let doubled = self.delay_after(1).max(self.min);
         std::mem::replace(&mut self.delay, doubled)
     }

@@ -34,10 +34,12 @@ fn parse_fractional(text: &str) -> Option<Duration> {
     Some(whole + one_unit.mul_f64(fraction))
 }
 
+/// Parses whole units with jiff. A negative part fails its conversion, and gives `None`.
 fn parse_span(text: &str) -> Option<Duration> {
     let span: Span = text.parse().ok()?;
     let years = u32::try_from(span.get_years()).ok()?;
     let months = u32::try_from(span.get_months()).ok()?;
+    // jiff cannot convert years and months without a date, so they are added separately.
     let rest = span
         .years(0)
         .months(0)

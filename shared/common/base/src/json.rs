@@ -30,6 +30,8 @@ pub fn push_json(out: &mut String, value: &Value<'_>) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Integer(number) => push(out, format_args!("{number}")),
+        // The debug format keeps the `.0` of a whole number, which distinguishes it from an
+        // integer.
         Value::Real(number) if number.is_finite() => push(out, format_args!("{number:?}")),
         Value::Real(number) if *number > 0.0 => out.push_str("\"Infinity\""),
         Value::Real(_) => out.push_str("\"-Infinity\""),

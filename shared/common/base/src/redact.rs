@@ -11,6 +11,7 @@ const SECRET_NAMES: &str = "password passwd pwd secret token signature credentia
 pub fn redact(message: &str) -> String {
     let mut redacted = String::new();
     let mut rest = message;
+    // Each `=` may follow a setting's name, and each `:` a URL's scheme.
     while let Some(at) = rest.find(['=', ':']) {
         let before = &rest[..at];
         let after = &rest[at + 1..];
@@ -19,6 +20,7 @@ pub fn redact(message: &str) -> String {
         } else {
             url_password(after)
         };
+        // Without a secret, the empty range copies the text up to and including the separator.
         let secret = secret.unwrap_or(0..0);
         redacted.push_str(&rest[..at + 1 + secret.start]);
         if !secret.is_empty() {
@@ -32,6 +34,7 @@ pub fn redact(message: &str) -> String {
 /// Returns the bounds of the password in `//user:password@host`.
 fn url_password(text: &str) -> Option<Range<usize>> {
     let url = text.strip_prefix("//")?.split(char::is_whitespace).next()?;
+    // A `/` before the first colon starts the path, so the URL has no password.
     let colon = url
         .find([':', '/'])
         .filter(|at| url[*at..].starts_with(':'))?;
@@ -57,6 +60,7 @@ fn setting_value(before: &str, after: &str) -> Option<Range<usize>> {
         .rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')
         .next()?;
     let name = name.to_ascii_lowercase().replace(['_', '-'], "");
+    // `sig` is the signature in an Azure URL. It must match exactly, because it is so short.
     if name != "sig" && !SECRET_NAMES.split(' ').any(|secret| name.ends_with(secret)) {
         return None;
     }
@@ -75,6 +79,7 @@ fn setting_value(before: &str, after: &str) -> Option<Range<usize>> {
     // The value ends at the first white space outside of quotes.
     let start = after.len() - value.len();
     while let Some((at, character)) = characters.next() {
+        // A backslash escapes the next character.
         if character == '\\' {
             characters.next();
         } else if quote.is_none() && character.is_ascii_whitespace() {

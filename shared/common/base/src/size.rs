@@ -15,6 +15,7 @@ const UNITS: [(&str, u64); 5] = [
 /// # Errors
 /// Fails with a message that lists the units if the text is invalid.
 pub fn parse(text: &str) -> Result<u64, String> {
+    // Replace Unicode spaces, such as a no-break space, with plain ones.
     let compact = text
         .trim()
         .trim_start_matches('+')

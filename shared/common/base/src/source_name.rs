@@ -1,4 +1,6 @@
 //! Parses the paths and URLs that name a source. All commands and functions use this parser.
+//!
+//! A *source* is the store, plain file, bucket or cluster from which data is read.
 
 use percent_encoding::percent_decode_str;
 
@@ -75,6 +77,7 @@ impl<'a> SourceName<'a> {
         }
 
         let (location, branch) = match (kind, scheme_of(text)) {
+            // A plain path is taken as it is, even if it contains a question mark.
             (SourceKind::Path, None) => {
                 return Ok(SourceName {
                     kind,
@@ -90,6 +93,7 @@ impl<'a> SourceName<'a> {
                 ));
             }
             (SourceKind::Bucket, _) => (base.trim_end_matches('/'), ""),
+            // The form is `maniac://ADDRESSES/BRANCH`, and the branch is optional.
             (SourceKind::Cluster, _) => {
                 let rest = &base["maniac://".len()..];
                 rest.split_once('/').unwrap_or((rest, ""))

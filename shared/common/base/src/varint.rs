@@ -16,6 +16,7 @@ pub fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
             return Some((value, i + 1));
         }
     }
+    // All of the first eight bytes had the high bit set, so the ninth has eight bits.
     let last = *bytes.get(8)?;
     Some(((value << 8) | u64::from(last), 9))
 }
