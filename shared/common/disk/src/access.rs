@@ -26,12 +26,14 @@ impl Access {
         if group == self.group {
             return self.mode;
         }
+        // These are the bits that both the group and the other users have.
         let common = (self.mode >> 3) & self.mode & 0o007;
         (self.mode & 0o700) | (common << 3) | common
     }
 
     /// Returns the permission bits of the classes that may not read a copy that has `group`.
     pub(crate) fn forbidden_for(self, group: u32) -> u32 {
+        // The two masks select the group and the other users. `0o044` has their read bits.
         [0o070, 0o007]
             .into_iter()
             .filter(|class| self.mode_for(group) & class & 0o044 == 0)

@@ -25,6 +25,9 @@
 //! assert_eq!(read_whole(&Os, &path, 4096)?, b"content");
 //! # Ok::<(), std::io::Error>(())
 //! ```
+//!
+//! A *store* is the directory that holds a database and its history. `HEAD` is the small mapped
+//! file in which the processes of a store share the end of its log.
 
 #![warn(missing_docs)]
 
@@ -170,6 +173,7 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// Fails if a directory cannot be created, or if a file is in its place.
     fn create_directories(&self, path: &Path) -> io::Result<()> {
+        // The root has no parent, and always exists.
         let Some(parent) = path.parent() else {
             return Ok(());
         };
@@ -180,6 +184,7 @@ pub trait Disk: Send + Sync {
             self.create_directories(parent)?;
         }
         match self.create_directory(path) {
+            // The directory existed, or another process has just created it.
             Err(_) if self.stat(path).is_ok_and(|stat| stat.is_directory) => Ok(()),
             result => result,
         }

@@ -30,6 +30,7 @@ pub fn report_panics() {
     static HAS_HOOK: AtomicBool = AtomicBool::new(false);
     IS_REPORTED.set(true);
     if !HAS_HOOK.swap(true, Ordering::Relaxed) {
+        // Keep the previous hook, which by default prints the panic.
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             if let Some(location) = panic.location()

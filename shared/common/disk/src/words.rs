@@ -1,4 +1,7 @@
 //! The layout of `HEAD`, the shared memory through which the processes of a store coordinate.
+//!
+//! A *version* numbers an entry of the store's log. A *segment* is one file of that log. A *ticket*
+//! is a number from a shared counter, which orders writers and identifies open logs.
 
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
@@ -165,6 +168,7 @@ impl HeadWords {
             segment: word(9),
             position: word(10),
             durable: word(11),
+            // `half` counts 32-bit words, so 24 follows the twelve 64-bit words above.
             appending: half(24),
             wakeups: half(25),
             waiters: half(26),

@@ -27,8 +27,11 @@ static PARKED: ProcessLocal<Mutex<Vec<ForkSafeFile>>> = ProcessLocal::new(Mutex:
 pub struct ForeignFile(Handle);
 
 enum Handle {
+    /// A descriptor that is parked after use, unless its file has been deleted.
     Parkable(ManuallyDrop<ForkSafeFile>),
+    /// A descriptor in a separate table, where closing it releases no locks of the process.
     Isolated(IsolatedFile),
+    /// A descriptor of a file that has no locks to lose.
     Unlocked(File),
 }
 
@@ -39,6 +42,7 @@ impl ForeignFile {
     /// Fails if the file is missing or unreadable.
     pub fn open(path: &Path) -> io::Result<ForeignFile> {
         let mut parked = PARKED.lock();
+        // Close the descriptors of deleted files.
         parked.retain(has_name);
         let target = path.metadata()?;
         let is_target = |file: &ForkSafeFile| {
@@ -56,6 +60,7 @@ impl ForeignFile {
         }
         let file = match index {
             Some(index) => parked.swap_remove(index),
+            // A descriptor that has raced with a fork is leaked, as closing it would release locks.
             None => ForkSafeFile::open(|| open_without_waiting(path), mem::forget)?,
         };
         Ok(ForeignFile(Handle::Parkable(ManuallyDrop::new(file))))
@@ -69,6 +74,7 @@ impl ForeignFile {
         open_without_waiting(path).map(|file| ForeignFile(Handle::Unlocked(file)))
     }
 
+    /// Runs `operation` on the open file. For an isolated file, another thread runs it.
     fn with<T: Send + 'static>(
         &self,
         operation: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
@@ -140,6 +146,7 @@ impl Drop for ForeignFile {
         // SAFETY: the field is not used again.
         let file = unsafe { ManuallyDrop::take(file) };
         unlock_all(file.fd());
+        // `file` fails in a forked child, which no longer has the descriptor.
         if file.file().is_ok() && has_name(&file) {
             PARKED.lock().push(file);
         }
@@ -154,6 +161,7 @@ fn open_without_waiting(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
+/// Reads until `buffer` is full or the file ends, and returns the number of bytes.
 fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {

@@ -30,6 +30,7 @@ extern "C" fn in_parent() {
 /// Runs in the child. It must be async-signal-safe, so it uses only atomics and `close`.
 extern "C" fn in_child() {
     FORKS.fetch_add(1, SeqCst);
+    // Forks that other threads have begun will never finish in the child.
     FINISHED.store(BEGUN.load(SeqCst), SeqCst);
     for (_, file) in FILES.iter() {
         let fd = file.swap(NONE, SeqCst);
@@ -129,6 +130,7 @@ fn list(fd: RawFd) -> usize {
 
 impl Drop for ForkSafeFile {
     fn drop(&mut self) {
+        // In a forked child, `in_child` has already closed the descriptor.
         if self.forks == forks() {
             // Unlist the descriptor before it is closed, because its number may then be reused.
             FILES[self.index].store(NONE, SeqCst);

@@ -72,6 +72,7 @@ pub fn process_start_time(process: u32) -> Option<u64> {
     // Fields are numbered as in proc_pid_stat(5). The second is the command name, in parentheses,
     // and may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    // `fields` starts at the third field.
     let [state, threads, started] = [3, 20, 22].map(|number| fields.get(number - 3).copied());
     // The state is that of the main thread, so the process is a zombie only without other threads.
     if state == Some("Z") && threads == Some("1") {
@@ -87,6 +88,7 @@ pub fn boot_id() -> String {
         .unwrap_or_default()
 }
 
+/// Frees the disk space of `range`, and keeps the length of the file.
 pub(crate) fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(fallocate(
         file,

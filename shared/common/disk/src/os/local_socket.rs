@@ -27,6 +27,7 @@ impl LocalListener {
     /// # Errors
     /// Returns `AddrInUse` if another socket has the name.
     pub fn bind(name: &str, timeout: Duration) -> io::Result<LocalListener> {
+        // Forked children close a `ForkSafeFile`. `drop` discards a socket that races with a fork.
         let socket = ForkSafeFile::open(|| Ok(OwnedFd::from(nonblocking_socket()?).into()), drop)?;
         let name = SocketName::bind(&SockRef::from(socket.file()?), name)?;
         SockRef::from(socket.file()?).listen(libc::SOMAXCONN)?;
@@ -66,6 +67,7 @@ impl LocalListener {
 pub fn connect_local(name: &str) -> io::Result<LocalStream> {
     let socket = nonblocking_socket()?;
     match socket.connect(&SocketName::address(name)?) {
+        // Where sockets are named by files, a missing file means that no process listens.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(io::ErrorKind::ConnectionRefused.into())
         }
@@ -80,6 +82,7 @@ fn nonblocking_socket() -> io::Result<Socket> {
     Ok(socket)
 }
 
+/// Checks that the peer belongs to this user, and makes the socket blocking.
 fn into_stream(socket: Socket) -> io::Result<LocalStream> {
     SocketName::check_peer(&socket)?;
     socket.set_nonblocking(false)?;

@@ -11,9 +11,13 @@ use super::fork::ForkSafeFile;
 use super::permissions::create;
 use crate::Locks;
 
+/// An operation on a range of bytes.
 pub(super) enum Op {
+    /// Takes an exclusive lock without waiting.
     Try,
+    /// Takes a shared lock without waiting.
     Share,
+    /// Waits for an exclusive lock.
     Wait,
     Unlock,
 }
@@ -33,6 +37,7 @@ impl LockFile {
                 path,
             )
         };
+        // Forked children close a `ForkSafeFile`. `drop` discards a file that races with a fork.
         ForkSafeFile::open(open, drop).map(LockFile)
     }
 
@@ -97,6 +102,7 @@ pub(super) fn lock_bytes(fd: RawFd, bytes: Range<u64>, op: Op) -> io::Result<boo
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
             Some(libc::EINTR) => continue,
+            // POSIX allows either code for a conflict.
             Some(libc::EAGAIN | libc::EACCES) => return Ok(false),
             _ => return Err(error),
         }
@@ -104,6 +110,7 @@ pub(super) fn lock_bytes(fd: RawFd, bytes: Range<u64>, op: Op) -> io::Result<boo
 }
 
 pub(super) fn unlock_all(fd: RawFd) {
+    // A length of 0 reaches to the end of the file.
     let all = range(libc::F_UNLCK, 0, 0);
     // SAFETY: `all` outlives the call. If the call fails, closing the file releases the locks.
     unsafe { libc::fcntl(fd, libc::F_OFD_SETLK, &all) };
@@ -120,6 +127,7 @@ pub enum LockMode {
 
 /// Returns the mode of one lock that another handle has on any of the bytes. Does not take a lock.
 pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Option<LockMode>> {
+    // Ask about an exclusive lock, because that conflicts with locks of both modes.
     let mut lock = range(
         libc::F_WRLCK,
         bytes.start as i64,
@@ -132,6 +140,7 @@ pub(super) fn conflicting_lock(fd: RawFd, bytes: Range<u64>) -> io::Result<Optio
     Ok(match lock.l_type as _ {
         libc::F_RDLCK => Some(LockMode::Shared),
         libc::F_WRLCK => Some(LockMode::Exclusive),
+        // The kernel answers `F_UNLCK` if nothing conflicts.
         _ => None,
     })
 }

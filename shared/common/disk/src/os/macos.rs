@@ -112,6 +112,7 @@ pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     if start < end && unsafe { libc::fcntl(file.as_raw_fd(), libc::F_PUNCHHOLE, &hole) } == -1 {
         return Err(io::Error::last_os_error());
     }
+    // These are the partial blocks before and after the hole.
     for edge in [range.start..start, end..range.end] {
         let zeroes = vec![0; (edge.end - edge.start) as usize];
         crate::File::write_all_at(file, &zeroes, edge.start)?;

@@ -1,4 +1,7 @@
 //! Mapped files.
+//!
+//! A *pack* is an immutable file of database pages. `HEAD` is the file whose mapping the processes
+//! of a store use as shared memory. A *region* is the unit of read-ahead.
 
 use std::fs::File;
 use std::io;
@@ -93,10 +96,12 @@ impl Map for LookupMap {
 
     fn read(&self, offset: usize, length: usize) -> io::Result<&[u8]> {
         let bytes = self.slice(offset, length);
+        // Request a large read as a whole, or it would fault in one page at a time.
         if length > REGION_BYTES {
             self.prefetch(offset..offset + length);
         }
         let mapping = self.0.0.as_ptr().addr();
+        // `record` returns a range to load if this thread's recent reads look like a scan.
         if let Some(ahead) = read_ahead::record(mapping, offset..offset + length) {
             self.prefetch(ahead);
         }

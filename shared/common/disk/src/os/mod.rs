@@ -86,11 +86,13 @@ impl Disk for Os {
         options.read(true).write(how != Open::Read);
         match how {
             Open::Read => return Ok(Box::new(options.open(path)?)),
+            // A writable file must not get the descriptor of a closed standard stream.
             Open::Write => return Ok(Box::new(avoid_standard_streams(options.open(path)?)?)),
             Open::Create => options.create(true).truncate(false),
             Open::CreateNew => options.create_new(true),
             Open::Replace => options.create(true).truncate(true),
         };
+        // If this process is root, `create` gives a new file to the owner of its directory.
         Ok(Box::new(permissions::create(&mut options, path)?))
     }
 
@@ -106,6 +108,7 @@ impl Disk for Os {
             // Use the mode of ordinary files, which the umask then restricts.
             .permissions(Permissions::from_mode(0o666))
             .tempfile_in(directory)?;
+        // If this process is root, the file goes to the owner of its directory.
         inherit_owner(file.path())?;
         let (file, path) = file.keep().map_err(|error| error.error)?;
         Ok((path, Box::new(avoid_standard_streams(file)?)))

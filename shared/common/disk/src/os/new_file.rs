@@ -43,6 +43,7 @@ impl NewFile {
     /// # Errors
     /// `AlreadyExists` if the name is taken, or another error of the operating system.
     pub fn finish(self, source: Access) -> io::Result<()> {
+        // `assign` gives the file the mode of `source`, and where permitted its group and owner.
         assign(self.temporary.as_file(), source)?;
         self.temporary.as_file().sync_all()?;
         // Close the file before it gets its name. Closing it later would release the locks of an

@@ -54,6 +54,7 @@ pub fn lock_whole_file(path: &Path) -> io::Result<impl Send + use<>> {
             path,
         )
     };
+    // Forked children close a `ForkSafeFile`. `drop` discards a file that races with a fork.
     let file = ForkSafeFile::open(open, drop)?;
     file.file()?.lock()?;
     Ok(WholeFileLock(file))

@@ -3,6 +3,10 @@
 //! The top directory of a copy decides who may read it, so the files inside have ordinary modes.
 //! What root creates inside gets the owner of its directory. Owners change only through open
 //! descriptors and never through links, because another user may control the names.
+//!
+//! An `Access` is an owner, a group and a mode. Its `forbidden_for` returns the mode bits of the
+//! classes of users (group, others) that may not read a copy with a given group. Its `inside`
+//! removes the permissions of those who cannot enter a directory.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -50,6 +54,7 @@ pub(super) fn parent_of(path: &Path) -> &Path {
 pub fn access_for_copy(source: &Path, copy: &Path) -> io::Result<Access> {
     let metadata = fs::metadata(source)?;
     let mut access = access_of(&metadata);
+    // Only those who may enter a directory can read its contents.
     if metadata.is_dir() {
         access = access.inside(access);
     }
@@ -59,6 +64,7 @@ pub fn access_for_copy(source: &Path, copy: &Path) -> io::Result<Access> {
 /// Limits `access` by the directories that enclose `source`, but not `copy`. A file with the mode
 /// 0644 in a private directory is private. Neither path need exist.
 pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Access {
+    // Resolve the nearest ancestor that exists.
     let resolve = |path: &Path| {
         let path = std::path::absolute(path).unwrap_or_default();
         path.ancestors()
@@ -69,6 +75,7 @@ pub fn limit_by_directories(access: Access, source: &Path, copy: &Path) -> Acces
     let copy = resolve(copy);
     let mut access = access;
     for ancestor in source.ancestors() {
+        // From here up, the directories protect the copy as well.
         if copy.starts_with(ancestor) {
             break;
         }
@@ -153,6 +160,7 @@ pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
             return Ok(());
         };
         let metadata = file.metadata()?;
+        // Skip other users' files, shared directories, and files that have another name too.
         if metadata.uid() != 0
             || metadata.mode() & STICKY != 0
             || (!metadata.is_dir() && metadata.nlink() > 1)
@@ -173,9 +181,11 @@ pub fn hand_over(path: &Path, owner: Access) -> io::Result<()> {
         try_chown(&file, Some(owner.user), owner.group);
         Ok(())
     }
+    // Only root can give files away, and root's own files need no new owner.
     if owner.user == 0 || !geteuid().is_root() {
         return Ok(());
     }
+    // `components` drops a trailing slash, with which the kernel would follow a link.
     visit(
         rustix::fs::open(path.components().as_path(), WITHOUT_LINKS, Mode::empty()),
         owner,
@@ -199,6 +209,7 @@ pub(super) fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File>
     let Some(owner) = foreign_owner(path) else {
         return options.open(path).and_then(avoid_standard_streams);
     };
+    // The directory belongs to another user, whose link must not redirect a write by root.
     let file = options
         .custom_flags(libc::O_NOFOLLOW)
         .open(path)

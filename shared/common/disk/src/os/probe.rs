@@ -22,6 +22,7 @@ pub(super) fn check_file_system(disk: &dyn Disk, scratch: &Path) -> io::Result<(
     checked.and(removed)
 }
 
+/// Fails with `Unsupported` unless the file system has kept the `promise`.
 fn require(promise: &str, is_kept: bool) -> io::Result<()> {
     if is_kept {
         return Ok(());
@@ -33,6 +34,7 @@ fn require(promise: &str, is_kept: bool) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, message))
 }
 
+/// Checks that byte-range locks belong to their handles, and that directories can be locked.
 fn check_locks(disk: &dyn Disk, scratch: &Path) -> io::Result<()> {
     let first = disk.locks(scratch)?;
     let second = disk.locks(scratch)?;
@@ -63,6 +65,7 @@ fn check_mappings(file: &dyn File) -> io::Result<()> {
     // `peek` cannot crash the process, as a direct read of an invalid page would.
     let mapped =
         |offset| peek::<8>(map.slice(0, 0).as_ptr() as usize + offset).map(u64::from_ne_bytes);
+    // The first write extends the file, and the second changes a page that is already mapped.
     for value in [1_u64, 2] {
         file.write_all_at(&value.to_ne_bytes(), SECOND_PAGE as u64)?;
         require(
@@ -70,6 +73,7 @@ fn check_mappings(file: &dyn File) -> io::Result<()> {
             mapped(SECOND_PAGE) == Some(value),
         )?;
     }
+    // A store through a writable mapping must appear in the other mapping.
     file.set_length(0)?;
     file.write_all_at(&[0; HEAD_BYTES], 0)?;
     let words = file.words(true)?;

@@ -60,6 +60,7 @@ pub fn find_symbol(name: &CStr) -> Option<*mut c_void> {
 
 /// Copies a few bytes of this process's memory. Returns `None` if they are not mapped.
 pub fn peek<const N: usize>(address: usize) -> Option<[u8; N]> {
+    // Copy through a pipe, so that an invalid address causes an error instead of a crash.
     let (mut reader, writer) = std::io::pipe().ok()?;
     let mut bytes = [0; N];
     // SAFETY: the kernel validates the address, and fails with EFAULT.

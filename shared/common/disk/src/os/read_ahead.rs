@@ -49,6 +49,7 @@ pub(crate) fn record(mapping: usize, range: Range<usize>) -> Option<Range<usize>
     let address = mapping + start;
     REGIONS.with(|regions| {
         let slot_of = |address: usize| &regions[address / REGION_BYTES % SLOTS];
+        // If the slot holds another region, this one starts without any pages.
         let recall = |address: usize| match slot_of(address).get() {
             region if region.address == address => region,
             _ => Region { address, pages: 0 },
@@ -56,11 +57,13 @@ pub(crate) fn record(mapping: usize, range: Range<usize>) -> Option<Range<usize>
 
         let before = recall(address);
         let pages = before.pages | pages_of(range.start - start..range.end - start);
+        // Reading known pages again says nothing about a scan.
         if pages == before.pages {
             return None;
         }
         let after = Region { address, pages };
         slot_of(address).set(after);
+        // Request pages only once, at the read that makes the region part of a scan.
         if before.is_scanned() || !after.is_scanned() {
             return None;
         }

@@ -4,6 +4,9 @@
 //! its own process, so a host without an instance cache, such as Node, could reopen the file while
 //! the mirror still commits. An open-file-description lock does conflict with DuckDB's lock, and
 //! makes that open fail. See docs/design/mirrors.md#closed-instances.
+//!
+//! A *mirror* keeps DuckDB tables up to date with a SQLite database. An *instance* is one open
+//! DuckDB database, which its connections share.
 
 use std::fs::{self, File, Metadata};
 use std::mem::ManuallyDrop;
@@ -49,6 +52,7 @@ impl Drop for ReopenGuard {
         if let Some(index) = guarded.iter().position(|file| *file == self.0) {
             guarded.swap_remove(index);
         }
+        // All guards of a file share one lock, which the last of them releases.
         if !guarded.contains(&self.0) {
             for descriptor in descriptors(self.0) {
                 lock(descriptor, libc::F_OFD_SETLK, libc::F_UNLCK);

@@ -35,8 +35,11 @@ impl Change {
 
 #[derive(Default)]
 struct Content {
+    /// The contents that reads see.
     bytes: Vec<u8>,
+    /// The contents that are certain to survive a power failure.
     on_disk: Vec<u8>,
+    /// The changes since the last sync.
     pending: Vec<Change>,
     /// The shared mapping, if there is one. It overrides the first bytes of the file.
     words: Option<Arc<HeadWords>>,
@@ -49,6 +52,7 @@ pub(super) struct Inode {
 }
 
 impl Inode {
+    /// Locks the contents, and first copies the leading words of a shared mapping into them.
     fn content(&self) -> MutexGuard<'_, Content> {
         let mut content = self.content.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(words) = &content.words {
@@ -112,6 +116,7 @@ impl Inode {
         for change in content.pending.drain(..) {
             change.apply(&mut content.on_disk);
         }
+        // Stores through the mapping are not in `pending`.
         if content.words.is_some() {
             content.on_disk.clone_from(&content.bytes);
         }
@@ -123,6 +128,7 @@ impl Inode {
         persist_some(content.pending.drain(..), &mut content.on_disk, random);
     }
 
+    /// Returns the shared mapping of the file, which the first call creates from its bytes.
     pub(crate) fn words(&self) -> Arc<HeadWords> {
         let mut content = self.content();
         content.bytes.resize(HEAD_BYTES, 0);
@@ -199,6 +205,7 @@ impl Files {
             .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    /// Enters `inode` under `path`. The entry is not yet durable.
     fn name(&mut self, path: &Path, inode: Arc<Inode>) {
         self.names.insert(path.to_owned(), inode);
         self.record_in_journal();
@@ -297,6 +304,7 @@ impl Files {
         if path != Path::new("/") {
             self.find(path)?;
         }
+        // There is one journal, so syncing any directory makes all of them durable.
         self.journal = vec![self.names.clone()];
         Ok(())
     }
@@ -311,6 +319,7 @@ impl Files {
 
     /// Simulates a power failure.
     pub(crate) fn stop(&mut self, random: &mut Random) {
+        // The directories return to a random one of their states since the last sync.
         let survivors = match self.journal.len() {
             0 => Names::new(),
             n => self.journal.swap_remove(random.below(n as u64) as usize),

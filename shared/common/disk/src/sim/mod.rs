@@ -49,6 +49,7 @@ impl Sim {
         }))
     }
 
+    /// Runs `call` on the file system, after `step` has injected faults and let others run.
     fn files<T>(&self, call: impl FnOnce(&mut files::Files) -> io::Result<T>) -> io::Result<T> {
         self.world.step(self.process)?;
         call(&mut self.world.state().files)
@@ -141,6 +142,7 @@ impl Disk for Sim {
     }
 
     fn now_ms(&self) -> i64 {
+        // `step` fails only while a killed process unwinds, which may still read the clock.
         let _ = self.world.step(self.process);
         self.world.state().clock_ms()
     }
@@ -159,6 +161,7 @@ impl Disk for Sim {
 
     fn wake(&self, word: &AtomicU32, count: u32) -> bool {
         self.world.wake(self.process, word, count);
+        // The simulation does not report whether a thread was waiting.
         false
     }
 
@@ -168,6 +171,7 @@ impl Disk for Sim {
     }
 
     fn boot(&self) -> [u64; 2] {
+        // The id changes after each power failure, and is never zero, which would mean unknown.
         [1, self.world.state().boots]
     }
 

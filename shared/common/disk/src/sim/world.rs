@@ -70,6 +70,7 @@ struct ByteLock {
 pub(super) struct LockTable(HashMap<(u64, u64), ByteLock>);
 
 impl LockTable {
+    /// Takes an exclusive lock on an (inode, byte). Returns false if another handle holds it.
     pub(crate) fn take(&mut self, byte: (u64, u64), handle: u64) -> bool {
         let lock = self.0.entry(byte).or_default();
         let is_free = lock.holders.iter().all(|holder| *holder == handle);
@@ -80,6 +81,7 @@ impl LockTable {
         is_free
     }
 
+    /// Takes a shared lock on an (inode, byte). Does nothing if it is locked exclusively.
     pub(crate) fn share(&mut self, byte: (u64, u64), handle: u64) {
         let lock = self.0.entry(byte).or_default();
         if !lock.is_exclusive || lock.holders.is_empty() {
@@ -136,6 +138,7 @@ impl WorldState {
     }
 
     pub(crate) fn clock_ms(&self) -> i64 {
+        // The wall clock starts at an arbitrary date, in November 2023.
         1_700_000_000_000 + (self.now / 1_000_000) as i64 + self.offset_ms
     }
 
@@ -353,6 +356,7 @@ impl World {
             return Ok(());
         }
         state.calls += 1;
+        // Each call takes between 0.2 and 5.2 microseconds.
         state.now += 200 + state.random.below(5_000);
 
         let Chances {
@@ -368,6 +372,7 @@ impl World {
         if state.random.happens(clock_jumps) {
             state.offset_ms += state.random.below(7_200_000) as i64 - 3_600_000;
         }
+        // The rate is per million, so this happens in 2% of the calls.
         if state.random.happens(20_000) {
             // The kernel may write back dirty pages at any time.
             let WorldState { files, random, .. } = &mut *state;
@@ -393,6 +398,7 @@ impl World {
 
     /// Yields to the scheduler, and returns when this process is scheduled again.
     fn yield_now(&self, mut state: MutexGuard<'_, WorldState>, process: usize) -> io::Result<()> {
+        // A process that unwinds runs to its end without being interrupted.
         if !std::thread::panicking() {
             state.choose();
             if state.running != process {
@@ -416,6 +422,8 @@ impl World {
         Ok(())
     }
 
+    /// Lets other processes run until `duration` has passed. Returns at once outside of a run, and
+    /// in a process that unwinds.
     pub(super) fn sleep(&self, process: usize, duration: Duration) {
         let mut state = self.state();
         if process < state.processes.len() && !std::thread::panicking() {
@@ -425,6 +433,7 @@ impl World {
         }
     }
 
+    /// Like `sleep`, but only if `word` has `value`, and `wake` can end it early.
     pub(super) fn wait(&self, process: usize, word: &AtomicU32, value: u32, timeout: Duration) {
         let mut state = self.state();
         if process < state.processes.len()
@@ -442,6 +451,7 @@ impl World {
         }
     }
 
+    /// Makes up to `count` processes that wait on `word` runnable.
     pub(super) fn wake(&self, process: usize, word: &AtomicU32, count: u32) {
         {
             let mut state = self.state();

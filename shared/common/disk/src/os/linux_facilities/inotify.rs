@@ -67,6 +67,7 @@ impl ChangeQueue {
         loop {
             let length = match rustix::io::read(&self.0, &mut buffer) {
                 Ok(length) => length,
+                // `AGAIN` means that the queue is empty. Any other error may hide changes.
                 Err(error) => return is_complete && error == Errno::AGAIN,
             };
             let mut rest = &buffer[..length];

@@ -37,6 +37,7 @@ impl DescriptorTable {
         table.clone()
     }
 
+    /// Starts the thread. Returns `None` if it cannot start, or gets no table of its own.
     fn start() -> Option<DescriptorTable> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (started, has_started) = mpsc::channel();
@@ -71,6 +72,7 @@ impl DescriptorTable {
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let gone = || io::Error::other("the file was opened by another process");
+        // A forked child does not have the thread.
         if self.forks != forks() {
             return Err(gone());
         }

@@ -23,6 +23,7 @@ pub(crate) use socket_name::SocketName;
 /// A bulk write starts the writeback after each window of this size.
 const WRITEBACK_BYTES: u64 = 4 << 20;
 
+/// Sleeps on a futex while `word` has `value`, at most for `timeout`. It may return early.
 pub(crate) fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let timeout = futex::Timespec {
         tv_sec: timeout.as_secs().min(i64::MAX as u64) as i64,
@@ -32,6 +33,7 @@ pub(crate) fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let _ = futex::wait(word, futex::Flags::empty(), value, Some(&timeout));
 }
 
+/// Wakes up to `count` threads that sleep on `word`. Returns true if there was one.
 pub(crate) fn wake(word: &AtomicU32, count: u32) -> bool {
     // If this fails, the waiters wake up at their timeouts.
     futex::wake(word, futex::Flags::empty(), count).is_ok_and(|woken| woken > 0)
@@ -64,6 +66,7 @@ pub fn shorten_time_slice() {
     // SAFETY: the structure consists of integers, has the given size, and outlives both calls.
     unsafe {
         let mut attributes: libc::sched_attr = std::mem::zeroed();
+        // In both calls, the first 0 selects the calling thread, and the last means no flags.
         if libc::syscall(
             libc::SYS_sched_getattr,
             0,
@@ -96,6 +99,7 @@ pub fn end_with_parent(command: &mut Command) -> &mut Command {
 
 /// Makes a process the kernel's first choice when memory runs out. Failures are ignored.
 pub fn prefer_for_oom_kill(process: u32) {
+    // 1000 is the highest adjustment (proc_pid_oom_score_adj(5)).
     let _ = fs::write(format!("/proc/{process}/oom_score_adj"), "1000");
 }
 

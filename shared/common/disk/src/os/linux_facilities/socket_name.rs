@@ -14,6 +14,7 @@ pub(crate) struct SocketName;
 
 impl SocketName {
     pub(crate) fn address(name: &str) -> io::Result<SockAddr> {
+        // The leading NUL selects the abstract namespace. The id keeps the names of users apart.
         SockAddr::unix(format!("\0{name}/{}", geteuid().as_raw()))
     }
 

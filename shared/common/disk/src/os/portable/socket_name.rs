@@ -31,11 +31,13 @@ impl SocketName {
         SockAddr::unix(directory()?.join(number(name).to_string()))
     }
 
+    /// Binds `socket` to the name. Fails with `AddrInUse` if a live listener has it.
     pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
         let directory = directory()?;
         let number = number(name);
         let mutex = LockFile::open(&directory.join("LOCK"))?;
         let claim = LockFile::open_read_only(&directory)?;
+        // The lock on `LOCK` makes the check and the claim below one step for other processes.
         mutex.lock(0)?;
         if claim.is_held_elsewhere(number..number + 1)? {
             return Err(io::ErrorKind::AddrInUse.into());
@@ -71,6 +73,7 @@ impl SocketName {
 
 impl Drop for SocketName {
     fn drop(&mut self) {
+        // A forked child must not remove the file of its parent's socket.
         if self.forks == forks() {
             // `withdraw` may have removed it.
             let _ = fs::remove_file(&self.path);
@@ -93,6 +96,7 @@ fn directory() -> io::Result<PathBuf> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => (),
     }
+    // Anyone can create this path in `/tmp`, so check that it is a private directory, not a link.
     let metadata = fs::symlink_metadata(&path)?;
     if !metadata.is_dir() || metadata.uid() != user || metadata.mode() & 0o077 != 0 {
         let message = format!(
