@@ -25,6 +25,7 @@ impl Filter {
             .map(str::trim)
             .filter(|directive| !directive.is_empty())
         {
+            // A level without a target applies to all of Maniac's crates.
             let (target, level) = directive
                 .split_once('=')
                 .unwrap_or((OWN_TARGETS, directive));

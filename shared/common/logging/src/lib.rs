@@ -46,9 +46,11 @@ pub fn init() {
     }
 }
 
+/// Installs the subscriber that the environment describes, or returns why that is impossible.
 fn install() -> Result<(), String> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let directives = variable("MANIAC_LOG").unwrap_or_else(|| "error".into());
+    // `None` means that nothing is enabled, so no subscriber is needed.
     let Some(filter) = Filter::parse(&directives.to_string_lossy())? else {
         return Ok(());
     };

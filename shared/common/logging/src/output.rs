@@ -16,6 +16,7 @@ pub(crate) struct Output {
     identity: (u64, u64),
 }
 
+/// Opens the file at `path` for appending, or standard error if there is no path.
 fn open(path: Option<&Path>) -> io::Result<File> {
     match path {
         Some(path) => File::options().append(true).create(true).open(path),

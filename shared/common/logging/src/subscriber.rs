@@ -38,6 +38,7 @@ impl LineSubscriber {
 
 impl Subscriber for LineSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // Maniac's spans bypass the filter, since they only add their fields to enabled events.
         (metadata.is_span() && metadata.target().starts_with(OWN_TARGETS))
             || self.filter.enables(metadata.target(), *metadata.level())
     }
@@ -55,6 +56,7 @@ impl Subscriber for LineSubscriber {
         let fields = format_fields(|visitor| span.record(visitor));
         // The list is unavailable only while the thread exits.
         let _ = SPANS.try_with(|spans| spans.borrow_mut().push(fields));
+        // Spans are a stack in each thread and are never looked up, so all get the same id.
         Id::from_u64(1)
     }
 
@@ -68,6 +70,7 @@ impl Subscriber for LineSubscriber {
     fn exit(&self, _: &Id) {}
 }
 
+/// Formats the fields that `record` visits, each after a space.
 fn format_fields(record: impl FnOnce(&mut dyn Visit)) -> String {
     let mut fields = String::new();
     record(&mut |field: &Field, value: &dyn Debug| {
@@ -77,9 +80,12 @@ fn format_fields(record: impl FnOnce(&mut dyn Visit)) -> String {
             name => write!(fields, " {name}={value:?}"),
         };
     });
+    // `redact` masks the credentials that a value may contain.
     maniac_base::redact(&fields)
 }
 
+/// Formats the time, level, process id, target and fields of an event, and the fields of the
+/// thread's open spans.
 fn format_line(event: &Event<'_>) -> String {
     let mut fields = format_fields(|visitor| event.record(visitor));
     fields += &SPANS
