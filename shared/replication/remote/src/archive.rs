@@ -1,5 +1,10 @@
 //! Downloads the history that a store lacks from its bucket. See
 //! docs/design/buckets.md#older-history.
+//!
+//! A *span* is the history between two of the bucket's checkpoints. It is restored lazily into a
+//! scratch directory, and passed to the reader as a log. `request.oldest` is the version and the
+//! commit time of the oldest checkpoint that the store itself has. The *root* is the object that
+//! names the rest of the backup. It is replaced by compare-and-swap.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,6 +36,7 @@ pub fn use_archive(store: &Store) {
     store.set_archive(|request, receive| {
         read(request, receive).map_err(|error| StoreError::Archive {
             oldest: request.oldest.0,
+            // Unless the query was cancelled, it was `TIMEOUT` that interrupted the read.
             kind: if error.kind() == Kind::Interrupted && !is_interrupted() {
                 Kind::Unavailable
             } else {
@@ -60,6 +66,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
     // Find a bucket whose history leads to this store.
     let bucket = match &request.remote {
         Some(remote) => Some(bucket_in_use(remote)?),
+        // A partly downloaded store names its bucket in the file `ORIGIN`.
         None => origin::read(&host_disk(), log.path())?.map(|origin| origin.bucket),
     };
     let Some(bucket) = bucket.or_else(|| reachable_source(log.path())) else {
@@ -73,6 +80,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
     };
 
     // The span ends at the first checkpoint after the requested version.
+    // A log that begins at version 1 can be read without any checkpoint.
     let has_first_segment = state
         .log()
         .next()
@@ -91,6 +99,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         None => (oldest, oldest_ms),
     };
     if checkpoints.is_empty() && !has_first_segment {
+        // The requested point precedes everything that the bucket can restore.
         return Ok(receive(Archived::StartsAt(end, end_ms))?);
     }
 
@@ -105,6 +114,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| {
             should_continue()
         })?;
+        // `false` says that this is no read replica, so its blocks are never evicted.
         let span = Log::open(
             restored_disk(bucket.clone(), false),
             path.to_owned(),
@@ -138,6 +148,8 @@ fn reachable_source(store: &Path) -> Option<Arc<Bucket>> {
 /// have replaced it with one that has the same version numbers.
 fn precedes(state: &BucketState, request: &ArchiveRequest<'_>) -> bool {
     let writer = state.root.writer;
+    // The root's writer is this store directory, or another node of the same cluster. The history
+    // of any other writer must have the store's oldest checkpoint.
     let is_own = request
         .remote
         .as_ref()

@@ -1,5 +1,9 @@
 //! Erases the history before a version from a store, its bucket and its caches. See
 //! docs/design/checkpoints.md#erasing.
+//!
+//! The bucket's old objects cannot be edited, so the remaining store is uploaded again as a new
+//! *generation*, and they are deleted. A *diverged history* is a complete backup in a subfolder,
+//! with commits that the main one lacks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,6 +53,7 @@ pub fn erase(
         store.upload_state().clear_rebase_directory();
         remove_cache(&scratch_in(store.path()))?;
         // A user who cannot create the cache directory has no replica.
+        // The empty string selects the default cache directory.
         if let Some(bucket) = &bucket
             && let Ok(replica) = replica_path(bucket, "")
         {
@@ -74,10 +79,12 @@ fn erase_both(
     let bucket = uploader.bucket().clone();
     let uploads = store.upload_state();
     // If this process is killed, uploads continue after the segment that the erasure splits.
+    // The 0 is a minimum size, so the active segment is closed if it has any entry.
     let end = store.log().end_segment(0)?;
     store
         .log()
         .publish_up_to(end.version, store.truncations())?;
+    // Version 0 makes `flush` read the bucket's root again instead of trusting its cache.
     uploader.flush(store, Version(0), should_continue)?;
     // Objects that appear later may belong to another writer, so list the old ones now.
     let objects = bucket.list(should_continue)?;
@@ -116,11 +123,13 @@ fn erase_both(
         bucket.delete(&object.name, should_continue)?;
     }
     if let Some(folder) = bucket.folder() {
+        // In a `file://` bucket, the files of killed uploads may hold erased data too.
         folder.remove_unfinished()?;
     }
     Ok(plan)
 }
 
+/// Removes a cached store, under the lock that excludes its creation and opening.
 fn remove_cache(path: &Path) -> Result<(), RemoteError> {
     let disk = &*host_disk();
     if disk.stat(path).is_err() {

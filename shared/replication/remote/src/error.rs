@@ -180,6 +180,7 @@ impl RemoteError {
 
     /// Returns true if the operating system has refused a local path.
     fn is_inaccessible_path(&self) -> bool {
+        // A missing file counts as lost data, and not as a refusal.
         let cause = std::error::Error::source(self)
             .and_then(|cause| cause.downcast_ref::<std::io::Error>());
         cause.is_some_and(|cause| cause.kind() != ErrorKind::NotFound)
@@ -323,10 +324,12 @@ pub(crate) fn reason(error: &object_store::Error) -> String {
 /// Returns a URL without user, password and query, for messages.
 pub(crate) fn public_url(url: &str) -> String {
     let scheme = url.find("://").map_or(0, |at| at + 3);
+    // A user and a password end at the last `@`.
     let rest = url[scheme..].rsplit('@').next().unwrap_or_default();
     [&url[..scheme], rest.split('?').next().unwrap_or_default()].concat()
 }
 
+/// Reduces the text of a failed request to the parts that cannot contain a secret.
 fn without_secrets(text: &str) -> String {
     // Only `Code` and `Message` are kept: other elements echo tokens and signed headers.
     let xml_start = text.find("<?xml").or(text.find("<Error"));

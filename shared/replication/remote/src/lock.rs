@@ -24,6 +24,7 @@ pub(crate) fn lock_task(
     loop {
         match TaskLock::take(disk, store, task)? {
             Some(lock) => return Ok(lock),
+            // `None` means that another thread or process holds the lock.
             None if should_continue() => disk.sleep(POLL_INTERVAL),
             None => return Err(RemoteError::Interrupted { what }),
         }

@@ -1,4 +1,7 @@
 //! Downloads the rest of a partial store while it is open.
+//!
+//! A *partial store* was restored without all pages of its checkpoint. Its file `ORIGIN` names the
+//! bucket that has the rest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +32,12 @@ pub(crate) fn fetch_in_background(
         return Ok(());
     }
     let Some(lock) = TaskLock::take(&**disk, store.path(), Task::Fetch)? else {
+        // Another thread or process is already downloading.
         return Ok(());
     };
 
     let path = store.path().to_owned();
+    // A weak reference lets the store close, which ends the thread.
     let store = Arc::downgrade(store);
     let thread_disk = disk.clone();
     let run = move || {

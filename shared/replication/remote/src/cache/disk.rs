@@ -1,4 +1,8 @@
 //! A `Disk` that wraps the local one, and makes partly downloaded packs appear complete.
+//!
+//! A *pack* is an immutable file of a checkpoint's pages. A *partial pack* is a sparse file of the
+//! blocks downloaded so far, with a table of their checksums. Its missing blocks are fetched from
+//! the bucket when they are read.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -44,6 +48,7 @@ pub(crate) fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk>
     })
 }
 
+/// Returns the disk for opening `store`, from the bucket that its file `ORIGIN` names.
 fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
     match origin::read(&disk, store) {
         Ok(Some(Origin { bucket, follows })) => Ok(restored_disk(bucket, follows)),
@@ -98,6 +103,7 @@ fn or_part<T>(
     }
 }
 
+/// Removes the sparse file and the block table of a partial pack.
 fn remove_part(disk: &dyn Disk, pack: &Path) -> io::Result<()> {
     let removed = disk.remove(&data_path(pack));
     ignore_missing(disk.remove(&table_path(pack))).and(removed)
@@ -121,6 +127,7 @@ impl Disk for PartialDisk {
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
         or_part(path, self.local().stat(path), |part| {
+            // The download may have completed between the two calls, so try the pack again.
             self.local().stat(part).or_else(|_| self.local().stat(path))
         })
     }

@@ -1,4 +1,9 @@
 //! Downloads objects into the files of a store directory.
+//!
+//! Restores, read replicas and rebases use this. A checkpoint consists of a *manifest* and of
+//! *packs*, the immutable files that hold its pages. A *partial pack* is a sparse file of the
+//! blocks downloaded so far, with a table of their checksums. A *piece* is a byte range of a log
+//! segment, and a segment is named by its first version.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -88,6 +93,7 @@ pub(crate) fn download(
         .filter(|expected| !expected.is_downloaded(disk))
         .collect();
     for expected in &missing {
+        // No byte has arrived yet, so `progress` is asked only whether to continue.
         expected.check_length(bucket, &|| progress(0, 0))?;
     }
 
@@ -108,6 +114,7 @@ pub(crate) fn download(
         packs
     } else {
         for pack in packs {
+            // Opening a pack reads its header and the index at its end.
             for blocks in pack.ends() {
                 parts.extend(cache::missing_parts(pack, blocks)?);
             }
@@ -174,6 +181,7 @@ impl ObjectFile {
         let StoredCheckpoint {
             length, checksum, ..
         } = *checkpoint;
+        // A manifest's checksum covers all bytes before its own.
         let checked = length.saturating_sub(MANIFEST_CHECKSUM_BYTES as u64);
         ObjectFile {
             object: checkpoint.name(),
@@ -208,6 +216,7 @@ impl ObjectFile {
 
     /// Returns the requests that copy a range of the content to its position in `file`.
     pub(crate) fn parts(&self, range: Range<u64>, file: Arc<dyn File>) -> Vec<Part> {
+        // Only a compressed object has a seek table.
         let table = SeekTable::of(self.encoding, self.length);
         let to = Arc::new(FileTarget {
             file,

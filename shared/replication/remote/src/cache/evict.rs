@@ -2,6 +2,9 @@
 //!
 //! Any process may be reading a block while it is evicted. Readers copy what they read, detect the
 //! eviction by its checksum, and fetch the block again.
+//!
+//! The blocks belong to *partial packs*: sparse files of a checkpoint's pages in the directory
+//! `chunks`, each with a table of block checksums in which 0 marks a missing block.
 
 use std::io;
 use std::ops::Range;
@@ -67,6 +70,7 @@ pub(crate) fn evict_if_full(disk: &dyn Disk, chunks: &Path, max_bytes: u64) -> i
                 .filter(|sum| **sum != 0)
                 .count();
             if cached > 0 {
+                // Hashing the position with the seed gives each run a random rank.
                 let position = (u128::from(start) << 32) | pack_index as u128;
                 runs.push(CachedRun {
                     rank: checksum(&[seed.to_le_bytes(), position.to_le_bytes()].concat()),

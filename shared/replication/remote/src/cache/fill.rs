@@ -1,4 +1,8 @@
 //! Completes the download of a partial store.
+//!
+//! A *partial store* was restored without all of its packs, the files that hold a checkpoint's
+//! pages. Its file `ORIGIN` names the bucket that has the rest. A *partial pack* is a sparse file
+//! of the blocks downloaded so far, with a table of their checksums.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -17,6 +21,7 @@ use crate::error::{RemoteError, io};
 use crate::files::{self, host_disk};
 use crate::lock::lock_task;
 
+/// The maximum number of blocks in one request.
 const REQUEST_BLOCKS: u64 = 128;
 /// Packs are verified and synced after this many bytes, while they are still in the page cache.
 const BATCH_BYTES: u64 = 256 << 20;
@@ -87,6 +92,7 @@ pub(crate) fn complete(
             }
         }
     }
+    // Report the completion. It is too late to cancel, so the answer is ignored.
     progress(total, total);
     Ok(total)
 }
@@ -104,6 +110,7 @@ fn partial_packs(disk: &dyn Disk, store: &Path) -> Result<Vec<PathBuf>, RemoteEr
 /// except those of a corrupt pack.
 pub fn fetch_rest(store: &Path, progress: Progress<'_>) -> Result<u64, RemoteError> {
     let disk = host_disk();
+    // While it waits for the lock, `progress` is asked only whether to continue.
     let _lock = lock_task(&*disk, store, Task::Fetch, FETCHING, &|| progress(0, 0))?;
     fetch_missing(&disk, store, progress)
 }
@@ -115,6 +122,7 @@ pub(crate) fn fetch_missing(
     progress: Progress<'_>,
 ) -> Result<u64, RemoteError> {
     let Some(Origin { bucket, .. }) = origin::read(disk, store)? else {
+        // Without `ORIGIN`, the store is already complete.
         return Ok(0);
     };
     let disk = &**disk;

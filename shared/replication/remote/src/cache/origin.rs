@@ -1,5 +1,8 @@
 //! Reads and writes `ORIGIN`, the text file that names the bucket of a partial store, and
 //! `RESTORED`, which has the same form and names the bucket of any restored store.
+//!
+//! A *partial store* was restored without all pages of its checkpoint, and fetches them when they
+//! are read. The *public options* of a bucket are those without secrets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -79,6 +82,7 @@ pub fn restored_from(store: &Path) -> Option<String> {
     Some(text.lines().next()?.strip_prefix("url ")?.to_owned())
 }
 
+/// Parses such a file, and opens its bucket. Returns `None` if the file does not exist.
 fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, RemoteError> {
     let text = match files::read_text(&**disk, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -99,6 +103,7 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, Remote
             let (_, public_options) = bucket_key;
             let options = given_options.unwrap_or(public_options);
             let bucket = Arc::new(Bucket::open_on(disk.clone(), line("url"), &options)?);
+            // If another thread has opened the bucket meanwhile, use that connection.
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }
     };

@@ -1,4 +1,8 @@
 //! A partly downloaded pack: a sparse file and a table of block checksums. See docs/format.md.
+//!
+//! A *pack* is an immutable file of a checkpoint's pages. While it is downloaded from a bucket, its
+//! bytes are in `N.pack.part` and the table is in `N.pack.blocks`. The table *lists* a block if it
+//! has a checksum for it.
 
 use std::io;
 use std::ops::Range;
@@ -95,6 +99,7 @@ impl PartialPack {
         PartialPack::open(disk, path)
     }
 
+    /// Opens an existing partial pack. `path` is the name that the complete pack will have.
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> io::Result<PartialPack> {
         // A user without write permission can still read the cached blocks.
         let open = |path: &Path| match disk.open(path, Open::Write) {
@@ -120,6 +125,7 @@ impl PartialPack {
             }
         };
 
+        // `verified` has one bit for each block, in words of 64 bits.
         let words = pack.length.div_ceil(BLOCK).div_ceil(64);
         let verified = (0..words).map(|_| AtomicU64::new(0)).collect();
         let seek_table = SeekTable::of(pack.encoding, pack.length);
@@ -169,6 +175,7 @@ impl PartialPack {
     pub(crate) fn ends(&self) -> [Range<u64>; 2] {
         let index_bytes = self.pack.length / PACK_BYTES_PER_INDEX_BYTE + BLOCK;
         let last = self.blocks_of(self.pack.length.saturating_sub(index_bytes)..self.pack.length);
+        // In a small pack the index begins in block 0, which the first range already has.
         [0..1, last.start.max(1)..last.end]
     }
 
@@ -194,6 +201,7 @@ impl PartialPack {
 
     /// Frees the disk space of blocks. Concurrent readers may see zeroes.
     pub(crate) fn evict(&self, blocks: Range<u64>) -> io::Result<()> {
+        // Unlist the blocks first, so that a reader who sees zeroes also sees the eviction.
         let sums = vec![0; SUM_BYTES * (blocks.end - blocks.start) as usize];
         self.table.write_all_at(&sums, sum_offset(blocks.start))?;
         self.data.punch_hole(self.bytes_of(blocks))
@@ -316,6 +324,7 @@ fn format_of(encoding: Encoding) -> u32 {
     1 + encoding as u32
 }
 
+/// Parses a table's header. Returns `None` if it is corrupt or has an unknown format.
 fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
     let mut fields = Fields(strip_checksum(header)?);
     let has_magic = fields.bytes(MAGIC.len())? == MAGIC;
@@ -332,6 +341,7 @@ fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
         number,
         length,
         checksum: sum,
+        // The mark matters only to uploads, so the table does not store it.
         mark: 0,
         encoding,
     })

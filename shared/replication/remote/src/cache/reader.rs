@@ -1,4 +1,8 @@
 //! Reads a partial pack, fetching missing blocks and their neighbours on demand.
+//!
+//! A *pack* is an immutable file of a checkpoint's pages. A *partial pack* is a sparse file of the
+//! blocks downloaded so far, with a table of their checksums. A block is *listed* if the table has
+//! its checksum, and *verified* if this handle has downloaded it or compared it with that checksum.
 
 use std::io;
 use std::ops::Range;
@@ -99,6 +103,7 @@ impl Reader {
 
         let _guard = lock(&self.fetching, READING, &should_continue).map_err(to_io_error)?;
         let mut missing = self.pack.missing(blocks.clone())?;
+        // The blocks are cached, or another thread has fetched them during the wait.
         if missing.is_empty() {
             return Ok(());
         }
@@ -122,6 +127,7 @@ impl Reader {
         }
         missing.sort_unstable();
         missing.dedup();
+        // No caller shows progress here, so the counter of arrived bytes is a throwaway.
         fetch(
             bucket,
             READING,
@@ -135,6 +141,7 @@ impl Reader {
     /// Returns the blocks to fetch with a missing block. The window doubles as long as an adjacent
     /// window of the same size is cached.
     fn prefetch_range(&self, block: u64) -> Range<u64> {
+        // Limit the window to about an eighth of the cache, which is what one eviction frees.
         let largest = self.backing.max_bytes.map_or(MAX_BLOCKS, |max_bytes| {
             (max_bytes / BLOCK / 8)
                 .next_power_of_two()
@@ -143,6 +150,7 @@ impl Reader {
         let mut size = MIN_BLOCKS;
         let end = self.pack.blocks();
         loop {
+            // A window is aligned to its size.
             let start = block / size * size;
             let neighbours = [
                 start.saturating_sub(size)..start,
@@ -169,6 +177,7 @@ impl File for PartialFile {
         loop {
             self.0.ensure_present(offset.min(end)..end)?;
             self.0.pack.data().read_exact_at(buffer, offset)?;
+            // Without a cache limit, nothing is evicted.
             if self.0.backing.max_bytes.is_none() || self.0.pack.are_listed(blocks.clone()) {
                 return Ok(());
             }
@@ -217,6 +226,7 @@ impl File for PartialFile {
         let map = self.0.pack.data().map(length)?;
         let pack = &self.0.pack;
         let mut listed = Vec::new();
+        // With a cache limit, blocks can vanish, so the caller checks what it reads anyway.
         if self.0.backing.max_bytes.is_some() {
             // The header and the chunk index are always verified, since their readers do not retry.
             let [first, last] = pack.ends();
@@ -264,6 +274,8 @@ impl Map for PartialMap {
 
     fn read(&self, offset: usize, length: usize) -> io::Result<&[u8]> {
         let is_listed = |at: usize| self.listed.get(at / BLOCK as usize) == Some(&true);
+        // A range of at most one block lies in the blocks of its two ends. If both were listed, the
+        // range is read without a check.
         if length as u64 > BLOCK
             || self.must_verify.load(Relaxed)
             || !is_listed(offset)
@@ -280,6 +292,7 @@ impl Map for PartialMap {
     }
 
     fn release(&self) {
+        // The caller may have found an evicted block, so stop trusting the earlier checks.
         if !self.is_stable() {
             self.must_verify.store(true, Relaxed);
             self.reader.pack.clear_verified();

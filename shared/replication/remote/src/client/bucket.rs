@@ -1,4 +1,7 @@
 //! Blocking, cancellable operations on the objects under one prefix.
+//!
+//! A *prefix* is the part of a bucket that holds one store's backup. The *root* is its object that
+//! names all others. A *folder* is the directory of a `file://` URL, which serves as a bucket.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -248,6 +251,7 @@ impl Bucket {
     }
 
     fn request_error(&self, action: &str, name: &str, error: &Error) -> RemoteError {
+        // A missing bucket must not pass for a missing object. `Input` says that no retry can help.
         let kind = match error {
             Error::NotFound { .. } if !lacks_bucket(error) => Kind::NotFound,
             _ if is_unsupported(error) => Kind::Input,
@@ -284,6 +288,7 @@ impl Bucket {
         should_continue: ShouldContinue<'_>,
     ) -> Result<T, RemoteError> {
         let write = || self.wait(WRITING, future, should_continue);
+        // In a folder, the object's directories and owner need extra steps.
         match self.folder() {
             Some(folder) => folder.write(name, write),
             None => write(),
@@ -430,6 +435,7 @@ impl Bucket {
         let path = self.path(name);
         let is_whole = async move {
             match SeekTable::of(encoding, length) {
+                // The size of a compressed object is unknown, so check its seek table instead.
                 Some(table) => table
                     .locate(&*storage, &path, 0..length)
                     .await
@@ -505,6 +511,7 @@ impl Bucket {
     ) -> Result<(), RemoteError> {
         // An interrupted upload or another node may have written the object, so look for it first.
         let exists = || {
+            // For a subfolder, the server can copy the object from the main backup.
             self.copy_from_parent(&[name.to_owned()], should_continue)?;
             self.has_whole(name, content.length, content.encoding, should_continue)
         };
@@ -537,6 +544,7 @@ impl Bucket {
             let (fitting, rest) = bytes.split_at(bytes.len().min(part_bytes - part.len()));
             part.extend_from_slice(fitting);
             if !rest.is_empty() {
+                // The part is full and more bytes follow, so send it.
                 upload = Some(self.put_part(
                     name,
                     upload.take(),
@@ -560,6 +568,7 @@ impl Bucket {
         }
         let mut upload = self.put_part(name, upload, part, should_continue)?;
         let finish = async move {
+            // A capacity of 0 waits until no part is in flight.
             upload.parts().wait_for_capacity(0).await?;
             upload
                 .parts
@@ -772,6 +781,7 @@ impl ObjectVersion {
 
     /// Returns true if the server has given the object a version id.
     pub(crate) fn has_id(&self) -> bool {
+        // S3 reports the id "null" for an object that was written without versioning.
         self.0
             .as_ref()
             .and_then(|seen| seen.version.as_deref())
@@ -822,6 +832,7 @@ async fn swap_file(
         }
         return storage.put(path, payload).await;
     }
+    // The local file system supports "create if absent" by itself.
     storage
         .put_opts(path, payload, PutOptions::from(mode))
         .await

@@ -43,6 +43,7 @@ impl<'a> Content<'a> {
         let plain = Content::plain(length, read);
         let mut sampled = 0;
         let mut compressed = 0;
+        // Start in the middle of the first group of frames, or in the middle of a shorter content.
         let first = (length / FRAME_BYTES).min(SAMPLE_FRAMES) / 2 * FRAME_BYTES;
         for at in (first..length).step_by((SAMPLE_FRAMES * FRAME_BYTES) as usize) {
             let sample = plain.frame_at(at)?;
@@ -73,6 +74,7 @@ impl<'a> Content<'a> {
                 write(&bytes, bytes.len())?;
             }
         }
+        // Only compressed content has frame sizes, and ends with a seek table.
         if sizes.is_empty() {
             Ok(())
         } else {

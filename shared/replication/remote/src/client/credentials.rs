@@ -35,6 +35,7 @@ struct Profile {
 }
 
 impl Profile {
+    /// Reads the profile that `AWS_PROFILE` names. A missing or unreadable file has no settings.
     fn find() -> Profile {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let file = |name: &str, default: &str| {
@@ -62,6 +63,7 @@ impl Profile {
 
     fn fill(&self, mut builder: AmazonS3Builder) -> AmazonS3Builder {
         let mut names = vec!["region", "endpoint_url"];
+        // Take credentials from the profile only if the caller has supplied no access key.
         if builder
             .get_config_value(&AmazonS3ConfigKey::AccessKeyId)
             .is_none()
@@ -127,6 +129,7 @@ impl Profile {
 fn section(text: &str, name: &str) -> Vec<(String, String)> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let mut inside = false;
+    // A line that is indented further than the previous setting is nested in it.
     let mut last_indent = usize::MAX;
     let mut settings = Vec::new();
     for line in text
@@ -202,6 +205,7 @@ struct Keys {
 }
 
 impl Keys {
+    /// Parses a credential process's output. Returns `None` if a required field is invalid.
     fn read(json: &[u8], now_ms: i64) -> Option<Keys> {
         let json: Value = serde_json::from_slice(json).ok()?;
         // `object_store` panics if a credential is not a valid HTTP header value, so treat such a
@@ -213,6 +217,7 @@ impl Keys {
         let token = text("SessionToken").filter(|token| !token.is_empty());
         let expire_ms = match json["Expiration"].as_str() {
             Some(time) => time.parse::<jiff::Timestamp>().ok()?.as_millisecond(),
+            // Credentials without an expiration are permanent.
             None => i64::MAX,
         };
         let renew_ms = expire_ms - MARGIN_MS.min((expire_ms - now_ms) / 2);

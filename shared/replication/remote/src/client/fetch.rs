@@ -38,6 +38,7 @@ pub(crate) trait Target: Send + Sync {
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
 }
 
+/// A range of one object, and the target that receives its bytes.
 pub(crate) struct Part {
     pub object: String,
     /// A range of the object's content.
@@ -76,6 +77,7 @@ pub(crate) fn fetch(
                 };
                 let result = download.run().await;
                 if let (Err(_), Some(table)) = (&result, &part.table) {
+                    // The object may be replaced by a repair, so read its seek table again.
                     table.invalidate().await;
                 }
                 result.map_err(|(kind, reason)| (part.object, kind, reason))
@@ -115,18 +117,21 @@ enum Failure {
 }
 
 impl Download<'_> {
+    /// Downloads the range, with retries. An error has its kind and its reason.
     async fn run(mut self) -> Result<(), (Kind, String)> {
         let mut attempts = 1;
         loop {
             let start = self.rest.start;
             match self.request().await {
                 Ok(()) if self.rest.is_empty() => return Ok(()),
+                // The response has ended before the range did.
                 Ok(()) => return Err((Kind::Corrupt, SHORTER.into())),
                 Err(Failure::Corrupt(reason)) => return Err((Kind::Corrupt, reason.into())),
                 Err(Failure::Local(error)) => return Err((Kind::of_io(&error), error.to_string())),
                 Err(Failure::Remote(Error::NotFound { .. })) => {
                     return Err((Kind::NotFound, "the object does not exist".into()));
                 }
+                // The connection has failed only after the last needed byte.
                 Err(Failure::Remote(_)) if self.rest.is_empty() => return Ok(()),
                 // An attempt that made progress does not count towards `MAX_ATTEMPTS`.
                 Err(Failure::Remote(_)) if self.rest.start > start => continue,
@@ -160,6 +165,7 @@ impl Download<'_> {
             return self.request_frames(table).await;
         }
         let mut body = self.get(Some(self.rest.clone())).await?;
+        // Collect the response into writes of `PIECE` bytes, because a pack stores whole blocks.
         let mut piece = Vec::with_capacity(self.next_length());
         while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
             let mut bytes = &bytes[..];
@@ -194,12 +200,14 @@ impl Download<'_> {
         let mut buffer = Vec::new();
         while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
             if self.rest.is_empty() {
+                // Read the rest of the response, such as the seek table, and discard it.
                 continue;
             }
             buffer.extend_from_slice(&bytes);
             while !self.rest.is_empty()
                 && let Some(length) = frame_length(&buffer)
             {
+                // A frame has `FRAME_BYTES` of content, of which only a part may be requested.
                 let start = self.rest.start / FRAME_BYTES * FRAME_BYTES;
                 let end = table.length.min(start + FRAME_BYTES);
                 let content = match decompress(&buffer[..length]) {

@@ -58,9 +58,11 @@ impl Folder<'_> {
     pub fn restrict_to(self, store: &Path) -> Result<(), RemoteError> {
         let access = self.access_from(store)?;
         create_durably(self.0)?;
+        // No other user has access that the store would deny.
         if !is_exposed(self.0, access).map_err(folder_error(self.0, "reading the mode"))? {
             return Ok(());
         }
+        // Do not change the mode of a directory that also holds somebody else's files.
         let is_ours =
             |name: &str| NAMES.contains(&name.split_once('#').map_or(name, |(name, _)| name));
         let names = Os.list(self.0).map_err(folder_error(self.0, "listing"))?;
@@ -107,6 +109,7 @@ impl Folder<'_> {
             {
                 let path = directory.join(&name);
                 let name = format!("{folder}{}", name.display());
+                // `object_store` writes to `NAME#N`, and renames that file when it is complete.
                 if name
                     .split_once('#')
                     .is_some_and(|(name, _)| name == ROOT_NAME || is_collectable(name))

@@ -6,6 +6,11 @@
 //!
 //! A busy store has a log piece for every second of its retention. Archives are written only once,
 //! which keeps the frequently rewritten index small.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
+//! byte range of a log segment, and a segment is named by its first version. An `Archive` counts
+//! only its unexpired entries, which are the last ones in its object.
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::error::RemoteError;
@@ -14,6 +19,7 @@ use crate::format::{Archive, DecodeError, Index, own_checksum};
 /// An archive is written once this many unarchived pieces precede the newest checkpoint.
 const ARCHIVE_PIECES: usize = 4096;
 
+/// Decodes an index or an archive with its store id. `bytes` is `None` if the object is missing.
 fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
     let decoded = bytes
         .ok_or(DecodeError::Corrupt("it is missing"))
@@ -75,6 +81,7 @@ impl Index {
 
     /// Returns this index's copy of an archive, if it has all the entries that `wanted` counts.
     fn archive(&self, wanted: &Archive) -> Option<Index> {
+        // The archives' entries come first in both lists, in the order of the archives.
         let mut checkpoints = &self.checkpoints[..];
         let mut pieces = &self.pieces[..];
         for archive in &self.archives {

@@ -80,6 +80,7 @@ impl RemoteLocation {
         } = &*self.client;
         if self.activity.take_rejection() {
             match parse_with(url, options, self.activity.clone()) {
+                // The new client must reach the same server, or it would write to another bucket.
                 Ok(renewed) if renewed.server == self.server => {
                     *storage.lock() = renewed.client.storage.lock().clone()
                 }
@@ -120,6 +121,7 @@ fn parse_with(
 
     // Take out Maniac's own options. The remaining ones configure the storage client.
     let mut options = parse_json_options(json).map_err(bad_options)?;
+    // The host acts on this option after a restore, so it is only validated here.
     take_flag(&mut options, INTEGRITY_CHECK).map_err(bad_options)?;
     let public: Map<String, Value> = options
         .iter()
@@ -127,6 +129,7 @@ fn parse_with(
         .map(|(name, value)| (name.clone(), Value::String(value.clone())))
         .collect();
     let interval = match options.remove("upload_interval") {
+        // The last argument is the shortest duration that is accepted.
         Some(text) => duration::parse_option("upload_interval", &text, Duration::from_millis(1))
             .map_err(bad_options)?,
         None => DEFAULT_INTERVAL,
@@ -184,6 +187,7 @@ fn parse_with(
                 .with_retry(retry)
                 .with_http_connector(connector);
             let builder = configured(builder, &options, with).map_err(bad_options)?;
+            // Settings that are still missing come from the user's AWS profile.
             let builder = with_profile(with_one_endpoint(builder));
             check_requests(&builder).map_err(bad_options)?;
             let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
@@ -316,6 +320,7 @@ fn check_requests(builder: &AmazonS3Builder) -> Result<(), String> {
     }
 }
 
+/// Returns true if an option must not be saved in the store or shown in a message.
 fn is_secret(name: &str, value: &str) -> bool {
     let name = name.to_lowercase();
     // These options only select a server-side key, and other processes must use the same one.
@@ -326,6 +331,7 @@ fn is_secret(name: &str, value: &str) -> bool {
 
 const INTEGRITY_CHECK: &str = "integrity_check";
 
+/// Removes a boolean option and returns its value. An absent one is false.
 fn take_flag(options: &mut BTreeMap<String, String>, name: &str) -> Result<bool, String> {
     let Some(value) = options.remove(name) else {
         return Ok(false);

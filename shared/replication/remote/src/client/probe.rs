@@ -49,6 +49,7 @@ pub fn probe(
 }
 
 /// Returns the first version of the object.
+/// Fails with `BadUrl` if the server mishandles a request on `name`, which contains "first".
 fn check_requests(
     bucket: &Bucket,
     name: &str,
@@ -67,6 +68,7 @@ fn check_requests(
     } else {
         SINGLE_WRITER
     };
+    // Returns true if a write on the condition `seen` was accepted.
     let swaps =
         |seen: &ObjectVersion| match bucket.swap(name, seen, b"second".to_vec(), should_continue) {
             Err(error) if error.kind() == Kind::Input => {
@@ -96,6 +98,7 @@ fn check_requests(
         return Err(defect("ignores If-None-Match", remedy));
     }
 
+    // These are the bytes 1 to 3 of "second".
     if bucket.get_range(name, 1..4, should_continue)? != b"eco"[..] {
         return Err(defect("returns wrong bytes for a range", UPGRADE));
     }

@@ -1,5 +1,11 @@
 //! Reconstructs the state of a bucket that has lost its root, its index or an archive. A listing
 //! supplies the newest readable index and the log pieces that follow it.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
+//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
+//! last piece that is stored in the root itself. An *archive* is an immutable object to which old
+//! entries of the index have moved.
 
 use bytes::Bytes;
 use maniac_base::{Version, checksum};
@@ -42,6 +48,7 @@ pub(crate) fn salvage(
         None => index.key.clone(),
     };
     let mut state = BucketState {
+        // The writer is unknown, and is recorded as 0.
         root: Root::first(store, 0, key),
         index,
         seen: ObjectVersion::ABSENT,
@@ -106,10 +113,12 @@ fn newest_index(
             Ok((store, index)) if root.is_none_or(|root| root.store == store) => {
                 return Ok((store, with_archives(bucket, index, should_continue)?));
             }
+            // This index is another store's or is unreadable, so try the next older one.
             Ok(_) | Err(RemoteError::Corrupt { .. }) => (),
             Err(error) => return Err(error),
         }
     }
+    // Without an index, the store id is unknown, and is returned as 0.
     Ok((0, Index::default()))
 }
 
@@ -121,6 +130,7 @@ fn with_archives(
 ) -> Result<Index, RemoteError> {
     let archive_count = index.archives.len();
     while let Err(error) = index.add_archives(bucket, None, should_continue) {
+        // An error that names no lost archive ends the attempt.
         let lost = index
             .archives
             .iter()
@@ -142,6 +152,7 @@ fn with_archives(
 /// Returns the segments and offsets at which the log can continue.
 fn next_positions(state: &BucketState) -> Vec<(Version, u64)> {
     match state.end_of_pieces() {
+        // Without any piece, the log begins at the oldest checkpoint's segment.
         None => {
             let oldest = state.index.checkpoints.first();
             vec![(
@@ -149,7 +160,9 @@ fn next_positions(state: &BucketState) -> Vec<(Version, u64)> {
                 0,
             )]
         }
+        // A segment with only its header has no version yet, so no other can follow it.
         Some(end) if end.offset == HEADER => vec![(end.segment, end.offset)],
+        // Either the same segment continues, or a new one begins with the next version.
         Some(end) => vec![(end.segment, end.offset), (end.version.next(), 0)],
     }
 }
@@ -211,6 +224,7 @@ fn next_piece(
         else {
             continue;
         };
+        // Skip the segment's header, if the piece includes it, and find the last entry.
         let last = match longest.get(HEADER.saturating_sub(start) as usize..) {
             // The piece has no entry, so it ends with the version before its segment.
             Some([]) => Some((Version(segment.0.saturating_sub(1)), 0)),

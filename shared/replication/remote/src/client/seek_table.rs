@@ -1,4 +1,7 @@
 //! Locates the frames of a compressed object.
+//!
+//! Such an object consists of Zstandard frames with `FRAME_BYTES` of content each. The *seek table*
+//! at its end lists their compressed sizes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use crate::format::seekable::{FRAME_BYTES, decode_table, table_bytes};
 pub(crate) struct SeekTable {
     /// The length of the object's content.
     pub length: u64,
+    /// The offset of each frame, followed by that of the table.
     offsets: Mutex<Option<Vec<u64>>>,
 }
 

@@ -1,4 +1,11 @@
 //! Reads and updates a bucket's metadata, and compares it with a local store.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
+//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
+//! last piece that is stored in the root itself. An *archive* is an immutable object to which old
+//! entries of the index have moved. *Garbage* is the index's list of objects that are no longer
+//! needed, and are deleted after a grace period.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -123,6 +130,7 @@ impl BucketState {
 
     /// Returns true if the bucket has no version, or only a few changes of settings.
     pub(crate) fn is_unused(&self) -> bool {
+        // A few settings fit into the tail, so a log that has other pieces counts as used.
         let whole_log = self
             .root
             .tail
@@ -132,6 +140,7 @@ impl BucketState {
         else {
             return self.root.end.version == Version(0);
         };
+        // Walk through the entries from the last to the first.
         while !entries.is_empty() {
             let Some(last) = last_entry(entries) else {
                 return false;
@@ -178,6 +187,7 @@ impl BucketState {
     pub(crate) fn is_continued_by(&self, store: &Store) -> Result<Option<bool>, RemoteError> {
         let end = self.root.end;
         if end.version == Version(0) {
+            // Every store continues an empty log.
             return Ok(Some(true));
         }
         if end.version > store.refresh()? {
@@ -298,10 +308,12 @@ impl BucketState {
             .retain(|(_, name)| !referenced.contains(name));
         let now_ms = bucket.disk().now_ms();
         for (since_ms, _) in self.index.garbage.iter_mut() {
+            // This gives the entries marked `STILL_REFERENCED` the current time.
             *since_ms = now_ms.min(*since_ms);
         }
 
         let bytes = self.index.encode(self.root.store);
+        // An index is named after the first root that refers to it, which is the next one.
         let index_id = (self.root.number + 1, own_checksum(&bytes));
         bucket.put(&index_name(index_id), bytes, should_continue)?;
         self.root.index = Some(index_id);
@@ -318,6 +330,7 @@ impl BucketState {
                 .iter()
                 .map(|(since_ms, name)| (*since_ms, name.as_str()))
         };
+        // The names of indexes sort by the number of their root.
         let previous_index = garbage()
             .map(|(_, name)| name)
             .filter(|name| is_index(name))

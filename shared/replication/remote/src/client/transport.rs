@@ -64,6 +64,7 @@ impl Activity {
     /// Returns true if an operation is in flight, and none has made progress for `timeout`.
     pub(crate) fn is_silent_for(&self, timeout: Duration) -> bool {
         let state = self.0.lock();
+        // An upload shows no progress until it is answered, so allow time for its bytes.
         let timeout = timeout + max_transfer_time(state.uploading_bytes);
         state.operations > 0
             && state
@@ -133,6 +134,7 @@ impl HttpConnector for Connector {
             None => Duration::MAX,
         };
 
+        // The library's own timeout covers a whole request, so `Client` applies it instead.
         let certificates = ca_bundle()?;
         let mut options = options.clone().with_timeout_disabled();
         for certificate in certificates {
@@ -198,6 +200,7 @@ impl HttpService for Client {
         };
 
         let _request = self.activity.start(bytes);
+        // The concurrent parts of an upload share the link.
         let first_byte_timeout =
             timeout.saturating_add(max_transfer_time(bytes * CONCURRENT_PARTS));
         let is_range = request.headers().contains_key("range");

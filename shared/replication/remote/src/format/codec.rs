@@ -1,4 +1,8 @@
 //! The encoding that roots and indexes share: magic, format number, log pieces and checksum.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
+//! byte range of a log segment, and a segment is named by its first version.
 
 use bytes::BufMut;
 use maniac_base::{Version, strip_checksum};
@@ -66,6 +70,7 @@ pub(crate) fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
     out.put_u64_le(piece.time_ms as u64);
 }
 
+/// Reads a piece. Returns `None` if the input is truncated or the range is empty.
 pub(crate) fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
     let segment = Version(fields.u64()?);
     let start = fields.u64()?;
@@ -100,6 +105,7 @@ fn stored_piece(fields: &mut Fields<'_>) -> Option<StoredPiece> {
     let piece = piece(fields)?;
     let checksum = fields.u64()?;
     let compressed_bytes = match fields.u64()? {
+        // `put_pieces` writes 0 for a piece that is not a compressed segment.
         0 => None,
         bytes => Some(bytes),
     };

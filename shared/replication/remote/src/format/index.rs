@@ -1,4 +1,9 @@
 //! The index object, which lists the checkpoints, older log pieces and garbage of a bucket.
+//!
+//! The bucket's root object names the current index. A *piece* is a byte range of a log segment,
+//! and a segment is named by its first version. A checkpoint consists of a *manifest* and of
+//! *packs*, the immutable files that hold its pages. An *archive* is an immutable object to which
+//! old entries of the index have moved.
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};
@@ -91,10 +96,12 @@ impl Index {
         Ok((store, index))
     }
 
+    /// Reads the fields that follow the store id. Returns `None` if they are truncated or invalid.
     fn read(fields: &mut Fields<'_>) -> Option<Index> {
         let checkpoints = read_list(fields, MIN_CHECKPOINT_BYTES, read_checkpoint)?;
         let pieces = pieces(fields)?;
         let garbage = read_list(fields, MIN_GARBAGE_BYTES, read_garbage)?;
+        // The key file is a list of items of one byte each.
         let key_length = fields.count(1)?;
         let key = fields.bytes(key_length)?.to_vec();
         let archives = read_list(fields, ARCHIVE_BYTES, read_archive)?;

@@ -1,4 +1,8 @@
 //! Describes the immutable objects of a bucket. Each name includes a checksum of the contents.
+//!
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version. A
+//! checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages. A
+//! *diverged history* is a complete backup in a subfolder, with commits that the main one lacks.
 
 use maniac_base::{Version, checksum};
 use maniac_log::Footer;

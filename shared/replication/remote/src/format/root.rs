@@ -1,4 +1,8 @@
 //! The root, a bucket's only mutable object. Replacing it commits an upload.
+//!
+//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
+//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
+//! last piece that is stored in the root itself. See docs/format.md for the layout.
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};
@@ -102,6 +106,7 @@ impl Root {
         put_pieces(&mut out, &self.pieces);
         out.put_u32_le(self.tail_sent);
         match &self.tail {
+            // A length of 0 says that there is no tail.
             None => out.put_u32_le(0),
             Some((piece, bytes)) => {
                 let frame = compress(bytes);
@@ -122,6 +127,7 @@ impl Root {
         Root::read(&mut open(bytes, ROOT)?).ok_or(TRUNCATED)
     }
 
+    /// Reads the fields that follow the header. Returns `None` if they are truncated or invalid.
     fn read(fields: &mut Fields<'_>) -> Option<Root> {
         let store = fields.id()?;
         let writer = fields.id()?;
@@ -135,9 +141,11 @@ impl Root {
         let time_ms = fields.u64()? as i64;
         let last = fields.bytes(8)?.try_into().ok()?;
         let index = match (fields.u64()?, fields.u64()?) {
+            // `encode` writes two zeroes for a root without an index.
             (0, 0) => None,
             number_and_checksum => Some(number_and_checksum),
         };
+        // `count(1)` reads a length in bytes, and checks that so many bytes are left.
         let key_length = fields.count(1)?;
         let key = fields.bytes(key_length)?.to_vec();
         let pieces = pieces(fields)?;

@@ -57,6 +57,7 @@ pub(crate) fn frame_length(bytes: &[u8]) -> Option<usize> {
 /// `max_bytes` of content.
 pub(crate) fn decompress_object(mut object: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
     let mut content = Vec::new();
+    // The seek table, which follows the last frame, begins with this magic.
     while !object.starts_with(&SKIPPABLE_MAGIC.to_le_bytes()) {
         let length = frame_length(object)?;
         let frame = object.split_off(..length)?;
@@ -82,6 +83,7 @@ pub(crate) fn encode_table(sizes: &[u32], length: u64) -> Vec<u8> {
         out.put_u32_le((length - start).min(FRAME_BYTES) as u32);
     }
     out.put_u32_le(sizes.len() as u32);
+    // No flag is set, so the entries have no checksums.
     out.push(0);
     out.put_u32_le(SEEKABLE_MAGIC);
     out

@@ -1,4 +1,7 @@
 //! Shares the outcome of a replica's polls with its readers, which may be in other processes.
+//!
+//! A *replica* is a cached, read-only store that one process updates by polling the bucket. That
+//! process writes the time of its last success and its last error to two files beside the store.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,6 +64,7 @@ impl Freshness {
             self.polled_ms = bytes
                 .and_then(|bytes| bytes.try_into().ok())
                 .map(i64::from_le_bytes);
+            // A replica whose directory was removed is never polled again, so stop waiting.
             if is_fresh(self.polled_ms) || !replica.is_in_place() {
                 break;
             }

@@ -1,4 +1,8 @@
 //! Selects the checkpoint and the log pieces that a restore needs, without any I/O.
+//!
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
+//! *tail* is a small last piece that is stored in the bucket's root object. A *bulk transaction*
+//! has its pages only in a checkpoint, and not in the log.
 
 use maniac_base::Version;
 use maniac_store::{LogPiece, TimeSearch, VersionRef, time_text};
@@ -42,6 +46,8 @@ pub(crate) fn plan_restore<'a>(
         oldest: oldest_checkpoint.map_or(first_segment, |checkpoint| checkpoint.version),
         newest: end.version,
     };
+    // The restore goes up to the version `limit`, and its checkpoint must not be later than
+    // `time_ms`. `asked` is for the error message.
     let (limit, time_ms, asked) = match at {
         None => (Version(u64::MAX), i64::MAX, "any version yet".into()),
         Some(VersionRef::Version(asked)) if *asked > end.version => {
@@ -59,6 +65,7 @@ pub(crate) fn plan_restore<'a>(
     let checkpoint = state.index.checkpoints.iter().rfind(is_usable);
     let from = match checkpoint {
         Some(checkpoint) => checkpoint.segment,
+        // A log that begins at version 1 needs no checkpoint.
         None if first_segment == Version(1) => first_segment,
         None => return Err(out_of_range(asked)),
     };
@@ -115,12 +122,14 @@ pub(crate) fn check_offsets(
 
 /// Returns the version up to which the log must be read to find the version at a time.
 fn search_limit(state: &BucketState, time_ms: i64) -> Version {
+    // Leave out the pieces without an entry, which have no commit time.
     let pieces: Vec<_> = state
         .log()
         .filter(|piece| piece.last >= piece.segment)
         .collect();
     let last_before = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
     let start_ms = last_before.map_or(time_ms, |index| pieces[index].time_ms);
+    // A clock can step back, so `TimeSearch` decides when later commits cannot matter.
     let mut search = TimeSearch::new(time_ms, (Version(0), start_ms));
     for piece in &pieces[last_before.unwrap_or(0)..] {
         search.visit(piece.last, piece.time_ms);

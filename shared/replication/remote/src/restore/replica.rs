@@ -7,6 +7,12 @@
 //! All processes read the same cached store, and one of them updates it. If the bucket's writer or
 //! key changes, the cached files no longer match. The store is then removed, and its readers open
 //! the bucket again.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version. A
+//! checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages. A
+//! *bulk transaction* has its pages only in a checkpoint, and not in the log. Packs are downloaded
+//! only as far as they are read. A *generation* identifies the bucket's store, writer and key.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -71,6 +77,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
     FOLLOWED.lock().retain(|_, store| store.strong_count() > 0);
     let followed = || {
         let store = FOLLOWED.lock().get(location).and_then(Weak::upgrade);
+        // A replica whose directory was removed is outdated, and must be created again.
         store.filter(|store| store.is_in_place())
     };
     let open_bucket = || Bucket::open(url, r#"{"fetch": "on_demand"}"#);
@@ -105,6 +112,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         store: None,
         state: None,
     };
+    // An existing replica is reused unless a poll finds it `Outdated`.
     let can_reuse = Store::is_at(&path)
         && match updater.poll(&|| true) {
             Ok(outcome) => outcome == PollOutcome::Usable,
@@ -119,6 +127,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
         updater.store = None;
         files::remove_directory(disk, &path)?;
         let started_ms = disk.now_ms();
+        // Restore the newest version (`None`) as a read replica (`true`), and never cancel.
         restore_from(
             &updater.bucket,
             &path,
@@ -128,6 +137,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
             &|_, _| true,
         )?;
         record_current(disk, &path, started_ms);
+        // `None` clears the failure that an earlier replica may have left.
         record_failure(disk, &path, None);
     }
     let store = Store::open_with(&path, open_options(), key)?;
@@ -158,6 +168,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
 pub(crate) fn lock(disk: &dyn Disk, store: &Path) -> Result<Box<dyn Locks>, RemoteError> {
     let path = store.with_extension("lock");
     let locks = disk.locks(&path).map_err(io(&path, "open"))?;
+    // This waits for an exclusive lock on byte 0.
     locks.lock(0).map_err(io(&path, "lock"))?;
     Ok(locks)
 }
@@ -208,6 +219,7 @@ struct ReplicaUpdater {
 }
 
 impl ReplicaUpdater {
+    /// Polls the bucket until the readers have closed the replica, or it has been removed.
     fn run(mut self, reader: &Weak<Store>) {
         let has_reader = || reader.upgrade().is_some_and(|store| store.is_in_place());
         let mut passed = Duration::ZERO;
@@ -247,6 +259,7 @@ impl ReplicaUpdater {
         {
             tracing::warn!(%error, "cannot refresh a replica");
         }
+        // Only the process that updates the replica reports on it.
         if self.lock.is_some() && should_continue() {
             record_failure(self.bucket.disk(), &self.path, outcome.as_ref().err());
         }
@@ -260,6 +273,7 @@ impl ReplicaUpdater {
             self.lock = TaskLock::take(disk, &self.path, Task::Follow)?;
         }
         if self.lock.is_none() {
+            // Another process updates the replica.
             return Ok(PollOutcome::Usable);
         }
 
@@ -268,6 +282,7 @@ impl ReplicaUpdater {
         let state = BucketState::read_since(&self.bucket, self.state.as_ref(), should_continue)?;
         let state = match state {
             Some(state) => state,
+            // The root has not changed since the last complete update.
             None if self.state.is_some() => {
                 record_current(disk, &self.path, started_ms);
                 return Ok(PollOutcome::Usable);
@@ -304,6 +319,7 @@ impl ReplicaUpdater {
 
         // Checkpoints come before the log, because a bulk transaction cannot be read without its
         // own.
+        // This position follows the whole log, so that it excludes no checkpoint.
         let anywhere = LogPosition {
             version: Version(u64::MAX),
             segment: Version(u64::MAX),
@@ -365,6 +381,7 @@ impl ReplicaUpdater {
             } else {
                 0
             };
+            // Bytes are missing before the piece, or versions are missing before its segment.
             let has_gap = start > from || (segment > end.segment && segment != end.version.next());
             if has_gap {
                 return Ok(false);
@@ -394,6 +411,7 @@ impl ReplicaUpdater {
         let (Some((first, _)), Some((last, _))) = (pieces.first(), pieces.last()) else {
             return Ok(false);
         };
+        // The segment must be there from its start up to the checkpoint's version.
         if first.start > 0 || last.last < checkpoint.version {
             return Ok(false);
         }
@@ -409,6 +427,7 @@ impl ReplicaUpdater {
                 Ok(())
             },
         )?;
+        // The older checkpoints lie before the gap, so no log leads from them to the head.
         store.pruner().keep_newest(1)?;
         Ok(true)
     }
@@ -433,6 +452,7 @@ impl ReplicaUpdater {
                     .write_all_at(&bytes[start as usize..], from)
                     .map_err(io(path, "write"));
             }
+            // The replica's log is not compressed, so a compressed segment is unpacked into it.
             PieceBytes::Object(stored) if stored.compressed_bytes.is_some() => {
                 let mut write = |bytes: &[u8], at| {
                     file.write_all_at(bytes, at)
@@ -464,6 +484,7 @@ impl ReplicaUpdater {
         let disk = self.bucket.disk();
         let path = self.path.join("download.new");
         files::remove(disk, &path)?;
+        // There are no packs to download, so the `false` that concerns them has no effect.
         download(
             &self.bucket,
             &[ObjectFile::piece(stored, path.clone())],
@@ -488,8 +509,10 @@ impl ReplicaUpdater {
         let disk = self.bucket.disk();
         let packs = prepare_missing(&self.bucket, &self.path, &checkpoint.packs, should_continue)?;
         let path = manifest_path(&self.path, checkpoint.version);
+        // Download under another name, so that no reader sees an incomplete manifest.
         let partial = path.with_extension("new");
         let manifest = ObjectFile::manifest(checkpoint, partial.clone());
+        // With `false`, only the blocks that are needed to open each pack are downloaded.
         download(&self.bucket, &[manifest], &packs, false, &|_, _| {
             should_continue()
         })?;

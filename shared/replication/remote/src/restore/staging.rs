@@ -5,6 +5,14 @@
 //! ```
 //!
 //! An interrupted restore leaves its staging directory, so that a retry can resume the download.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
+//! *tail* is a small last piece that is stored in the root itself. A checkpoint consists of a
+//! *manifest* and of *packs*, the immutable files that hold its pages. A *bulk transaction* has its
+//! pages only in a checkpoint, and not in the log. A *lazy* restore leaves the packs partly
+//! downloaded, and writes the file `ORIGIN`, which names the bucket that has the rest. The argument
+//! `follows` is true for a read replica, which keeps following the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -56,6 +64,7 @@ pub fn restore(
     let Some(VersionRef::Tag(name)) = at else {
         let restored = restore_from(&bucket, target, at, fetch, false, progress);
         return restored.map_err(|error| match error {
+            // The bucket has no version at all, so `NotFound` is the right kind.
             RemoteError::Empty { .. }
             | RemoteError::OutOfRange {
                 newest: Version(0), ..
@@ -100,6 +109,7 @@ fn version_of_tag(
     let disk = bucket.disk();
     let scratch = staging_path(disk, target)?.with_extension("tags");
     let remove = || files::remove_directory(disk, &scratch);
+    // Make sure that the directory may be removed.
     check_staging(disk, &scratch)?;
     remove()?;
     restore_from(bucket, &scratch, None, FetchMode::OnDemand, false, progress)?;
@@ -150,6 +160,9 @@ pub(crate) fn restore_from(
     // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let key = ambient_key(&staging)?;
+    // `earlier` replaces the requested version once that is known to be lost, and `loss` is the
+    // cause. `intact` has the checkpoints that are not known to be lost, and `later` those that are
+    // downloaded in addition to the one at which the restore starts.
     let mut earlier = None;
     let mut loss = None;
     let mut intact = state.index.checkpoints.clone();
@@ -182,6 +195,7 @@ pub(crate) fn restore_from(
                 }
                 break version;
             }
+            // A bulk transaction in the log needs a checkpoint that was not downloaded.
             Err(RemoteError::Store(error @ StoreError::MissingCheckpoint { checkpoint, .. })) => {
                 let has =
                     |list: &[StoredCheckpoint]| list.iter().any(|at| at.version == checkpoint);
@@ -215,6 +229,7 @@ pub(crate) fn restore_from(
             earlier = before_loss;
         } else if intact.len() == intact_before {
             // Nothing has changed, so another attempt would fail in the same way.
+            // A version that is out of range only because of a loss is reported as that loss.
             return Err(if matches!(error, RemoteError::OutOfRange { .. }) {
                 loss.unwrap_or(error)
             } else {
@@ -234,6 +249,8 @@ pub(crate) fn restore_from(
             newest_intact: version,
         });
     }
+    // Without the root, newer versions may have existed. The last one that was found therefore
+    // counts only if the caller has asked for it by its number.
     if let Some(cause) = lost_end
         && version == state.root.end.version
         && at != Some(&VersionRef::Version(version))
@@ -243,6 +260,7 @@ pub(crate) fn restore_from(
             newest_intact: version,
         });
     }
+    // The requested time precedes the first commit.
     if let Some(VersionRef::Time(ms)) = at
         && version == Version(0)
     {
@@ -363,13 +381,16 @@ fn read_or_salvage(
             Ok((state, Some(cause)))
         }
         Err(error @ RemoteError::Interrupted { .. }) => Err(error),
+        // The root is absent and the reconstruction has failed, so the prefix may not be empty.
         Err(error) if corruption.is_none() => Err(error),
+        // There is no root and no log. Distinguish an empty prefix from a wrong one.
         Ok(None) if corruption.is_none() && !follows => {
             let other = bucket
                 .list(should_continue)?
                 .into_iter()
                 .find(|object| !precedes_root(&object.name));
             Err(match other {
+                // A writer has created the root since it was read.
                 Some(object) if object.name == ROOT_NAME => RemoteError::ConcurrentUpload { url },
                 Some(object) => RemoteError::NotEmpty {
                     url,
@@ -505,6 +526,7 @@ fn assemble(
     download(bucket, &objects, &packs, fetches_all, progress)?;
 
     // Write the files that are not objects of their own.
+    // A read replica needs `ORIGIN` even without partial packs, because later checkpoints add some.
     if !fetches_all && (follows || !packs.is_empty()) {
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
@@ -532,6 +554,7 @@ fn assemble(
     // Only the downloaded log maps a time to a version. Assemble the store again for that version.
     let version = version_at(bucket.shared_disk(), staging, state, &plan, *ms)?;
     if version == Version(0) {
+        // The time precedes the first commit, which the caller reports.
         return Ok(Assembled {
             version,
             oldest_reference: None,
@@ -626,6 +649,7 @@ fn remove_left_over(
                     let length = file.stat().map_err(io(&path, "stat"))?.length.min(*end);
                     file.set_length(length).map_err(io(&path, "truncate"))?;
                 }
+                // The needed manifest stays, and `download` verifies it.
                 None if manifest.as_ref() == Some(&path) => (),
                 None => files::remove(disk, &path)?,
             }
@@ -646,6 +670,7 @@ fn prepare_packs(
     let origin = staging.join(ORIGIN);
     files::remove(disk, &origin)?;
     for path in files::list(disk, &dir)? {
+        // The pattern matches a complete pack, and both files of a partly downloaded one.
         let is_wanted = |name: &str| {
             packs
                 .iter()

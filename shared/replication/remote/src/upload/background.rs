@@ -4,6 +4,12 @@
 //! and the other nodes read its progress from the bucket. Processes that run no node do neither.
 //!
 //! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! Its *writer* is the id of the store directory that wrote it; any other directory is *fenced*,
+//! and stops uploading. A *diverged history* is a complete backup in a subfolder, with commits that
+//! the main one lacks. `Store::is_replica` is true for the store of a cluster's node.
+//! `UploadProgress` is saved in the store, where all processes read it.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -74,6 +80,7 @@ struct Upload {
 /// The uploads of this process. Removing an entry stops its thread.
 static RUNNING: ProcessLocal<Mutex<Vec<Arc<Upload>>>> = ProcessLocal::new(Mutex::default);
 
+/// Returns this process's upload of the store, and forgets those whose stores are closed.
 fn running(store: &Arc<Store>) -> Option<Arc<Upload>> {
     let mut running = RUNNING.lock();
     running.retain(|upload| upload.store.strong_count() > 0);
@@ -147,6 +154,7 @@ pub(crate) fn connect_bucket(
         should_continue,
         |uploader| match uploader.claim(store, writer, should_continue) {
             Err(RemoteError::Diverged { .. }) if replaces && !store.is_replica() => {
+                // `None` accepts whichever root the bucket has now.
                 uploader.supersede(store, HistoryKind::Replaced, None, should_continue)
             }
             claimed => claimed,
@@ -212,11 +220,13 @@ fn start_uploads(
         should_continue,
     )?;
     claim(&mut uploader)?;
+    // `None` says that the setting is made here, and not adopted from another node.
     store.upload_state().set_remote(Some(&remote), None)?;
     record_warnings(store, &warnings)?;
     drop(lock);
     record_diverged(&bucket, store.path(), should_continue);
     if has_bucket_duty(store) {
+        // `true` replaces an upload that still has the previous setting.
         start_thread(store, remote, uploader, true);
     }
     Ok(())
@@ -501,9 +511,11 @@ pub fn finish(store: &Arc<Store>) -> Result<(), RemoteError> {
 
 /// Like [`finish`], on the given disk.
 pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), RemoteError> {
+    // A forked child leaves the upload to the process that opened the store.
     if store.check_process().is_err() || !has_bucket_duty(store) {
         return Ok(());
     }
+    // The directory was moved or deleted, so only the progress in memory can be used.
     if !store.is_in_place() {
         let Some(upload) = running(store) else {
             return Ok(());
@@ -531,6 +543,7 @@ pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), 
     let Some(upload) = running(store) else {
         return Ok(());
     };
+    // A read with no staleness succeeds only if a leader confirms it with a majority.
     let has_other_leader = || {
         store
             .replication_target()
@@ -548,6 +561,7 @@ pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), 
     let drained = upload.drain(store, head);
     upload.draining.fetch_sub(1, Release);
     match drained {
+        // The error does not matter if the bucket has received the commits anyway.
         Err(error) if store.upload_state().progress()?.version < head => {
             not_uploaded(store, head, error.to_string())
         }
@@ -587,6 +601,7 @@ impl Watched for Upload {
     fn has_work(&self) -> bool {
         let (Some(store), Some(mut uploader)) = (self.store.upgrade(), self.uploader.try_lock())
         else {
+            // The store is closed or its uploader is in use, so let the thread decide.
             return true;
         };
         let upload_state = store.upload_state();
@@ -652,6 +667,7 @@ impl Upload {
     fn upload_until_idle(self: Arc<Self>) {
         let mut backoff = BACKOFF;
         while let Some(store) = self.store.upgrade() {
+            // Stop in a forked child, and once uploads are turned off or replaced.
             if store.check_process().is_err() || !self.is_registered() {
                 break;
             }
@@ -686,6 +702,7 @@ impl Upload {
                 {
                     tracing::warn!(%error, "cannot compact the log in the bucket; the next upload retries");
                 }
+                // A verification can rebuild a lost root, so it runs after that failure too.
                 if (sent.is_ok() || self.lacks_root.load(Acquire))
                     && let Err(error) = self.verify_if_due(&store, &mut uploader)
                 {
@@ -703,10 +720,12 @@ impl Upload {
             drop(store);
 
             match sent {
+                // Let commits accumulate for the upload interval.
                 Ok(true) => {
                     backoff = BACKOFF;
                     self.sleep(self.bucket.interval());
                 }
+                // The upload is idle, so the watcher takes it over and this thread ends.
                 Ok(false) if !self.has_work() && watcher::park(self.clone()) => return,
                 Ok(false) => self.sleep(POLL_INTERVAL),
                 Err(error) => {
@@ -742,6 +761,7 @@ impl Upload {
         // Returns true if this process writes to the bucket, and false if it only observes.
         let send_once = || -> Result<bool, RemoteError> {
             let mut uploader = lock(&self.uploader, WAITING, &is_alive)?;
+            // A node that is no longer the leader may still finish if the root is its own.
             let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
             self.send(store, &mut uploader, writes, &is_alive)?;
             Ok(writes)
@@ -749,6 +769,7 @@ impl Upload {
         loop {
             let sent = send_once();
             let progress = store.upload_state().progress()?;
+            // The shared byte count also grows while another process uploads.
             if progress.bytes != bytes {
                 bytes = progress.bytes;
                 progressed_at = Instant::now();
@@ -760,6 +781,7 @@ impl Upload {
             }
 
             match sent {
+                // Only `is_alive` can have cancelled the request.
                 Err(RemoteError::Interrupted { .. }) => {
                     return refused("the bucket does not answer");
                 }
@@ -773,6 +795,7 @@ impl Upload {
                 _ if progress.refused || keeps_failing => {
                     return refused(&progress.error.unwrap_or_default());
                 }
+                // The result is that of `send_once`: this process has only observed.
                 Ok(false) => {
                     return refused("only the leader uploads, and this node cannot reach one");
                 }
@@ -810,6 +833,7 @@ impl Upload {
     fn is_verification_due(&self, store: &Store, progress: &UploadProgress) -> bool {
         let is_old =
             self.bucket.disk().now_ms().abs_diff(progress.verified_ms) >= VERIFY_INTERVAL_MS as u64;
+        // An empty bucket has nothing to verify, and a refused writer may repair nothing.
         is_old && progress.version > Version(0) && !progress.refused && is_uploader(store)
     }
 
@@ -831,12 +855,14 @@ impl Upload {
         let verified = verify::verify(uploader, store, Depth::Quick, &should_continue);
         let delay_ms = match record_corruption(store, verified) {
             Ok(_) => return Ok(()),
+            // The verification has yielded to an upload, and stays due.
             Err(_) if !should_continue() => return Ok(()),
             Err(error) => {
                 record_warnings(
                     store,
                     &[format!("the daily verification has failed: {error}")],
                 )?;
+                // A retry would soon find the same corruption, so it waits for the next day.
                 if error.kind() == Kind::Corrupt {
                     VERIFY_INTERVAL_MS
                 } else {
@@ -875,6 +901,7 @@ impl Upload {
         progress.bytes += bytes_after - bytes_before;
         store.upload_state().set_progress(&progress)?;
         match compacted {
+            // The compaction has yielded to an upload, which is no failure.
             Err(RemoteError::Interrupted { .. }) => Ok(()),
             compacted => compacted,
         }
@@ -903,6 +930,7 @@ impl Upload {
         *urgent = false;
     }
 
+    /// Returns true if there are new commits, a failure to retry, or a checkpoint to upload.
     fn is_due(&self, store: &Store, uploader: &Uploader, progress: &UploadProgress) -> bool {
         !progress.refused
             && (store.head() > progress.version
@@ -939,6 +967,7 @@ impl Upload {
         // Read the progress again: another process may have uploaded before the lock was taken.
         let before = store.upload_state().progress()?;
         if !writes && uploader.has_seen_another() {
+            // Another node writes the bucket, so the files cached for a rebase are obsolete.
             store.upload_state().clear_rebase_directory();
         }
 
@@ -978,6 +1007,7 @@ impl Upload {
                 before.foreign
             },
             interval_ms: self.bucket.interval().as_millis() as u64,
+            // The first upload starts the schedule of the daily verification.
             verified_ms: if before.verified_ms == 0 {
                 self.bucket.disk().now_ms()
             } else {
@@ -1035,6 +1065,7 @@ impl Upload {
             }
             Err(error) => {
                 let failures = totals.failures + 1;
+                // No retry fixes an error of this kind, such as `Fenced`, so uploads stop.
                 let refused = error.kind() == Kind::Input;
                 if (before.error.is_none() && error.kind() != Kind::Interrupted) || refused {
                     tracing::error!(store = %store.path().display(), %error, is_retried = !refused, "uploads have stopped");
@@ -1088,6 +1119,7 @@ fn collect_orphans(
     if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
         return since_ms;
     }
+    // This is no dry run (`false`), and the grace period applies (`true`).
     match uploader.collect(store, false, true, should_continue) {
         Ok(_) => 0,
         Err(error) => {

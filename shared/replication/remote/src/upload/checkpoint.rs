@@ -1,4 +1,10 @@
 //! Uploads a checkpoint: either the store's own files, or a rebase onto another node's packs.
+//!
+//! A checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages.
+//! The nodes of a cluster have the same versions but different packs, so a new leader finds
+//! *foreign* packs in the bucket. A *rebase* rewrites its checkpoint to reuse them. A *mark* is a
+//! cheap fingerprint of a local pack file. `Store::is_replica` is true for the store of a cluster's
+//! node.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,6 +60,7 @@ impl CheckpointSender {
         files: &CheckpointFiles,
         should_continue: ShouldContinue<'_>,
     ) -> Result<StoredCheckpoint, RemoteError> {
+        // No root names the new objects yet, so record that a crash may leave them behind.
         store.upload_state().expect_orphans()?;
         let mut local =
             self.open_local(store, &state.index.checkpoints, state.root.writer, files)?;
@@ -69,6 +76,7 @@ impl CheckpointSender {
                     self.failures = 0;
                     return rebased.send(bucket, files, should_continue);
                 }
+                // The rebase saves too little.
                 Ok(_) => (),
                 Err(error) if !should_continue() => return Err(error),
                 Err(error) if self.failures + 1 < MAX_REBASE_ATTEMPTS && !is_corrupt(&error) => {
@@ -78,6 +86,7 @@ impl CheckpointSender {
                 // The bucket's packs may be corrupt or the disk full. A full upload works anyway.
                 Err(error) => {
                     tracing::warn!(%error, "cannot rebase; uploading the whole checkpoint");
+                    // Pass no uploaded checkpoints, so that none of the bucket's packs is reused.
                     local = self.open_local(store, &[], state.root.writer, files)?;
                 }
             }
@@ -93,6 +102,7 @@ impl CheckpointSender {
             should_continue,
         )?;
         if !is_checked {
+            // The check was cancelled. A corrupt file is an error above.
             return Err(RemoteError::Interrupted {
                 what: "checking a checkpoint",
             });
@@ -116,6 +126,7 @@ impl CheckpointSender {
         }
 
         // Recognize an uploaded pack by its mark, or else by its checksum, which is slower.
+        // Start a new cache, so that it keeps only the packs that are still in use.
         let sums = std::mem::take(&mut self.sums);
         for (number, file) in pack_files {
             let mark = file.mark(writer)?;
@@ -161,6 +172,7 @@ impl Outgoing {
         })
     }
 
+    /// Opens the result of a rebase. Of its `packs`, those that `onto` has need no upload.
     fn rebased(
         store: &Store,
         files: &CheckpointFiles,
@@ -182,6 +194,7 @@ impl Outgoing {
         Ok(rebased)
     }
 
+    /// Returns true if these files include every pack of the bucket's checkpoint `other`.
     fn has_all_of(&self, other: &StoredCheckpoint) -> bool {
         let has = |pack: &StoredPack| {
             self.uploaded
@@ -196,6 +209,7 @@ impl Outgoing {
         self.new.iter().map(|pack| pack.file.length).sum()
     }
 
+    /// Uploads the new packs and then the manifest, and returns the entry for the index.
     fn send(
         self,
         bucket: &Bucket,

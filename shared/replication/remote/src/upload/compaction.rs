@@ -2,6 +2,11 @@
 //!
 //! Runs of small pieces are merged before they enter the index. After the store has compressed a
 //! segment, that file replaces the segment's pieces.
+//!
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
+//! *root* is the object that names the rest of the backup. It is replaced by compare-and-swap. It
+//! lists the newest pieces, and the *index* lists the older ones. An *orphan* is an uploaded object
+//! that no root refers to.
 
 use maniac_base::{Checksum, Version};
 use maniac_log::{Segment, SegmentInfo};
@@ -73,8 +78,10 @@ impl LogCompactor {
         loop {
             let pieces = state.closed_segment_after(self.visited);
             let Some(first) = pieces.first() else {
+                // No later segment is closed yet.
                 return Ok(None);
             };
+            // Skip a segment that is already replaced, or whose start is not among the pieces.
             if first.compressed_bytes.is_none() && first.piece.start == 0 {
                 match SegmentInfo::read(&**store.disk(), store.path(), first.piece.segment) {
                     Ok(Some(info)) if info.is_compressed => return Ok(Some(pieces)),
@@ -109,6 +116,7 @@ impl LogCompactor {
                 return Ok(None);
             }
         }
+        // The local segment is longer than the one that the bucket has.
         if pieces[pieces.len() - 1].piece.end != segment.file_length()? {
             return Ok(None);
         }
@@ -121,6 +129,7 @@ impl LogCompactor {
     }
 }
 
+/// Returns true if the segment's bytes in the piece's range match the piece's checksum.
 fn has_bytes_of(segment: &Segment, stored: &StoredPiece) -> Result<bool, StoreError> {
     if stored.piece.end > segment.file_length()? {
         return Ok(false);

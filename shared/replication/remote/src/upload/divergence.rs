@@ -1,5 +1,10 @@
 //! Compares a store with a prefix, and uploads a store that cannot continue it as a diverged
 //! history.
+//!
+//! A *prefix* is the part of a bucket that holds one store's backup. The *root* is the object that
+//! names the rest of the backup. It is replaced by compare-and-swap. A *diverged history* is a
+//! complete backup in a subfolder, with commits that the main one lacks. A *piece* is a byte range
+//! of a log segment, and a segment is named by its first version.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +58,7 @@ pub fn compare(
     match uploader.read_continuable(store, should_continue) {
         Ok(state) if newest > state.root.end.version => Ok(Comparison::Ahead),
         Ok(_) => Ok(Comparison::Equal),
+        // A store without commits has nothing that the prefix could lack.
         Err(RemoteError::AnotherStore { .. } | RemoteError::Diverged { .. })
             if newest == Version(0) =>
         {
@@ -60,6 +66,7 @@ pub fn compare(
         }
         Err(RemoteError::AnotherStore { .. }) => Ok(Comparison::Unrelated),
         Err(RemoteError::Diverged { .. }) => {
+            // `Diverged` is also the error for a store that is merely behind the prefix.
             if has_received(uploader.bucket(), store, newest, should_continue)? {
                 Ok(Comparison::Behind)
             } else {
@@ -81,6 +88,7 @@ pub fn is_last_writer(
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
     let Some(UploadRecord { writer, version }) = UploadRecord::read(bucket.disk(), store) else {
+        // The directory has no record of any upload.
         return Ok(false);
     };
     Ok(intact_root(bucket, should_continue)?.is_some_and(|root| {
@@ -190,6 +198,7 @@ fn has_received(
         ..piece
     };
     LocalPiece::new(store, segment, from_start)?.read(piece.start, &mut local_bytes)?;
+    // A segment that begins after the version has no entry that could be compared.
     Ok(end.segment <= version && bytes.is_some_and(|bytes| bytes.starts_with(&local_bytes)))
 }
 
@@ -234,6 +243,7 @@ pub fn upload_diverged(
         let uploader = Uploader::new(bucket.below(&format!("{store_prefix}{suffix}")), writer);
         match uploader.read_continuable(store, should_continue) {
             Ok(state) if state.root.end.version >= newest => {
+                // This folder has all commits already, so only update the store's status.
                 histories::record_diverged(&bucket, store.path(), should_continue);
                 return Ok((uploader.bucket().url().to_owned(), false));
             }
@@ -241,6 +251,7 @@ pub fn upload_diverged(
                 folder.withdraw_acknowledgement(should_continue)?;
                 continuable = Some(uploader);
             }
+            // The store cannot continue this folder, so leave it alone.
             Err(
                 RemoteError::Diverged { .. }
                 | RemoteError::AnotherStore { .. }
@@ -252,6 +263,7 @@ pub fn upload_diverged(
 
     let mut uploader = continuable.unwrap_or_else(|| Uploader::new(bucket.below(&name), writer));
     uploader.claim(store, writer, should_continue)?;
+    // The folder has no shared record of progress, so pass version 0.
     uploader.flush(store, Version(0), should_continue)?;
     histories::record_diverged(&bucket, store.path(), should_continue);
     Ok((uploader.bucket().url().to_owned(), true))

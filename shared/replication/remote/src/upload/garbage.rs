@@ -1,4 +1,9 @@
 //! Finds unreferenced objects by listing the bucket, including orphans of interrupted uploads.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! The *index* is the object that lists the checkpoints and the older log pieces. An *orphan* was
+//! uploaded, but no root ever named it. The *grace period* keeps an unreferenced object for readers
+//! of an earlier root.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +35,7 @@ impl Uploader {
         has_grace: bool,
         should_continue: ShouldContinue<'_>,
     ) -> Result<BucketGarbage, RemoteError> {
+        // This fails unless the store wrote the root, so a replaced writer deletes nothing.
         let state = self.read_owned(should_continue)?;
         let referenced = state.referenced();
         let cutoff_ms = self.bucket().disk().now_ms() - GRACE_MS;
@@ -51,6 +57,7 @@ impl Uploader {
             return Err(self.bucket().corrupt(object, reason));
         }
 
+        // Histories that were replaced are kept in subfolders until the retention has passed.
         for object in histories::expired(&objects, histories::retained_since(store)?) {
             garbage.bytes += object.bytes;
             garbage.objects.push(object.name.clone());
@@ -58,10 +65,12 @@ impl Uploader {
         for object in objects {
             let name = object.name.as_str();
             let is_old = if known_garbage.contains(name) {
+                // An old index always gets its grace period.
                 due.contains(name) || (!has_grace && !is_index(name))
             } else {
                 object.written_ms <= cutoff_ms
             };
+            // `is_collectable` accepts only Maniac's own data objects, so other files are spared.
             if is_collectable(name) && !referenced.contains(name) && is_old {
                 garbage.bytes += object.bytes;
                 garbage.objects.push(object.name);

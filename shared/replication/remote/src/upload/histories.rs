@@ -1,6 +1,11 @@
 //! Keeps, lists and expires the diverged histories. See docs/design/buckets.md#diverged-histories.
 //!
 //! Each is a complete prefix, `aside/KIND-ID`, and refers to no object outside it.
+//!
+//! A *prefix* is the part of a bucket that holds one store's backup. The *root* is the object that
+//! names the rest of the backup. It is replaced by compare-and-swap. A *replaced* history is a copy
+//! of what the prefix had before a store took its place, and a *diverged* one has the commits of an
+//! instance that lost the prefix.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -104,6 +109,7 @@ impl HistoryFolder {
                 Some(state.root)
             }
             Err(RemoteError::Corrupt { .. } | RemoteError::OtherFormat { .. }) => {
+                // The index may be unreadable, but the root alone supplies most of the fields.
                 intact_root(&self.bucket, should_continue)?
             }
             Err(error) => return Err(error),
@@ -114,6 +120,7 @@ impl HistoryFolder {
                 history.root_checksum = Some(root.checksum());
                 history.key_id = master_key_id(&root.key);
             }
+            // A diverged history without a version is an unfinished upload, and is listed.
             Some(_) if self.kind != HistoryKind::Diverged => return Ok(None),
             _ => {}
         }
@@ -243,6 +250,7 @@ pub(crate) fn keep(
 ) -> Result<(), RemoteError> {
     let published = match BucketState::read(bucket, should_continue)? {
         Some(published) if published.root.number == state.root.number => published,
+        // Another writer has changed the root since `state` was read.
         _ => {
             return Err(RemoteError::ConcurrentUpload {
                 url: bucket.url().to_owned(),
@@ -318,6 +326,7 @@ pub(crate) fn delete_expired(
 /// Returns true if the store has every version of the bucket that the retention covers.
 pub(crate) fn has_history_of(store: &Store, state: &BucketState) -> Result<bool, RemoteError> {
     let start = store.replication_source().log_start()?.next();
+    // The bucket has no log, or the store's log begins no later than the bucket's.
     if state
         .log()
         .next()
@@ -327,6 +336,7 @@ pub(crate) fn has_history_of(store: &Store, state: &BucketState) -> Result<bool,
     }
 
     // The bucket's log begins earlier. That matters only if the retention reaches back so far.
+    // This position follows the whole log, so that it excludes no checkpoint.
     let anywhere = LogPosition {
         version: store.head(),
         segment: Version(u64::MAX),
@@ -335,6 +345,7 @@ pub(crate) fn has_history_of(store: &Store, state: &BucketState) -> Result<bool,
     let Some(oldest) = store.replication_source().oldest_checkpoint(anywhere)? else {
         return Ok(false);
     };
+    // The store has all retained history if that can be read from its oldest checkpoint.
     Ok(store
         .replication_source()
         .retention_base(&[(oldest.version, oldest.time_ms)])?

@@ -1,6 +1,13 @@
 //! Acquires, renews and releases the lease of a prefix, as [`Ownership`] decides.
 //!
 //! The lock order is `Lease::protocol`, then any one of the other locks.
+//!
+//! A *prefix* is the part of a bucket that holds one store's backup. The *lease* is a small object
+//! in it that names the owning instance of a service, and that the owner rewrites at each
+//! *renewal*. The *root* is the object that names the rest of the backup, and a *claim* makes a
+//! store its writer. A *diverged history* is a complete backup in a subfolder, with commits that
+//! the main one lacks. The *watcher* is the thread that wakes a parked lease when its renewal is
+//! due.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -112,7 +119,9 @@ impl CachedRoot {
                     version: root.end.version,
                 });
             }
+            // The root is unchanged, or is still absent.
             Ok(None) => {}
+            // The root has been deleted since it was last read.
             Err(RemoteError::Empty { .. }) => *self = CachedRoot::ABSENT,
             Err(error) => return Err(error),
         }
@@ -147,6 +156,7 @@ impl Lease {
             .map_err(io(store, "find a random number for"))?;
         let token = format!("{random:032x}");
         let host = host_id();
+        // The host id is the host's name, a space and the boot id.
         let host_name = host.split(' ').next().unwrap_or_default();
         let name = format!("{host_name}:{}", store.display());
         let protocol = Protocol {
@@ -189,6 +199,7 @@ impl Lease {
             self.bucket.require_conditions("a handover")?;
         }
         let mut protocol = self.lock(should_continue)?;
+        // Only an owner has a next renewal.
         let was_owner = protocol.ownership.renewal_delay().is_some();
         let local = lease_file::read(self.bucket.disk(), &self.store);
         let goal = if asks {
@@ -233,6 +244,7 @@ impl Lease {
             self.run_round(&mut protocol, Goal::CheckRoot, &is_in_time)
         };
         match check() {
+            // The caller has not cancelled, so it was `ROUND_TIMEOUT` that ended the round.
             Err(RemoteError::Interrupted { .. }) if should_continue() => Err(RemoteError::storage(
                 self.bucket.url(),
                 "reading root",
@@ -297,6 +309,7 @@ impl Lease {
         self.save_renewal(protocol);
 
         if protocol.ownership.renewal_delay().is_none() {
+            // This process is not the owner, so unlock the store's lease file.
             protocol.file = None;
         }
         *self.status.lock() = LeaseStatus {
@@ -322,6 +335,8 @@ impl Lease {
             }
             Request::WriteLease(record) => self.write(protocol, record, should_continue),
             Request::ReadRoot => {
+                // Read the record first, so that an upload in between cannot make the root look
+                // older than the record.
                 let uploaded = UploadRecord::read(self.bucket.disk(), &self.store);
                 protocol.root.refresh(&self.bucket, should_continue)?;
                 let root = protocol.root.summary;
@@ -330,6 +345,7 @@ impl Lease {
         }
     }
 
+    /// Replaces the lease, on the condition that it is the one that was last read or written.
     fn write(
         &self,
         protocol: &mut Protocol,
@@ -337,6 +353,8 @@ impl Lease {
         should_continue: ShouldContinue<'_>,
     ) -> Result<Reply, RemoteError> {
         let is_first = protocol.lease_version == ObjectVersion::ABSENT;
+        // The lease may be the first object of a `file://` bucket, so create that directory with
+        // the store's permissions.
         if let Some(folder) = self.bucket.folder()
             && is_first
             && Store::is_at(&self.store)
@@ -394,6 +412,7 @@ impl Lease {
         }
 
         let mut due = self.due.lock();
+        // If `release` has cleared the time during the round, schedule nothing.
         if due.is_some() {
             let delay = protocol.ownership.renewal_delay();
             *due = delay.map(|delay| started_at + delay);
@@ -431,6 +450,7 @@ impl Watched for Lease {
     }
 
     fn run(self: Arc<Self>) {
+        // If the watcher cannot be started, keep this thread and poll.
         while self.renew_if_due() && !watcher::park(self.clone()) {
             self.bucket.disk().sleep(POLL_INTERVAL);
         }
@@ -461,6 +481,7 @@ fn read_foreign(
     };
     let is_own =
         LEASES.lock().iter().any(is_held_here) || lease_file::has_token(disk, store, &record.token);
+    // A timeout of 0 marks a released lease.
     Ok((record.timeout_ms > 0 && !is_own).then_some(record))
 }
 
@@ -473,6 +494,7 @@ fn has_expired(
 ) -> Result<bool, RemoteError> {
     const CLOCK: &str = "probe/0000000000000000";
     let limit_ms = i64::from(record.timeout_ms) + SERVER_TICK_MS;
+    // By the local clock, the lease is recent, so the server need not be asked.
     if bucket.disk().now_ms().abs_diff(record.renewed_ms) <= limit_ms as u64 {
         return Ok(false);
     }

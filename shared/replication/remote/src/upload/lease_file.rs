@@ -3,6 +3,9 @@
 //! The holder's process locks the file, and saves each renewal in it. The file names its own inode,
 //! its device and the boot, so neither a copy of the file nor a clone of its disk counts. It is
 //! therefore never synced: a power loss also ends the boot.
+//!
+//! The *lease* is the object in the bucket that names the owning instance of a service. Its *token*
+//! identifies the holder's process, and its number grows with each *renewal*.
 
 use std::io;
 use std::path::Path;
@@ -53,6 +56,7 @@ impl LeaseFile {
 
     fn lock(disk: &dyn Disk, path: &Path) -> io::Result<LeaseFile> {
         let lock = disk.locks(path)?;
+        // The holder locks byte 0, which `read` tests.
         if !lock.try_lock(0)? {
             return Err(io::ErrorKind::WouldBlock.into());
         }

@@ -1,4 +1,8 @@
 //! Reads pieces of the store's log for an upload, from uncompressed and from compressed segments.
+//!
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version.
+//! `expect_orphans` is called before each upload, because a crash may leave the object in the
+//! bucket before anything refers to it.
 
 use maniac_disk::File;
 use maniac_log::{LogError, Segment};
@@ -47,6 +51,7 @@ impl LocalPiece {
     }
 }
 
+/// Decompresses a piece into a temporary file.
 fn decompress(
     store: &Store,
     segment: &Segment,
@@ -57,6 +62,7 @@ fn decompress(
     let (path, file) = disk
         .create_temporary(&dir, "segment-", ".new")
         .map_err(io(&dir, "create a file in"))?;
+    // The open file stays usable, and its space is freed when it is closed.
     files::remove(disk, &path)?;
     let mut write = |bytes: &[u8], at| {
         file.write_all_at(bytes, at - piece.start)
@@ -95,6 +101,7 @@ pub(crate) fn send_compressed(
     let Some((footer, file)) = segment.compressed_file() else {
         return Ok(None);
     };
+    // Verify the checksums, so that no local corruption is uploaded.
     segment.check_range(0..segment.file_length()?)?;
     let stored = StoredPiece::compressed(segment.first, footer, file);
     store.upload_state().expect_orphans()?;

@@ -12,6 +12,12 @@
 //!
 //! The lease decides who may become the writer. It does not protect the history: the conditional
 //! write of the root does, whatever this machine concludes.
+//!
+//! A *prefix* is the part of a bucket that holds one store's backup. The *lease* is a small object
+//! in it that its holder rewrites with a higher number at each *renewal*. The *root* is the object
+//! that names the rest of the backup, and a *claim* makes a store its writer. In a *handover*, a
+//! successor writes its name into the lease to ask the holder to stop. A bucket *goes back* if it
+//! returns to an earlier state, and so loses writes.
 
 use std::time::Duration;
 
@@ -236,12 +242,14 @@ impl Ownership {
                 None
             }
             (Goal::Acquire(_) | Goal::AskForHandover(_), Role::Waiting) => Some(Request::ReadLease),
+            // This process is the owner already.
             (Goal::Acquire(_) | Goal::AskForHandover(_), _) => None,
             (Goal::Renew, Role::Waiting) => None,
             // Some servers accept a conditional write to a deleted object, so only a read shows a
             // loss. Each renewal therefore begins with one.
             (Goal::Renew, _) => Some(Request::ReadLease),
             (Goal::Release, _) => self.begin_release(now),
+            // Before a claim, there is no root to compare with.
             (Goal::CheckRoot, _) if self.own_root.is_none() => None,
             (Goal::CheckRoot, _) => Some(Request::ReadLease),
             (Goal::ConfirmClaim, _) => Some(Request::ReadRoot),
@@ -268,6 +276,7 @@ impl Ownership {
                 self.on_own_lease_written(now)
             }
             (Reply::Conflict, Request::WriteLease(record)) if record.token == self.token => {
+                // The lease has changed, so read it to learn who has written it.
                 Some(Request::ReadLease)
             }
             // The caller repeats a request for a handover, whether or not it was written.
@@ -309,12 +318,14 @@ impl Ownership {
         if self.lease.record.token == self.token {
             Some(self.write_own(Duration::ZERO, now))
         } else if self.lease.may_be_own {
+            // A write whose reply was lost may have made this process the holder.
             Some(Request::ReadLease)
         } else {
             None
         }
     }
 
+    /// Gives up the role of the owner, and forgets what is known about the root.
     fn resign(&mut self, state: LeaseState) {
         self.role = Role::Waiting;
         self.state = state;
@@ -324,6 +335,7 @@ impl Ownership {
     }
 
     fn on_lease_read(&mut self, now: Now) -> Option<Request> {
+        // The number is lower than one that this process has written, so the bucket went back.
         if self.own_root.is_some() && self.lease.record.number < self.written_number {
             self.has_lost_writes = true;
         }
@@ -345,6 +357,7 @@ impl Ownership {
         }
     }
 
+    /// Returns the write that takes the lease, or else records who has it and returns `None`.
     fn take_if_free(&mut self, local: &LocalLease, now: Now) -> Option<Request> {
         let record = &self.lease.record;
         let is_free = match local {
@@ -362,6 +375,7 @@ impl Ownership {
                 true
             }
             // If the bucket went back, the instance that held the lease gets time to repair it.
+            // A released or missing lease has a timeout of zero.
             _ => self.lease.unchanged_for >= self.lease.timeout() + self.lease.displaced_timeout,
         };
         if is_free {
@@ -376,6 +390,7 @@ impl Ownership {
         None
     }
 
+    /// Returns the write that names this instance as the successor, if one is needed.
     fn ask_for_handover(&mut self, now: Now) -> Option<Request> {
         let record = &self.lease.record;
         self.handover.predecessor = if record.holder == self.name {
@@ -383,6 +398,7 @@ impl Ownership {
         } else {
             Some((record.holder.clone(), now.monotonic))
         };
+        // A request is already waiting, or the lease is released and has no holder to ask.
         if record.successor.is_some() || record.timeout_ms == 0 {
             return None;
         }
@@ -396,10 +412,12 @@ impl Ownership {
     /// taken back, because another instance may have written to the prefix and then ended.
     fn contest(&mut self) -> Option<Request> {
         if self.lease.is_renewed {
+            // The other instance has renewed the lease, which proves that it runs.
             self.resign(LeaseState::Taken(self.lease.holder()));
             return None;
         }
         self.role = Role::Contested;
+        // A released or missing lease has no holder to report.
         if !self.lease.timeout().is_zero() {
             self.state = LeaseState::Waiting(self.lease.holder());
         }
@@ -421,10 +439,12 @@ impl Ownership {
         self.handover.was_requested = requester.is_some();
         match requester {
             Some(name) if was_requested => self.state = LeaseState::Requested(name),
+            // Renew again soon, to see whether the request is repeated.
             Some(_) => self.is_calm = false,
             None => {}
         }
 
+        // After a claim, each renewal also checks the root.
         self.own_root.is_some().then_some(Request::ReadRoot)
     }
 
@@ -466,6 +486,7 @@ impl Ownership {
             return None;
         }
         if self.root_state == RootState::Foreign {
+            // Another writer has a later root, which proves that it has taken over.
             self.resign(LeaseState::Taken(self.lease.holder()));
             return None;
         }
@@ -476,6 +497,7 @@ impl Ownership {
         None
     }
 
+    /// Classifies the bucket's `root`. `uploaded` is the directory's record of its own uploads.
     fn compare_root(
         &self,
         root: Option<RootSummary>,
@@ -493,6 +515,7 @@ impl Ownership {
         let is_own_writer =
             uploaded.is_some() || WriterId(own_root.writer).is_standalone(root.writer);
         if !is_own_writer {
+            // An earlier root of another writer is one that the bucket has gone back to.
             return if root.number > own_root.number {
                 RootState::Foreign
             } else {
@@ -550,12 +573,14 @@ impl ObservedLease {
         self.read_at = None;
     }
 
+    /// Records a read of the lease that began at `requested_at` and has ended `now`.
     fn observe(&mut self, record: LeaseRecord, requested_at: Duration, now: Duration) {
         let is_same_holder = record.token == self.record.token;
         if is_same_holder && record.number == self.record.number {
             self.count_time(requested_at, now);
         } else {
             let is_newer = record.number > self.record.number;
+            // A release also raises the number, but does not show that the holder still runs.
             self.is_renewed = is_same_holder && is_newer && record.timeout_ms > 0;
             self.displaced_timeout = if is_newer {
                 Duration::ZERO

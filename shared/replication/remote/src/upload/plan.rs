@@ -1,4 +1,9 @@
 //! Decides what an upload sends, without any I/O.
+//!
+//! A *piece* is a byte range of a log segment, and a segment is named by its first version. Pieces
+//! become objects, except that a small last one is stored in the *root*, the object that every
+//! upload rewrites. The bucket's log *lacks a base* if it starts after version 1 and the bucket has
+//! no checkpoint.
 
 use maniac_store::{CHECKPOINT_UPLOAD_BYTES, LogPiece, LogPosition};
 
@@ -95,6 +100,7 @@ pub(crate) fn choose_checkpoint(
     if state.lacks_base() {
         return CheckpointChoice::Oldest;
     }
+    // Measure the log since the newest checkpoint, or else the whole log.
     let newest = state.index.checkpoints.last().map(|at| at.version);
     let is_newer = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
     let bytes: u64 = state

@@ -3,6 +3,10 @@
 //!
 //! The store's `rebase` directory caches the bucket's newest manifest and the blocks that were read
 //! from its packs. It may be removed at any time.
+//!
+//! The nodes of a cluster have the same versions, but different checkpoint files. A checkpoint
+//! consists of a *manifest* and of *packs*, the immutable files that hold its pages. After a
+//! *rebase*, a new leader uploads only the pages that differ from the bucket's checkpoint.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -73,6 +77,7 @@ fn prepare(
     // The manifest is written last, so if it is intact, the existing packs belong to it.
     let has_manifest = manifest.is_downloaded(disk);
     let path_of = |pack: &StoredPack| pack_path(directory, pack.number);
+    // A pack is either complete, or a sparse file with a table of its downloaded blocks.
     let packs = onto
         .packs
         .iter()
@@ -97,6 +102,7 @@ fn prepare(
         .filter(|pack| !has_manifest || disk.stat(&path_of(pack)).is_err())
         .copied()
         .collect();
+    // With `false`, only the blocks that are needed to open each pack are downloaded.
     download(
         bucket,
         &[manifest],

@@ -9,6 +9,14 @@
 //! to an older version, such as a branch from yesterday's state, is published only together with a
 //! checkpoint that includes that version. Likewise, a bulk transaction is published only together
 //! with the checkpoint that holds its pages.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! It records its *writer*, the id of a store directory. The *index* is the object that lists the
+//! checkpoints and the older log pieces. A *piece* is a byte range of a log segment, and a segment
+//! is named by its first version. The *tail* is a small last piece that is stored in the root
+//! itself. The log *lacks a base* if it starts after version 1 and the bucket has no checkpoint. To
+//! *salvage* is to rebuild a lost root from a listing. `Store::is_replica` is true for the store of
+//! a cluster's node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -110,13 +118,16 @@ impl Uploader {
 
         self.writer = WriterId(writer);
         if !self.has_written(&state) {
+            // Fail while a service with another copy of the store holds the lease.
             check_not_taken(&self.bucket, store.path(), should_continue)?;
         }
         if let Some(folder) = self.bucket.folder() {
+            // A `file://` bucket must not be readable by more users than the store is.
             folder.create_for(store.path())?;
             folder.restrict_to(store.path())?;
         }
 
+        // Put this directory's id into the root that is written next.
         self.writer.sign(store.is_replica(), &mut state);
         // A restore takes an index without a root for a backup that has lost its root, so an empty
         // prefix gets a root before its first index.
@@ -157,6 +168,7 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let Some(Salvaged { state, .. }) = salvage(&self.bucket, should_continue)? else {
+            // No log is left, so there is nothing to lose.
             return Ok(());
         };
         let url = self.bucket.url().to_owned();
@@ -199,6 +211,7 @@ impl Uploader {
             return Err(RemoteError::BadUrl { url: url(), reason });
         }
 
+        // The root of an empty prefix. Its writer is 0 until `claim` sets one.
         let first = Root::first(store.id().0, 0, checked_key_file(store)?);
         Ok(match BucketState::read(&self.bucket, should_continue)? {
             None => {
@@ -211,6 +224,7 @@ impl Uploader {
             }
             // Another store has claimed the prefix, but has uploaded no commit, so take it over.
             Some(mut state) if state.root.store != first.store && state.is_unused() => {
+                // Turn all of the other store's checkpoints and pieces into garbage.
                 state.drop_where(|_| true, |_| true);
                 BucketState {
                     root: Root {
@@ -224,6 +238,7 @@ impl Uploader {
             Some(state) if state.root.store != store.id().0 => {
                 return Err(RemoteError::AnotherStore { url: url() });
             }
+            // Another node of the cluster has the same commits, although in other files.
             Some(state) if store.is_replica() && is_node(state.root.writer) => state,
             Some(state) if self.writer.is_standalone(state.root.writer) => {
                 // This fails if the log has diverged, but allows for a key rotation.
@@ -235,9 +250,11 @@ impl Uploader {
             Some(state) => {
                 let has_all = match state.is_continued_by(store)? {
                     Some(true) => !state.has_other_time(store)?,
+                    // With the same keys, different bytes mean different commits.
                     Some(false) if has_same_keys(&checked_key_file(store)?, &state.root.key) => {
                         false
                     }
+                    // The bytes are pruned or re-encrypted, so look for the version and its time.
                     _ => state.end_in(store)?.is_some(),
                 };
                 if !has_all {
@@ -283,6 +300,7 @@ impl Uploader {
         mut state: BucketState,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
+        // Turn all checkpoints and pieces into garbage.
         state.drop_where(|_| true, |_| true);
         let Root {
             store: id,
@@ -292,6 +310,7 @@ impl Uploader {
             key,
             ..
         } = state.root;
+        // Keep the number and the index, so that the next root and index succeed them.
         state.root = Root {
             number,
             index,
@@ -309,6 +328,7 @@ impl Uploader {
     ) -> Result<(), RemoteError> {
         self.state = None;
         let mut state = self.read_writable(store, should_continue)?;
+        // A changed writer id makes read replicas discard their cached files.
         state.root.writer = next_generation(state.root.writer);
         self.replace_all(store, state, should_continue)
     }
@@ -319,6 +339,7 @@ impl Uploader {
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
+        // Version 0 makes `flush` read the root again, unless the bucket is empty.
         self.flush(store, Version(0), should_continue)?;
         let mut state = self.state.take().expect("an upload has succeeded");
         if self.send_checkpoints(store, &mut state, true, should_continue)? {
@@ -339,8 +360,10 @@ impl Uploader {
             Err(RemoteError::Empty { .. }) => self.observed = None,
             Err(error) => return Err(error),
             Ok(Some(changed)) => self.observed = Some(changed),
+            // The root has not changed since it was last read.
             Ok(None) => (),
         }
+        // The leader writes the root now, so the state of this node's own uploads is stale.
         self.state = None;
         match &self.observed {
             Some(state) if !state.lacks_base() => state.end_in(store),
@@ -355,6 +378,7 @@ impl Uploader {
         if !store.is_replica() {
             return None;
         }
+        // If another node wrote the root, all packs in the bucket count as that node's.
         let newest = if self.has_written(state) {
             state.foreign()
         } else {
@@ -399,6 +423,7 @@ impl Uploader {
             state.root.end.version == uploaded && self.writer.matches(state.root.writer)
         };
         let Some(mut state) = self.state.take().filter(is_current) else {
+            // The cached state is missing or stale, so wait until an upload has renewed it.
             return Ok(());
         };
         if let Some(pieces) = self.compactor.next(store, &state)? {
@@ -429,6 +454,7 @@ impl Uploader {
     ) -> Result<(LogPosition, i64), RemoteError> {
         self.check_cluster(store)?;
         if let Some(folder) = self.bucket.folder() {
+            // A `file://` bucket must not be readable by more users than the store is.
             folder.restrict_to(store.path())?;
         }
         let root_number_before = state.root.number;
@@ -467,6 +493,7 @@ impl Uploader {
             is_restorable = self.send_checkpoints(store, &mut state, true, should_continue)?;
         }
         if !is_restorable {
+            // No checkpoint fits yet. This error makes the caller try again.
             return Err(RemoteError::ConcurrentUpload {
                 url: self.bucket.url().to_owned(),
             });
@@ -548,6 +575,7 @@ impl Uploader {
         Ok(!needs_more && !state.lacks_base())
     }
 
+    /// Fails if a cluster's bucket has no conditional writes, because its leaders may overlap.
     fn check_cluster(&self, store: &Store) -> Result<(), RemoteError> {
         if store.is_replica() {
             self.bucket.require_conditions("a cluster")
@@ -570,6 +598,7 @@ impl Uploader {
         }
     }
 
+    /// Returns true if this store directory wrote the root.
     fn has_written(&self, state: &BucketState) -> bool {
         self.writer.matches(state.root.writer)
     }
@@ -595,6 +624,7 @@ impl Uploader {
                 return Err(self.diverged(&state));
             }
             if store.upload_state().may_be_clone()? {
+                // A clone has the writer id of its original, so only the lease tells them apart.
                 check_released(&self.bucket, store.path(), should_continue)?;
             }
             return Ok(state);
@@ -658,11 +688,13 @@ impl Uploader {
         // Another node's segment may end with the same bytes, yet be encrypted with another salt,
         // so a takeover always counts as other files.
         let has_other_files = self.has_other_files(store, state, &key)? || takes_over;
+        // The position in the local log up to which the bucket has the entries already.
         let end_before = if has_other_files {
             state.end_in(store)?.map(|(end, _)| end)
         } else {
             Some(state.root.end)
         };
+        // If the two logs cannot be joined, the bucket's log is replaced as a whole.
         let mut restarts_log =
             has_other_files && !self.bridge(store, state, &key, should_continue)?;
 
@@ -704,6 +736,7 @@ impl Uploader {
                     "cannot continue the log in the bucket; replacing it"
                 );
                 if !state.lacks_base() && !has_history_of(store, state)? {
+                    // The bucket has retained versions that the store lacks, so keep a copy.
                     histories::keep(&self.bucket, HistoryKind::Replaced, state, should_continue)?;
                 }
                 restarts_log = true;
@@ -725,6 +758,7 @@ impl Uploader {
             LogChange::Appended
         };
         let Some(plan) = UploadPlan::new(state, pieces, change) else {
+            // The bucket's log is up to date.
             return Ok(visibility);
         };
         self.execute(store, state, &plan, should_continue)?;
@@ -734,6 +768,8 @@ impl Uploader {
             Some(end) if !restarts_log && end.version > Version(0) => Some(end),
             _ => None,
         };
+        // Find the checkpoint from which a restore would start, and the position after which the
+        // entries have not been checked against it yet.
         let unchecked = match state.index.checkpoints.last() {
             Some(checkpoint) => end_before.map(|from| (checkpoint.version, from)),
             None if state.lacks_base() => None,
@@ -790,11 +826,13 @@ impl Uploader {
                 && let Some(whole) =
                     send_compressed(&self.bucket, store, &segment, should_continue)?
             {
+                // The transfer counts uncompressed bytes, so add those that were saved.
                 self.bucket
                     .advance_transfer(piece.end.saturating_sub(whole.length()));
                 state.root.pieces.push(whole);
                 continue;
             }
+            // Verify the entries' checksums, so that no local corruption is uploaded.
             segment.check_range(piece.start..piece.end)?;
             let local = LocalPiece::new(store, segment, piece)?;
             let read = |at: u64, out: &mut [u8]| local.read(at, out);
@@ -813,6 +851,7 @@ impl Uploader {
             None => None,
         };
         state.root.set_tail(tail);
+        // The root records the log's last bytes, by which a diverged store is detected.
         store.replication_source().read_log(
             plan.end.segment,
             plan.end.offset - state.root.last.len() as u64,
@@ -832,9 +871,11 @@ impl Uploader {
         state: &BucketState,
         key: &[u8],
     ) -> Result<bool, RemoteError> {
+        // If the store has pruned the bytes, there is nothing that contradicts the bucket.
         let is_continued = state.is_continued_by(store)?.unwrap_or(true);
         let has_rekeyed = !has_same_keys(key, &state.root.key);
         let is_ahead = state.root.end.version > store.head();
+        // More than one data key means that a rotation is still re-encrypting the files.
         if !is_continued
             && (is_ahead || (!has_rekeyed && data_keys(key) <= 1 && !store.is_replica()))
         {
@@ -866,6 +907,7 @@ impl Uploader {
         let has_base = state.log().next().is_some() && !state.lacks_base();
         let is_usable = has_base && has_same_keys(key, &state.root.key) && data_keys(key) <= 1;
         let Some((end, _)) = state.end_in(store)? else {
+            // The store does not have the bucket's newest version.
             return Ok(false);
         };
         if !is_usable {
@@ -949,6 +991,7 @@ impl Uploader {
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
         let cutoff_ms = self.bucket.disk().now_ms() - GRACE_MS;
+        // After a failure, deletions are suspended for one grace period.
         if self
             .gc_failure
             .as_ref()
@@ -959,6 +1002,7 @@ impl Uploader {
         self.gc_failure = None;
 
         let mut due = state.garbage_since(cutoff_ms);
+        // A replaced history, which is kept in a subfolder, stays for the store's retention.
         let retained_ms = histories::retained_since(store)?;
         let histories = state.index.garbage.iter().filter(|(since_ms, name)| {
             is_diverged_history(name) && since_ms.saturating_add(GRACE_MS) <= retained_ms
@@ -1023,6 +1067,7 @@ fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
         .map(|at| (at.version, at.time_ms))
         .collect();
     let Some(base) = store.replication_source().retention_base(&times)? else {
+        // No checkpoint is old enough to cover the retention, so all objects are needed.
         return Ok(false);
     };
     let version = times[base].0;
@@ -1036,6 +1081,7 @@ fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
 }
 
 /// Returns the local checkpoint that should be uploaded now, if any.
+/// `is_needed` asks for one even if the log has grown only a little.
 fn due_checkpoint(
     store: &Store,
     state: &BucketState,

@@ -1,5 +1,11 @@
 //! Probes and lists a bucket, and uploads its missing and corrupt objects again from the store.
 //! See docs/design/buckets.md#repair.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
+//! byte range of a log segment, and a segment is named by its first version. A checkpoint consists
+//! of a *manifest* and of *packs*, the immutable files that hold its pages. A *probe* tests that
+//! the server implements the requests that uploads need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,6 +79,7 @@ pub(crate) fn verify(
     let uploads = store.upload_state();
     let mut verified_ms = uploader.bucket().disk().now_ms();
     record_warnings(store, &probe(uploader.bucket(), should_continue)?)?;
+    // Also update the status's count of the diverged histories in the bucket's subfolders.
     record_diverged(uploader.bucket(), store.path(), should_continue);
     // A listing cannot show that a known corruption is gone, so download the objects in that case.
     let depth = if uploads.progress()?.corruption.is_some() {
@@ -110,6 +117,7 @@ pub(crate) fn record_warnings(store: &Store, warnings: &[String]) -> Result<(), 
     Ok(())
 }
 
+/// Checks all objects, and repairs them one by one or else by uploading the whole store.
 fn repair_all(
     uploader: &mut Uploader,
     store: &Arc<Store>,
@@ -120,10 +128,12 @@ fn repair_all(
     let mut result = Verification::default();
     let (state, lost_metadata) = match uploader.read_writable(store, should_continue) {
         Ok(state) => (state, None),
+        // The root is missing.
         Err(RemoteError::Empty { .. }) => (
             reconstruct(uploader, store, should_continue)?,
             Some(ROOT_NAME.to_owned()),
         ),
+        // The root, the index or a part of the index is unreadable.
         Err(RemoteError::Corrupt { object, .. }) => {
             (reconstruct(uploader, store, should_continue)?, Some(object))
         }
@@ -144,6 +154,7 @@ fn repair_all(
 
     // What cannot be repaired object by object needs an upload of the whole store.
     if let Some(object) = irreparable.or(lost_metadata) {
+        // A new upload would discard the retained versions that only the bucket has.
         if !has_history_of(store, &state)? {
             let reason = "this store lacks its contents, and has less history than the bucket. Give --remote or \
                           maniac_remote a new prefix, and keep this one for its older versions";
@@ -246,6 +257,7 @@ fn reconstruct(
         check_not_taken(bucket, store.path(), should_continue)?;
     }
 
+    // `salvage` rebuilds the state from a listing, and returns `None` if no log is left.
     let mut state = match salvage(bucket, should_continue)? {
         Some(salvaged) => salvaged.state,
         None => BucketState {
@@ -254,16 +266,19 @@ fn reconstruct(
             seen: ObjectVersion::ABSENT,
         },
     };
+    // The store id is 0 if no index has survived to supply it.
     if ![0, store.id().0].contains(&state.root.store) {
         return Err(RemoteError::AnotherStore { url });
     }
     let remote_version = root.as_ref().unwrap_or(&state.root).end.version;
+    // The bucket is ahead of the store, or has another commit under the same version.
     if remote_version > store.refresh()? || state.has_other_time(store)? {
         return Err(RemoteError::Diverged {
             url,
             remote_version,
         });
     }
+    // The next root must replace the object that was read above, and continue its numbers.
     state.seen = seen;
     state.root.store = store.id().0;
     state.root.number = root.map_or(0, |root| root.number);
@@ -278,6 +293,7 @@ fn data_objects(store: &Store, state: &BucketState) -> Objects {
     };
     for stored in state.pieces() {
         let file = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
+        // A compressed segment is a whole file, so it is read like a pack and needs no range.
         add(
             file,
             stored.compressed_bytes.is_none().then_some(stored.piece),
@@ -310,6 +326,7 @@ impl Target for ChecksumTarget {
     }
 }
 
+/// Downloads an object, and returns true if it exists and matches its checksum.
 fn is_intact(
     bucket: &Arc<Bucket>,
     expected: &ObjectFile,
@@ -360,6 +377,7 @@ fn upload_again(
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
     let overwrite = |read: ReadAt<'_>| -> Result<bool, RemoteError> {
+        // The local bytes are unreadable or differ, for example after a key rotation.
         if !checksum_of(expected.checked, read).is_ok_and(|sum| sum == expected.checksum) {
             return Ok(false);
         }

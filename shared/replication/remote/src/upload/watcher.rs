@@ -1,6 +1,9 @@
 //! Watches all idle uploads of the process with one thread, and wakes those that have work.
 //!
 //! The watcher makes no request, so a bucket that does not answer delays only its own store.
+//!
+//! An idle task is *parked*: it gives up its thread, and gets a new one when it is woken. The
+//! renewals of leases are such tasks too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -85,6 +88,7 @@ fn watch() {
             parked.has_watcher = false;
             return;
         }
+        // The first tasks are checked in full below, so move them to the end for the next time.
         parked.tasks.rotate_left(full_checks.min(tasks.len()));
         drop(parked);
 

@@ -1,4 +1,9 @@
 //! Identifies the writer of a bucket, so that a root fences off other copies of the store.
+//!
+//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
+//! It records the id of the store directory that wrote it. That id is *standalone* outside a
+//! cluster. An *erasure* uploads the store again without its old history, as a new *generation*. A
+//! pack's *mark* is the fingerprint of the writer's local file.
 
 use crate::client::state::BucketState;
 use crate::format::FOREIGN;
@@ -17,6 +22,7 @@ pub(crate) fn next_generation(writer: u128) -> u128 {
 /// Returns the writer id of a node that takes over at root number `since`. The id changes with each
 /// takeover, so that replicas and pack marks from the node's earlier leadership become invalid.
 fn as_node(writer: u128, since: u64) -> u128 {
+    // From the top: the tag `NODE`, 32 bits of `since`, and the low 64 bits of the directory's id.
     (NODE << 96) | (u128::from(since as u32) << 64) | u128::from(writer as u64)
 }
 
@@ -43,6 +49,7 @@ impl WriterId {
     /// the newest checkpoint as foreign.
     pub(crate) fn sign(self, in_cluster: bool, state: &mut BucketState) {
         if !in_cluster {
+            // A root of this directory keeps its id, which includes the generation.
             if !self.is_standalone(state.root.writer) {
                 state.root.writer = self.0;
             }
@@ -54,6 +61,7 @@ impl WriterId {
                 }
             }
         } else if !is_node(state.root.writer) {
+            // This directory wrote the root before it became a node.
             state.root.writer = as_node(self.0, state.root.number);
         }
     }
