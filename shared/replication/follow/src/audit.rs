@@ -2,6 +2,8 @@
 //!
 //! A page may differ because it is being written. It counts only if it differs in the same way
 //! after the capture has caught up several times.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -46,6 +48,7 @@ pub fn first_difference(
     file: &Path,
     progress: &dyn Fn(u64, u64) -> bool,
 ) -> Result<Option<PageNo>> {
+    // `false` refuses a store that has other content, instead of replacing that.
     let capture = FileCapture::start(store, file, false)?;
     // The pages that have differed in the same way in every round, or `None` before the first one.
     let mut suspects: Option<BTreeMap<u32, Difference>> = None;
@@ -56,6 +59,7 @@ pub fn first_difference(
         let database = DatabaseFile::open(file)?;
         let (_, head) = store.newest_snapshot(BranchId::MAIN)?;
         let Some(format) = database.header()? else {
+            // An empty file has no page that could differ.
             return Ok(None);
         };
         let skipped = skipped_pages(file, &head)?;
@@ -74,6 +78,7 @@ pub fn first_difference(
                 return Err(FollowError::Interrupted);
             }
             let length = database.file.read(&mut page, format.offset(no))?;
+            // SQLite reads zeroes beyond the end of the file.
             page[length..].fill(0);
             let stored = head.page(PageNo(no)).map_err(ConnectionError::from)?;
             if !stored.starts_with(&page[..format.usable_size]) {
@@ -106,6 +111,7 @@ pub fn first_difference(
 
 /// Returns true if the file may hold pages that are not committed.
 fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<bool> {
+    // A journal gets its magic when it is synced, just before the database is written.
     if let Some(journal) = AppFile::open(&database.file.path, Role::Journal)?
         && journal.read_array(0)? == Some(MAGIC)
     {

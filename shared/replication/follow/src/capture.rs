@@ -1,4 +1,8 @@
 //! Starts and stops following a file, and waits for a capture in any process.
+//!
+//! A *capture* reads the commits of an application's plain SQLite file, and records them in a
+//! store. Only one runs for a store, and others *stand by*. Callers reach it through the store's
+//! *status file*, in which they number their requests and it numbers its answers.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -163,6 +167,7 @@ impl FileCapture {
         };
         let advice = "Choose another store, or replace its content: maniac follow --replace";
         match store.followed_file().path()? {
+            // The store already follows this file, possibly under another path.
             Some(other) if location.is_same_file(&other, &status)? => {}
             _ if store.is_replica() => {
                 return refuse("belongs to a cluster or a bucket. Choose another store");
@@ -174,6 +179,7 @@ impl FileCapture {
             // The file has been restored, or moved or copied together with its store.
             Some(other) if other == path || default_store(&path) == store.path() => {}
             Some(other) => return refuse(&format!("follows {}. {advice}", other.display())),
+            // The store is empty.
             None if store.branch_head(BranchId::MAIN)? == Version(0) => {}
             None => return refuse(&format!("has data, and follows no file. {advice}")),
         }
@@ -204,6 +210,7 @@ impl FileCapture {
         on_progress: OnProgress<'_>,
     ) -> Result<(), FollowError> {
         let has_capture = || {
+            // `true` asks for a step at once, because a caller waits.
             self.worker.wake(true);
             Ok(self.is_alive())
         };
@@ -211,6 +218,7 @@ impl FileCapture {
         if wait(&self.store, timeout, on_progress, &has_capture)? {
             Ok(())
         } else {
+            // The capture has ended, so report why.
             self.check()
         }
     }

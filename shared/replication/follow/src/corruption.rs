@@ -2,6 +2,10 @@
 //!
 //! The file `CORRUPT` exists while the head is corrupt. A tag keeps the version before the
 //! corruption, until a user removes it. Either of them makes the store unhealthy.
+//!
+//! A version is *sound* if its b-trees, overflow chains and freelist are well-formed. Its
+//! `Structure` has the parent and the role of each page, so that the next version can be checked
+//! incrementally.
 
 use std::borrow::Cow;
 use std::io::ErrorKind::NotFound;
@@ -107,6 +111,7 @@ impl CorruptionMonitor {
                 Condition::Sound(structure)
             }
             Err(reason) => {
+                // Tag the previous version only if it is known to be sound, or proves to be.
                 if was_sound || (base.page_count() > 0 && check_all(base, &self.status)?.is_ok()) {
                     tag_as_last_sound(base)?;
                 }
@@ -118,6 +123,7 @@ impl CorruptionMonitor {
                 }
             }
         };
+        // Release the memory of the pages that the full check has mapped.
         base.release();
         Ok(())
     }
@@ -182,6 +188,7 @@ fn tag_name(version: Version) -> String {
 }
 
 fn tag_as_last_sound(head: &Snapshot) -> Result<()> {
+    // `None` tags the branch's newest version.
     match head
         .store()
         .refs()
@@ -203,6 +210,7 @@ fn check_all(
         status,
         bytes: AtomicU64::new(0),
     });
+    // A total of 0 tells waiting callers that the check has ended.
     status.set_checked(0, 0)?;
     match checked {
         Err(FormatError::Page(error)) => Err(ConnectionError::from(error).into()),
@@ -276,6 +284,7 @@ impl PageSource for Resized<'_> {
     }
 
     fn page(&self, no: PageNo) -> std::result::Result<Cow<'_, [u8]>, PageError> {
+        // The commit extends the database beyond the written pages, and those read as zeroes.
         if no.0 > self.transaction.page_count() {
             Ok(vec![0; self.page_size()].into())
         } else {

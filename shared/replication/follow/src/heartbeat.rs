@@ -2,6 +2,9 @@
 //!
 //! The evidence is the CPU time of the step's thread. It advances with each slow write and each
 //! attempt to take a lock, and stands still if the thread is suspended or stuck in a system call.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
+//! *step* is one run of its worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +51,7 @@ impl PeriodicCheck for Heartbeat {
         let has_worked = match &mut *self.step.lock() {
             Some(step) => {
                 let earlier = std::mem::replace(&mut step.cpu_time, step.clock.read());
+                // The first check during a step has no earlier time to compare with.
                 earlier.is_some() && earlier < step.cpu_time
             }
             None => false,

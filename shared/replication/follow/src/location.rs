@@ -67,6 +67,7 @@ impl FileLocation {
 /// Returns a warning if the file system of `file` may hide the application's locks and writes.
 /// The file need not exist yet.
 pub(crate) fn file_system_warning(file: &Path) -> Option<String> {
+    // Try the file and then its directory. The inner `None` is a local file system.
     let name = file
         .ancestors()
         .take(2)

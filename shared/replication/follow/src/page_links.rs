@@ -1,6 +1,9 @@
 //! Validates one page of a database, and lists the pages to which it refers.
 //!
 //! No SQL is parsed: only the root page is taken from a row of `sqlite_schema`.
+//!
+//! The calls `page(no, no, 0)` and `tree_page(no, no, 0)` read the page `no`. Their last two
+//! arguments are the page and the offset that an error names as the source of the reference.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{
@@ -39,6 +42,7 @@ pub(crate) fn links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatEr
     read(db, link, |_| Ok(()))
 }
 
+/// Lists the references of a page in its role. `check` validates each record without overflow.
 fn read(
     db: &Database<'_>,
     (no, role): Link,
@@ -76,6 +80,7 @@ fn trunk_links(db: &Database<'_>, no: PageNo) -> Result<Vec<Link>, FormatError> 
     let next_trunk = page_number(&words[0]);
     let leaf_count = u32::from_be_bytes(words[1]) as usize;
     let Some(leaves) = words[2..].get(..leaf_count) else {
+        // The error names the offset of the number of leaves, 4.
         return Err(FormatError::malformed(
             no,
             4,
@@ -95,6 +100,7 @@ fn trunk_links(db: &Database<'_>, no: PageNo) -> Result<Vec<Link>, FormatError> 
     Ok(links)
 }
 
+/// Lists a b-tree page's children, its overflow chains and, in the schema, the root pages.
 fn tree_links(
     db: &Database<'_>,
     page: &TreePage<'_>,
@@ -142,10 +148,12 @@ fn tree_links(
     Ok(links)
 }
 
+/// Returns the number of overflow pages that hold the rest of a cell's payload.
 fn overflow_pages(db: &Database<'_>, cell: &Cell<'_>) -> u32 {
     (cell.len - cell.local.len()).div_ceil(db.header().usable - PAGE_NUMBER_BYTES) as u32
 }
 
+/// Checks that each field of a record can be read.
 fn check_record(payload: &[u8]) -> Result<(), &'static str> {
     let mut fields = FieldReader::new(payload)?;
     while fields.next_field()?.is_some() {}

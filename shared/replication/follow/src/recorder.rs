@@ -1,5 +1,9 @@
 //! Commits a followed file's pages, within the free space and with a check of their structure.
 //! See docs/design/capture.md#free-space-and-corruption.
+//!
+//! `min_free` is the disk space that the store must leave free. A *comparison* reads all pages of
+//! the file, and commits those that differ as one version. A large transaction keeps its pages in a
+//! *spill file*. The *monitor* checks each version's b-trees and freelist for corruption.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -106,6 +110,7 @@ impl Recorder {
     }
 
     /// Commits a comparison of all pages. A recorder must begin with one.
+    /// `is_resync` marks a version that may contain several of the file's transactions.
     pub(crate) fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<()> {
         self.prepare_commit(page_count)?;
         let is_first_copy = self.head().page_count() == 0;
@@ -150,6 +155,7 @@ impl Recorder {
         self.monitor.check(self.writer.pending(), page_count)
     }
 
+    /// Checks the free space each time the spill file outgrows what has been admitted.
     fn admit_spill(&mut self) -> Result<()> {
         if self.writer.pending().spilled_bytes() > self.admitted_spill_bytes {
             self.store.space_guard().admit(SPILL_STEP_BYTES)?;

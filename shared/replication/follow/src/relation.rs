@@ -1,4 +1,6 @@
 //! `maniac_capture`: the followed file and the state of its capture.
+//!
+//! The *capture* is the background job that records a plain SQLite file's commits in the store.
 
 use std::sync::Arc;
 
@@ -50,6 +52,7 @@ pub fn capture(store: &Arc<Store>) -> Result<Rows, FollowError> {
         "stopped"
     } else if let Some(error) = &status.error {
         if error.kind() == Kind::Full {
+            // The capture stops recording while the disk is short of space, and resumes by itself.
             "paused"
         } else {
             "error"

@@ -1,4 +1,7 @@
 //! Gives a capture a thread only while it has work. One thread checks all idle captures.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store. It
+//! runs as a `Job`, in short *steps*.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -175,6 +178,8 @@ impl<J: Job> PeriodicCheck for Scheduled<J> {
                 .try_lock()
                 .is_some_and(|mut job| job.as_mut().is_some_and(J::has_work))
         };
+        // A step without a thread is one whose thread could not be started. A job whose check
+        // panics is woken too.
         if !has_thread && (next_step.is_some() || threads::catch(has_work).unwrap_or(true)) {
             self.wake(true);
         }

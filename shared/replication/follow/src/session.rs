@@ -1,4 +1,10 @@
 //! One uninterrupted period of following, which begins with a comparison.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
+//! *comparison* reads all pages, and commits those that differ as one version. The *baseline* is a
+//! saved proof that the file equals the branch's head, which spares a restart the full comparison.
+//! A poll is *current* if it has read every commit. `Stop::Gap`, which a failed `require` returns,
+//! means that commits may have been missed, so all pages must be compared.
 
 use maniac_base::{BranchId, PageSource};
 use maniac_disk::os::Os;
@@ -86,6 +92,7 @@ impl Session {
         let file_bytes = database.file.stat()?.length;
         let page_size = store.page_size() as usize;
         let Some(header) = database.header()? else {
+            // The file is empty. That is accepted only while the store is empty too.
             let (_, head) = store.newest_snapshot(BranchId::MAIN)?;
             if head.page_count() > 0 {
                 return Err(database.busy(EMPTIED));
@@ -97,6 +104,7 @@ impl Session {
                 file_bytes,
             });
         };
+        // A store without pages has no page size yet.
         if page_size != 0 && header.page_size != page_size {
             let reason = format!(
                 "its pages now have {} bytes, and those of {} have {page_size}. Follow it into a new store, as a service with a bucket does by itself",
@@ -110,6 +118,7 @@ impl Session {
         // SQLite first rolls back a journal, and then uses an existing WAL whatever the header
         // says. Select the reader in the same way.
         let has_active_journal = match AppFile::open(path, Role::Journal)? {
+            // A journal gets its magic when it is synced, before the database is written.
             Some(journal) => journal.read_array(0)? == Some(MAGIC),
             None => false,
         };
@@ -205,6 +214,7 @@ impl Session {
             && let Some(common) = self.reader.common_pages(recorder)?
             && verifier.step(file, &common, recorder)?
         {
+            // `step` has returned true, so all skipped pages have been compared.
             self.verifier = None;
         }
         Ok(poll)
@@ -215,6 +225,8 @@ impl Session {
             Reader::Wal(reader) => reader.poll(events, recorder),
             Reader::Rollback(reader) => reader.poll(events, recorder),
             Reader::Empty => {
+                // The first write ends this session with a gap, so that the next one selects a
+                // reader.
                 events.refresh();
                 while let Some(event) = events.pop() {
                     require(

@@ -2,6 +2,8 @@
 //!
 //! A caller increments the request number. The capture copies it to the answer number once it has
 //! recorded everything that was committed before, or has failed to. Integers are little-endian.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store.
 
 use std::path::PathBuf;
 
@@ -80,6 +82,7 @@ impl CaptureStatus {
         } else if compared.total.saturating_sub(compared.done) > CHUNK_BYTES as u64 {
             (Phase::Comparing, (compared.done, compared.total))
         } else {
+            // A comparison with at most one chunk left is reported as recording too.
             (Phase::Recording, (0, 0))
         }
     }
@@ -113,6 +116,7 @@ impl StatusFile {
             .disk()
             .locks(&self.path)
             .map_err(FollowError::io(&self.path, "open"))?;
+        // An exclusive lock on byte 0 keeps two callers from taking the same number.
         locks.lock(0).map_err(FollowError::io(&self.path, "lock"))?;
         let request = self.last_request()? + 1;
         self.write(&request.to_le_bytes(), at::REQUEST)?;
@@ -196,6 +200,7 @@ impl StatusFile {
             is_wal: bytes[at::IS_WAL] == 1,
             directory: (number(at::DIRECTORY_DEVICE), number(at::DIRECTORY_INODE)),
             error: error.map(String::from_utf8_lossy).map(|error| {
+                // The capture stores the error's kind as a label before its message.
                 let (kind, message) =
                     Kind::split_label(&error).unwrap_or((Kind::Unavailable, &error));
                 FollowError::Reported {

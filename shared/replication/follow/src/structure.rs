@@ -67,6 +67,7 @@ impl Structure {
     /// Checks a whole database. `Malformed` means that it is corrupt.
     pub(crate) fn read(pages: &dyn PageSource) -> Result<Structure> {
         let mut structure = Structure::default();
+        // `None` is a database without pages, which is trivially sound.
         if let Some(db) = Database::open(pages)? {
             structure.walk(&db, &db)?;
         }
@@ -90,10 +91,12 @@ impl Structure {
             }
         };
 
+        // Page 1 has no parent. Making it loose lets `open_path` end there.
         self.loosen(FIRST, NO_PARENT);
         let truncated = (new.page_count()..old.page_count()).map(|before| PageNo(before + 1));
         for no in written.chain(truncated) {
             let Some(Node { role, .. }) = self.node(no) else {
+                // Nothing referred to the page. If something does now, the walk checks it.
                 continue;
             };
             // A page that is invalid in its old role may have been freed or reused, so treat it as
@@ -201,6 +204,7 @@ impl Structure {
             // A path with more pages than the database has is a cycle.
             let node = match self.node(next) {
                 Some(node) if path.len() < self.nodes.len() => node,
+                // The 0 is the byte offset in the page that the error names.
                 _ => return Err(FormatError::malformed(no, 0, "the page is used twice")),
             };
             path.push((next, node.role));
@@ -232,6 +236,7 @@ impl Structure {
             let old_node = self.node(no);
             let is_adopted = old_node.is_some_and(|node| node.parent == LOOSE && node.role == role);
             if !is_adopted {
+                // The page had another parent or role, so detach it. That fails if it is in use.
                 if old_node.is_some() {
                     self.open_path(old, no)?;
                 }

@@ -1,4 +1,12 @@
 //! Decides when a capture polls, compares and retries, and publishes its state.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
+//! *session* is one period of following without a gap, and begins with a *comparison* of all pages.
+//! A caller that waits for the capture writes a numbered *request* to the store's status file,
+//! which is *answered* once the earlier commits are recorded. The *baseline* is a saved proof that
+//! the file equals the branch's head, which spares a restart the full comparison. A poll is
+//! `Current` if it has read every commit, `Deferred` if more work remains, and `Unproven` if it
+//! cannot tell what is committed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -210,6 +218,7 @@ impl Worker {
 
         self.look_for_reader();
         let request = self.reporter.status.last_request()?;
+        // A caller waits, and its request is not yet being served.
         let is_awaited = request != self.reporter.answered && self.reporter.pending.is_none();
         if let Some(delay) = self.comparison_delay(is_awaited) {
             return Ok(Next::After(delay.min(CHECK_INTERVAL)));
@@ -223,6 +232,7 @@ impl Worker {
             reason,
         };
         match self.poll(is_check_due || is_awaited) {
+            // Queued transactions are recorded first, before the doubt is reported.
             Ok(Poll::Unproven(reason)) if self.backlog() == 0 => {
                 self.report(&busy(self, reason), request)
             }
@@ -230,6 +240,7 @@ impl Worker {
             Err(Stop::Gap(reason)) => {
                 tracing::info!(file = %self.location.path.display(), reason, "the file must be compared again");
                 self.close_session();
+                // 0 of 1 bytes shows the status as comparing until a new session reports its size.
                 self.reporter.status.set_progress(0, 1)?;
                 // A request fails only after a comparison of its own, so answer only the requests
                 // from before this session.
@@ -240,6 +251,7 @@ impl Worker {
             }
             Err(Stop::Error(error)) => {
                 self.close_session();
+                // A recorder cannot be used after an error.
                 self.recorder = None;
                 self.reporter.status.set_progress(0, 1)?;
                 self.report(&error, request)
@@ -338,6 +350,8 @@ impl Worker {
         (!delay.is_zero()).then_some(delay)
     }
 
+    /// Polls the session, after opening one if necessary. `checks_file` also looks for the changes
+    /// that raise no file event.
     fn poll(&mut self, checks_file: bool) -> Attempt<Poll> {
         let poll = self.poll_session(checks_file);
         // The cause of a failure may be a change that the file's stamp does not show, so discard
@@ -394,6 +408,7 @@ impl Worker {
                 recorder.head(),
                 &baseline,
                 structure,
+                // The baseline counts as verified once no background comparison is pending.
                 session.verification_delay().is_none(),
             )?;
         }
@@ -421,6 +436,7 @@ impl Worker {
 
         let start = Instant::now();
         let was_comparing = session.compared_bytes().is_some();
+        // A baseline needs metadata from before the poll, which any later write would change.
         let stat = self
             .events
             .stable_database_stat()
@@ -476,6 +492,7 @@ impl Worker {
         }
         if poll == Poll::Current {
             reporter.stale_since = None;
+            // An empty message clears the error.
             reporter.set_error(String::new())?;
             if reporter.pending.is_none() && request != reporter.answered {
                 reporter.pending = Some(PendingRequest {
@@ -503,6 +520,7 @@ impl Worker {
             self.events.end_batching();
             self.next_poll()
         };
+        // The background comparison of a restarted capture may need an earlier step.
         let verification = self.session.as_ref().and_then(Session::verification_delay);
         Ok(match (next, verification) {
             (Next::After(pause), Some(delay)) => Next::After(pause.min(delay)),
@@ -532,6 +550,7 @@ impl Worker {
         } else if self.session.as_ref().is_some_and(Session::is_wal) {
             Next::After(interval)
         } else {
+            // Each commit with a rollback journal ends with a file event, so no polling is needed.
             Next::After(CHECK_INTERVAL)
         }
     }
@@ -556,6 +575,7 @@ impl Worker {
             reporter.answer(&self.store, request)?;
         }
         if !is_busy {
+            // Make `comparison_delay` wait for at least `RETRY_DELAY` before the next session.
             self.comparison_time = self.comparison_time.max(RETRY_DELAY / PAUSE_FACTOR);
             self.compared_at = Instant::now();
         }
@@ -568,6 +588,7 @@ impl Worker {
     /// Records the last transactions, releases the application's files, and uploads what is left.
     pub(crate) fn finish(mut self) {
         if self.lock.is_none() {
+            // A standby has recorded nothing.
             return;
         }
         self.heartbeat

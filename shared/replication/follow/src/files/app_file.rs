@@ -14,6 +14,7 @@ use crate::error::{FollowError, Result};
 pub(crate) enum Role {
     Database,
     Wal,
+    /// The WAL index.
     Index,
     Journal,
 }
@@ -44,6 +45,8 @@ impl AppFile {
     /// Returns `None` if the file does not exist.
     pub(crate) fn open(database: &Path, role: Role) -> Result<Option<AppFile>> {
         let path = role.path(database);
+        // Closing a file would release the POSIX locks of an SQLite in this process, so the two
+        // files that SQLite locks are opened in a way that avoids this.
         let file = match role {
             Role::Database | Role::Index => ForeignFile::open(&path),
             Role::Wal | Role::Journal => ForeignFile::open_unlocked(&path),
@@ -85,6 +88,7 @@ impl AppFile {
         Ok((length == N).then_some(bytes))
     }
 
+    /// Takes a shared lock on the bytes. Returns false if they are locked exclusively.
     pub(crate) fn try_share(&self, bytes: Range<u64>) -> Result<bool> {
         self.file
             .try_share(bytes)
@@ -97,6 +101,7 @@ impl AppFile {
             .map_err(FollowError::io(&self.path, "unlock"))
     }
 
+    /// Returns the mode in which another holder has locked any of the bytes.
     pub(crate) fn other_lock(&self, bytes: Range<u64>) -> Result<Option<LockMode>> {
         self.file
             .other_lock(bytes)

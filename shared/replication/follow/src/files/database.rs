@@ -119,6 +119,7 @@ impl DatabaseFile {
     pub(crate) fn open(path: &Path) -> Result<DatabaseFile> {
         check_writers(path)?;
         let missing = || FollowError::Busy {
+            // The file may be in the middle of a replacement, so this is not a permanent error.
             path: path.to_owned(),
             reason: "it does not exist any more",
         };

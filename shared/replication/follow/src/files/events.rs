@@ -3,6 +3,9 @@
 //! The kernel reports no events on some file systems, for writes through a mapping or a hard link,
 //! and beyond its limits. The files' metadata is therefore compared too, and a change without an
 //! event is replaced by the events that prove least.
+//!
+//! The *capture* is the consumer, which records the database's commits in a store. A `Role` says
+//! which of the database's files is meant, and a *log* is its WAL or its journal.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -26,6 +29,7 @@ type ByRole<T> = [T; Role::ALL.len()];
 
 /// Returns the time after which another write will certainly change the file's change time.
 pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
+    // A time without a fraction suggests a file system that records whole seconds.
     let tick = if stat.changed_ns % NS_PER_SECOND == 0 {
         COARSE_CLOCK_TICK
     } else {
@@ -133,6 +137,7 @@ impl FileEvents {
         }
     }
 
+    /// Watches the database's directory, unless the current watch works. On failure, it is polled.
     fn subscribe(&mut self) {
         let Ok(Stat { identity, .. }) = Os.stat(self.directory()) else {
             return;
@@ -167,6 +172,7 @@ impl FileEvents {
         if let Some((subscription, _)) = &self.subscription {
             subscription.stop();
         }
+        // Empty the watcher's inbox too.
         self.receive();
         self.queue.clear();
     }
@@ -290,11 +296,13 @@ impl FileEvents {
         }
     }
 
+    /// Moves the kernel's events from the watcher to the queue.
     fn receive(&mut self) {
         let Some((subscription, _)) = &self.subscription else {
             return;
         };
         let inbox = subscription.take();
+        // This is `None` unless a file has changed since the last call.
         if let Some(ends_with_write) = inbox.ends_with_write {
             self.ends_with_write = ends_with_write;
             self.is_reported = Some(true);

@@ -4,6 +4,11 @@
 //! does little else. It has two queues. `ordered` has all changes, and is not waited for during a
 //! burst, because each wakeup would slow the writer. `urgent` wakes the thread for new files, for
 //! requests, and for the checkpoint of a file whose capture reads commits in batches.
+//!
+//! The *capture* follows an application's plain SQLite file, and records its commits in a store.
+//! Each one is a *subscriber*, whose events wait in its *inbox*. A *request* comes from a caller
+//! that waits for the capture, and is signalled by closing the store's status file. A `Role` says
+//! which of the database's files is meant.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -47,6 +52,7 @@ impl Event {
             Change::Closed => Event::Closed(role),
             Change::Created if role != Role::Database => Event::Created(role, None),
             Change::Removed if role != Role::Database => Event::Removed(role),
+            // The database itself was created or removed, so it is another file now.
             _ => Event::Lost,
         }
     }
@@ -98,6 +104,7 @@ impl Subscriber {
         let inbox = &mut self.inbox;
         let is_full = inbox.open_files >= MAX_OPEN_FILES || inbox.events.len() >= MAX_EVENTS;
         let event = if is_full { Event::Lost } else { event };
+        // Consecutive writes to one file prove no more than a single one.
         let is_repeated = match (&event, inbox.events.last()) {
             (Event::Written(new), Some(Event::Written(old))) => new == old,
             _ => false,
@@ -140,6 +147,7 @@ impl Routes {
         } = self;
         let is_complete = queue.read(|watch, name, change| {
             let Some(recipients) = names.get(&watch).and_then(|names| names.get(name)) else {
+                // The file belongs to no followed database.
                 return;
             };
             for &(id, role) in recipients {
@@ -156,6 +164,7 @@ impl Routes {
                         index,
                     });
                 }
+                // A subscriber that reads in batches is not woken for each commit.
                 let is_commit = (role, change) == (Role::Wal, Change::Written);
                 if subscriber.batching.is_none() || !is_commit {
                     due.entry(id).or_default();
@@ -203,6 +212,7 @@ impl Routes {
                 });
             weights.sum::<usize>()
         };
+        // The result is `None` after an error, and if the file is gone.
         let file = AppFile::open(&self.subscriber(id).database, role).ok()??;
         self.distribute(queue);
         if later_events(self) == 0 {
@@ -246,6 +256,7 @@ impl Watcher {
     }
 
     fn run(&self) {
+        // This thread must run soon after an event, to open a file before it is deleted.
         shorten_time_slice();
         loop {
             ChangeQueue::wait([&self.urgent, &self.ordered], None);
@@ -263,10 +274,12 @@ impl Watcher {
         // After an overflow, the periodic check finds a request.
         self.urgent.read(|watch, _, change| {
             is_urgent = true;
+            // A creation only wakes this thread. It is distributed from `ordered`.
             if change == Change::Created {
                 return;
             }
             for (id, subscriber) in &mut routes.subscribers {
+                // A write to the database ends the batching, and needs a poll at once.
                 let is_checkpoint = subscriber
                     .batching
                     .take_if(|batching| *batching == watch)
@@ -421,6 +434,7 @@ impl Subscription {
         }
         drop(routes);
         if has_events {
+            // `false` says that no caller waits for the step.
             waker(false);
         }
     }

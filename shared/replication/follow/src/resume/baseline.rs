@@ -1,4 +1,8 @@
 //! Describes the pages that a database file, without its WAL, has in common with the branch.
+//!
+//! A *baseline* lets a restarted capture skip these pages instead of comparing the whole file. It
+//! holds only while the file has the same *stamp*. Frames of the WAL are *backfilled* once a
+//! checkpoint has copied them to the file.
 
 use std::collections::BTreeSet;
 
@@ -68,6 +72,7 @@ impl Baseline {
         let CommonPages {
             last, mut except, ..
         } = self.pages;
+        // Page 1 is never common, because the store records the file's attributes in it.
         except.insert(1);
         except.retain(|no| (1..=last).contains(no));
         Ok(Some((last, except)))

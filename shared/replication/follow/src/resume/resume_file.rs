@@ -1,6 +1,10 @@
 //! The file `RESUME`, which has a baseline and the structure of the branch's head.
 //!
 //! It is never synced, and is valid only until the machine restarts. docs/format.md has its layout.
+//!
+//! The *baseline* is a saved proof that the file equals the branch's head, which spares a restart
+//! the full comparison. The *structure* is the parent and the role of each page, which the check
+//! for corruption would otherwise have to read again.
 
 use std::io::ErrorKind::NotFound;
 use std::path::PathBuf;
@@ -41,6 +45,7 @@ impl ResumeFile {
     /// Returns `None`, and removes the file, unless it is intact, recent, and describes `head`.
     pub(crate) fn load(&mut self, head: &Snapshot) -> Result<Option<(Baseline, Structure)>> {
         let Ok(bytes) = read_whole(&**head.store().disk(), &self.path, u64::MAX) else {
+            // A missing or unreadable file only costs a full comparison.
             return Ok(None);
         };
         let loaded = match identity(head)? {
@@ -53,6 +58,7 @@ impl ResumeFile {
         Ok(loaded)
     }
 
+    /// Returns `None` if the bytes are corrupt, have expired, or do not begin with `identity`.
     fn decode(
         &mut self,
         bytes: &[u8],
@@ -67,6 +73,7 @@ impl ResumeFile {
 
         let mut next = || take_varint(&mut rest);
         let verified_hour = next()?;
+        // If the clock has gone back, the difference wraps around, and counts as expired.
         if hour(head.store()).wrapping_sub(verified_hour) >= MAX_AGE_HOURS {
             return None;
         }
@@ -164,6 +171,7 @@ fn identity(head: &Snapshot) -> Result<Option<Vec<u8>>> {
     let store = head.store();
     let version = head.version().0;
     let boot = store.disk().boot();
+    // An unknown boot id is all zeroes.
     if boot == [0; 2] || head.page_count() == 0 {
         return Ok(None);
     }

@@ -1,4 +1,7 @@
 //! Slowly compares the pages that a restart has skipped, while the capture records new commits.
+//!
+//! A restarted capture trusts a saved record of the pages that the file and the store have in
+//! common. This checks that record. A *gap* makes the capture compare all pages again.
 
 use std::time::{Duration, Instant};
 
@@ -38,6 +41,7 @@ struct Suspect {
 impl Verifier {
     pub(crate) fn new() -> Verifier {
         Verifier {
+            // Page 1 is never among the common pages.
             next_page: 2,
             suspect: None,
             next_step: Instant::now() + START_DELAY,
@@ -70,6 +74,7 @@ impl Verifier {
             .read(&mut chunk, format.offset(self.next_page))?;
         let pages = chunk[..length].chunks_exact(format.page_size);
         for (no, page) in (self.next_page..=common.last).zip(pages) {
+            // The reserved bytes at the end of a page are not compared.
             let content = &page[..format.usable_size];
             let suspect = self.suspect.take();
             // A rollback does not restore the content of free pages, so skip those too.
@@ -106,6 +111,7 @@ impl Verifier {
             Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
         let is_finished = self.next_page > common.last;
         if is_finished {
+            // Release the memory of the pages that the comparison has mapped.
             head.release();
             tracing::info!(file = %database.file.path.display(), "background comparison finished");
         }

@@ -23,6 +23,7 @@ pub(crate) fn parse_trunk(
         .get(..leaf_count)?
         .iter()
         .map(|word| u32::from_be_bytes(*word));
+    // Page 1 has the database header, and is never free.
     if next > page_count || !leaves.clone().all(|leaf| (2..=page_count).contains(&leaf)) {
         return None;
     }

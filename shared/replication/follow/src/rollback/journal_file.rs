@@ -9,6 +9,8 @@
 //!
 //! The magic and the count are zero until the segment is synced, and its pages are not written
 //! before that. A journal that is never synced has one segment, with the count 0xffffffff.
+//!
+//! A *trunk page* of SQLite's freelist lists free pages, which are its *leaves*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -117,6 +119,7 @@ impl JournalFile {
         Ok(self.header == self.parse_header(&bytes))
     }
 
+    /// Returns `None` if the bytes are no header for this database, for example if they are zeroes.
     fn parse_header(&self, bytes: &[u8; HEADER]) -> Option<JournalHeader> {
         let sector_size = u32_at(bytes, at::SECTOR_SIZE);
         if !sector_size.is_power_of_two() || !SECTOR_SIZES.contains(&sector_size) {
@@ -141,6 +144,7 @@ impl JournalFile {
                 self.header = self.parse_header(&bytes);
             }
             let Some(header) = self.header else {
+                // A journal without a header is valid only if it has not been synced yet.
                 return Ok(!is_synced);
             };
             // The database is not written before the first sync, so no record is needed yet.
@@ -173,6 +177,7 @@ impl JournalFile {
                 break;
             }
             if self.records != count {
+                // The header promises records that are missing or invalid.
                 return Ok(false);
             }
             self.segment = offset.next_multiple_of(header.sector_size);
@@ -195,6 +200,7 @@ impl JournalFile {
             return false;
         }
 
+        // A page beyond the original size has no earlier content to restore.
         if no <= original_pages {
             self.images.insert(no, offset + PAGE_NUMBER_BYTES as u64);
             if let Some((_, leaves)) = parse_trunk(page, original_pages) {

@@ -5,6 +5,12 @@
 //! ```
 //!
 //! The file events prove that each write to the database belongs to one of these journals.
+//!
+//! The *target state* is the committed state that becomes the next version. A journal is *active*
+//! once it has been synced, because only then may its transaction write the database. A transaction
+//! *spills* if it writes pages before its commit. A *late write* is a write to the database after
+//! its journal was removed. `Stop::Gap`, which a failed `require` returns, means that commits may
+//! have been missed, so all pages must be compared.
 
 use std::collections::VecDeque;
 
@@ -175,16 +181,19 @@ impl Journals {
                 });
             }
             (Event::Written(Role::Journal), Some(journal)) => {
+                // A write to the journal after one to the database continues it.
                 journal.is_continued |= journal.has_written_database
             }
             (Event::Closed(Role::Journal), Some(journal)) => journal.is_closed = true,
             (Event::Written(Role::Database), Some(journal)) => {
                 journal.has_written_database = true;
+                // If the writer has closed the journal, this write is another process's rollback.
                 journal.is_recovered = journal.is_closed;
             }
             (Event::Removed(Role::Journal), Some(journal)) => {
                 journal.is_removed = true;
                 read_records(journal, self.is_new)?;
+                // A journal that was never synced has changed nothing, so forget it.
                 self.queue
                     .pop_back_if(|journal| journal.active_file().is_none());
             }
@@ -200,6 +209,8 @@ impl Journals {
                 last.has_late_write = true;
                 return Ok(true);
             }
+            // Events are missing, the file has changed to WAL mode, or a second journal has
+            // appeared although the first was not removed.
             (Event::Lost | Event::Written(Role::Wal) | Event::Created(Role::Journal, _), _) => {
                 return Err(Stop::Gap(CHANGING));
             }
@@ -235,6 +246,7 @@ impl Journals {
         let is_locked = self.database.lock()? == Some(LockMode::Exclusive);
 
         // Then read the journals, and check that they account for every write.
+        // A late write may have truncated the file during the read.
         if self.refresh(events)? || !self.is_journaled(events, is_locked)? {
             return Ok(None);
         }
@@ -259,6 +271,7 @@ impl Journals {
 
     /// Changes a page of the file to its state before the journal `first`. Returns false if it is
     /// lost.
+    /// `is_stored` is true if the file had the page. That decides if no journal has it.
     fn undo(&self, first: usize, no: u32, page: &mut [u8], is_stored: bool) -> Result<bool> {
         let files = self.queue.range(first..).filter_map(Journal::active_file);
         for (distance, file) in files.enumerate() {
@@ -280,6 +293,8 @@ impl Journals {
     /// Returns true if there is no writer, or if its changes are in the open journal.
     fn is_journaled(&self, events: &FileEvents, is_locked: bool) -> Attempt<bool> {
         let Some(journal) = self.open_journal() else {
+            // An exclusive lock without a journal may be a writer whose journal is off or in
+            // memory.
             return Ok(!is_locked);
         };
         let Some(journal) = &journal.file else {
@@ -300,6 +315,8 @@ impl Journals {
     fn check_late_writes(&mut self, file_header: [u8; HEADER_BYTES]) -> Attempt<()> {
         for index in 0..self.queue.len() {
             if std::mem::take(&mut self.queue[index].has_late_write) {
+                // Returns the database header as it was before the journal `first`. That is on page
+                // 1, which the file has (`true`).
                 let header_before = |first| -> Attempt<DatabaseHeader> {
                     let mut bytes = file_header;
                     require(self.undo(first, 1, &mut bytes, true)?, CHANGING)?;
@@ -311,6 +328,8 @@ impl Journals {
                 let longest = old
                     .page_count
                     .max(Some(self.database.stored_pages(self.format.page_size)?));
+                // Exactly one transaction must have committed, and it must have made the database
+                // smaller than it or the file was.
                 require(
                     new.change_counter == old.change_counter.wrapping_add(1)
                         && new.page_count < longest,
@@ -334,6 +353,7 @@ fn read_records(journal: &mut Journal, is_new: bool) -> Attempt<()> {
         };
         return Err(Stop::Gap(reason));
     }
+    // A continued journal may hold a second transaction, unless its header was read before.
     let is_first_transaction = is_new || journal.is_identified || !journal.is_continued;
     let covers_writes = journal.active_file().is_some() || !journal.has_written_database;
     require(is_first_transaction && covers_writes, CHANGING)

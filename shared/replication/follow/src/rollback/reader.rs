@@ -2,6 +2,13 @@
 //!
 //! The initial comparison is the same procedure with all pages. If a page of the target state is
 //! lost, the target moves to the next state, and the version contains several transactions.
+//!
+//! This is the capture's reader for an SQLite file with a rollback journal. The *target state* is
+//! the committed state that becomes the next version; it is read from the file with all later
+//! journals undone. A page is *lost* if a later transaction may have overwritten it without a
+//! journal record. The *baseline* is a saved proof that the file equals the branch's head, which
+//! spares a restart the full comparison. A *resync* is a version that comes from comparing all
+//! pages, and may contain several commits.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +42,7 @@ struct Pending {
 }
 
 impl Pending {
+    /// Returns a version for which all pages after `known_pages` must be read.
     fn after(known_pages: u32) -> Pending {
         Pending {
             pages: BTreeSet::new(),
@@ -78,6 +86,7 @@ pub(crate) struct RollbackReader {
 }
 
 impl RollbackReader {
+    /// Prepares a comparison of all pages. `format` is the file's header at the start.
     pub(crate) fn new(
         database: DatabaseFile,
         format: DatabaseHeader,
@@ -136,6 +145,7 @@ impl RollbackReader {
         recorder: &mut Recorder,
     ) -> Attempt<Poll> {
         self.journals.refresh(events)?;
+        // Without a WAL, no frames have been checkpointed, hence the 0.
         if let Some(baseline) = self.baseline.take()
             && !self.has_writer()?
             && let Some((known_pages, pages)) = baseline.confirm(&self.journals.database, 0)?
@@ -166,6 +176,7 @@ impl RollbackReader {
                 Batch::Read => return Ok(Poll::Deferred),
                 Batch::Recorded => {}
                 Batch::Locked => return Ok(Poll::Unproven(LOCKED)),
+                // No later state is committed yet, so the target cannot move.
                 Batch::Lost if self.journals.finished() == 0 => {
                     return Ok(Poll::Unproven(INCOMPLETE));
                 }
@@ -186,6 +197,8 @@ impl RollbackReader {
     /// Adds the next finished transaction to the pending version.
     fn advance(&mut self) {
         let journal = self.journals.advance().expect("a transaction has finished");
+        // `u32::MAX` is lowered below to the size before the transaction. The pages that it has
+        // appended have no record, and are read in any case.
         let pending = self.pending.get_or_insert_with(|| Pending::after(u32::MAX));
         pending.pages.extend(journal.pages());
         pending.leaves.extend(&journal.leaves);
@@ -201,6 +214,7 @@ impl RollbackReader {
         let pending = self.pending.as_mut().expect("a version is pending");
         if pending.target.is_none() {
             match read_target(&mut self.journals, events, pending)? {
+                // `Read` says here that the target's header has been read.
                 Batch::Read => {}
                 failure => return Ok(failure),
             }
@@ -229,6 +243,7 @@ impl RollbackReader {
             .zip(pages.bytes.chunks_exact(header.page_size))
         {
             pending.known_pages = pending.known_pages.max(*no);
+            // The content of a free page is irrelevant, so its loss does not matter.
             if pages.lost.contains(no) && !free.contains(no) {
                 is_complete = false;
                 pending.pages.insert(*no);
@@ -240,10 +255,12 @@ impl RollbackReader {
         if !is_complete {
             return Ok(Batch::Lost);
         }
+        // A full chunk may be followed by more pages.
         if pages.bytes.len() == CHUNK_BYTES {
             return Ok(Batch::Read);
         }
 
+        // A version with exactly one journal is an ordinary transaction.
         if !self.is_comparing && pending.journals == 1 {
             recorder.commit(page_count)?;
         } else {
@@ -281,6 +298,8 @@ fn read_target(
         .next()
         .and_then(|journal| journal.header)
         .map(|header| header.original_pages);
+    // If the header has no valid size, use the size at which the next transaction began, or else
+    // that of the file.
     let page_count = header.page_count.or(original_pages).unwrap_or(stored_pages);
 
     // SQLite reuses the leaves of the first trunks, so the search need not read the whole freelist.
@@ -294,6 +313,7 @@ fn read_target(
         let Some(page) = journals.read(events, &[trunk])? else {
             return Ok(Batch::Locked);
         };
+        // The search only saves work, so a lost or invalid trunk page just ends it.
         if !page.lost.is_empty() {
             break;
         }

@@ -1,4 +1,14 @@
 //! Reads each committed frame once, across restarts and deletions of the WAL, or reports a gap.
+//!
+//! `Stop::Gap`, which a failed `require` returns, means that commits may have been missed, so all
+//! pages must be compared. See docs/design/capture.md#the-wal for the proof.
+//!
+//! The *index* is the `-shm` file, whose header says how many frames are committed and how many are
+//! *backfilled*, that is, copied to the database by a checkpoint. A *generation* is the content of
+//! the WAL between two restarts, and has its own *salt*. The *exposure* is the worst that the file
+//! events allow to have happened to an unread frame: written, then checkpointed, then overwritten.
+//! `Hold::Restart` is a read lock that prevents a restart, and `Hold::Checkpoints` is one that
+//! prevents checkpoints.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -110,6 +120,7 @@ impl WalCursor {
     /// Returns true if something has changed that raises no file event.
     pub(crate) fn has_work(&self) -> Result<bool> {
         match self.files.presence {
+            // A connection has the database open, although no WAL has appeared.
             Presence::Absent => Ok(self.database.lock()? == Some(LockMode::Shared)),
             _ => Ok(self.trusted_header()? != self.last_header),
         }
@@ -202,6 +213,8 @@ impl WalCursor {
             Presence::Present => {
                 // The WAL was created, but the watcher could not open it.
                 let is_present = AppFile::open(events.database(), Role::Wal)?.is_some();
+                // If the WAL exists and no event explains the failure, its frames may have been
+                // missed.
                 require(self.refresh(events)? || !is_present, MISSED)?;
                 Ok(Some(Poll::Unproven(MISSED)))
             }
@@ -222,6 +235,7 @@ impl WalCursor {
 
     /// Reads the open WAL. Returns `None` if the files have changed, and it must be called again.
     fn read(&mut self, events: &mut FileEvents, queue: &mut FrameQueue) -> Attempt<Option<Poll>> {
+        // If no checkpoint is running, the write has ended, and must be explained below.
         let has_finished_write =
             self.files.evidence.has_unexplained_write && !self.may_be_checkpointing()?;
 
@@ -244,9 +258,11 @@ impl WalCursor {
             },
             None => self.recover()?,
         };
+        // A connection that has the database locked may still be writing the invalid commit.
         let is_in_doubt = has_invalid_commit
             && self.files.presence == Presence::Present
             && self.database.lock()?.is_some();
+        // The files have changed, or an index has appeared, since the end was determined.
         if self.refresh(events)? || (header.is_none() && self.trusted_header()?.is_some()) {
             return Ok(None);
         }
@@ -256,6 +272,8 @@ impl WalCursor {
             header.is_some() || !self.position.has_invalid_frame,
             INVALID_COMMIT,
         )?;
+        // An invalid commit that was there at the start, and has no writer, is one that a recovery
+        // would discard too.
         let is_abandoned = self.is_new && self.files.presence == Presence::Present;
         require(
             !has_invalid_commit || is_in_doubt || is_abandoned,
@@ -425,6 +443,7 @@ impl WalCursor {
 
     /// Fails if the file was overwritten after a complete checkpoint of the frames that were read.
     fn verify_checkpoint(&mut self, header: &IndexHeader) -> Attempt<()> {
+        // The checkpoint is not complete, so the file need not have the page yet.
         if header.backfilled != header.frames {
             return Ok(());
         }
@@ -437,12 +456,15 @@ impl WalCursor {
         {
             return Err(Stop::Gap(REWRITTEN));
         }
+        // The file now has all frames that were read, so forget their pages.
         self.position.last_page = None;
         self.position.pages = BTreeSet::new();
         self.position.min_page_count = None;
         Ok(())
     }
 
+    /// Returns true if a checkpoint holds its lock, or the database is locked exclusively, as it is
+    /// for the checkpoint of the last close.
     fn may_be_checkpointing(&self) -> Result<bool> {
         let has_lock = match &self.files.index {
             Some(index) => index.is_checkpoint_running()?,
@@ -467,6 +489,7 @@ impl WalCursor {
                 || header.attempted > header.backfilled
                 || std::mem::take(&mut evidence.is_index_written)
         });
+        // Without any frame, no checkpoint can have written the file.
         let has_frames = end.frames > 0 || self.position.end.frames > 0 || self.is_new;
         if is_explained && has_frames {
             evidence.has_unexplained_write = false;
@@ -519,6 +542,7 @@ impl WalCursor {
 
         let hold = index.hold();
         let is_read = self.position.end == end_of(&header);
+        // Keep allowing a restart while all frames are read and checkpointed.
         let may_restart = hold == Hold::Checkpoints
             && is_read
             && (header.is_torn || header.backfilled == header.frames);
@@ -552,6 +576,7 @@ impl WalCursor {
         timeout: Duration,
     ) -> Attempt<()> {
         self.release_beyond(end_of(header), WAL_LIMIT)?;
+        // The exchange of locks is due once a checkpoint covers all frames, or is about to.
         let is_due = !self.files.is_index_final
             && (header.is_torn || header.attempted.max(header.backfilled) == header.frames);
         let Some(index) = &mut self.files.index else {

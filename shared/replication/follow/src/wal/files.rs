@@ -1,4 +1,8 @@
 //! Tracks the current WAL and its index through their file events, and what those prove.
+//!
+//! The *index* is the `-shm` file. The events come from inotify, in the order in which they
+//! happened. `Stop::Gap`, which a failed `require` returns, means that commits may have been
+//! missed, so all pages must be compared.
 
 use crate::files::app_file::Role;
 use crate::files::events::FileEvents;
@@ -92,12 +96,14 @@ impl WalFiles {
             has_other_files |= matches!(event, Event::Created(..) | Event::Removed(_));
             match event {
                 Event::Created(Role::Wal, file) => {
+                    // A second WAL without the removal of the first means that events are missing.
                     require(self.presence == Presence::Absent, MISSED)?;
                     self.wal = file.map(|file| WalFile {
                         file: *file,
                         page_size,
                     });
                     self.presence = Presence::Present;
+                    // A new WAL has no commits yet.
                     self.evidence = Evidence {
                         commits: Some(0),
                         ..Evidence::default()
@@ -133,6 +139,7 @@ impl WalFiles {
         Ok(has_other_files)
     }
 
+    /// Applies a write to the file with this `role`.
     fn note_write(&mut self, role: Role) -> Attempt<()> {
         let evidence = &mut self.evidence;
         evidence.exposure = evidence.exposure.after_write(role);

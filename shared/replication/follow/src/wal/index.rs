@@ -4,6 +4,10 @@
 //! checkpoint copies frames only if no one holds read lock 0. The capture holds one of the two,
 //! and exchanges them only when it has read every checkpointed frame. The locks prove nothing,
 //! because the last close and the exclusive locking mode ignore them.
+//!
+//! The `-shm` file is SQLite's *WAL index*. The *capture* is the process that records the WAL's
+//! commits in a store. A WAL *restarts* when SQLite writes it again from its first frame, with a
+//! new *salt*.
 
 use std::ops::Range;
 
@@ -144,6 +148,8 @@ impl WalIndex {
     /// Prevents a restart, by the read lock that limits checkpoints least. While a restart has
     /// that lock, it prevents the next one.
     pub(crate) fn prevent_restart(&mut self, header: &IndexHeader) -> Result<()> {
+        // The higher a lock's mark, the more frames a checkpoint may copy. An unused lock has the
+        // highest.
         let best = (1..header.marks.len())
             .max_by_key(|slot| header.marks[*slot])
             .expect("four read locks");
@@ -152,6 +158,7 @@ impl WalIndex {
         if !is_held && self.try_take(Hold::Restart(best))? {
             self.keep(Hold::Restart(best))?;
         } else if self.hold == Hold::Nothing && self.try_take(Hold::Checkpoints)? {
+            // That lock is not available, so settle for read lock 0.
             self.keep(Hold::Checkpoints)?;
         }
         Ok(())

@@ -4,6 +4,9 @@
 //!   header (32)  magic, version, page size, checkpoint number, salt (8), checksum (8)
 //!   frame        page number, page count if it commits or else 0, salt (8), checksum (8), the page
 //! ```
+//!
+//! A *generation* is the content of the WAL between two restarts, each of which begins again at the
+//! first frame with a new *salt*.
 
 use std::collections::BTreeSet;
 
@@ -141,6 +144,7 @@ impl WalFile {
         let mut next = 0;
         while let Some(header) = self.frame_header(next)? {
             let frame = Frame(&header);
+            // SQLite may write a frame without its salt at first, and fill that in at the commit.
             if frame.has_salt(salt) || frame.has_salt(Salt::default()) {
                 pages.insert(frame.page_no().0);
             }
@@ -212,6 +216,7 @@ impl WalFile {
         }
     }
 
+    /// Finds the last valid commit of the generation that has this file `header`.
     fn recover_generation(&self, header: [u8; HEADER], known: End) -> Result<Recovery> {
         let salt = header[header_at::SALT..header_at::CHECKSUM]
             .try_into()
@@ -224,6 +229,7 @@ impl WalFile {
         };
         let stored_sum = |bytes: &[u8], at| [u32_at(bytes, at), u32_at(bytes, at + 4)];
         let mut sum = checksum([0; 2], &header[..header_at::CHECKSUM], word);
+        // SQLite treats a WAL with an invalid header as empty.
         if magic & !1 != MAGIC
             || sum != stored_sum(&header, header_at::CHECKSUM)
             || u32_at(&header, header_at::PAGE_SIZE) as usize != self.page_size
@@ -241,6 +247,7 @@ impl WalFile {
             sum = stored_sum(&last_known, frame_at::CHECKSUM);
         }
 
+        // Only frames up to the last commit mark can be committed, so check no further.
         let mut valid = end.frames;
         let marked = self.last_commit_mark(end)?;
         'frames: while valid < marked {

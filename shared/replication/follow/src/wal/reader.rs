@@ -1,4 +1,10 @@
 //! Compares a file in WAL mode once, and then records each transaction of its WALs.
+//!
+//! A *comparison* reads all pages of the application's file, and commits those that differ from the
+//! store as one version. The *cursor* reads the WAL's committed frames into a queue. The *baseline*
+//! is a saved proof that the file equals the branch's head, which spares a restart the full
+//! comparison. `Stop::Gap`, which a failed `require` returns, means that commits may have been
+//! missed, so all pages must be compared.
 
 use std::collections::BTreeSet;
 
@@ -176,6 +182,7 @@ impl WalReader {
         }
 
         // The whole file has been read, and so have all commits.
+        // Without a commit in the WAL, the file must have all pages that its header names.
         if comparison.committed_pages.is_none()
             && !(1..=comparison.compared_pages).contains(&file_pages)
         {
@@ -196,6 +203,7 @@ impl WalReader {
                 recorder.write_if_changed(no, &zeroes)?;
             }
         }
+        // `true` marks the version as a resync, which may contain several transactions.
         recorder.commit_comparison(page_count, true)?;
         self.comparison = None;
         Ok(poll)
@@ -203,6 +211,7 @@ impl WalReader {
 }
 
 impl Comparison {
+    /// Compares the next chunk of the file, except for the pages that frames have supplied.
     fn compare_chunk(
         &mut self,
         database: &DatabaseFile,
@@ -240,6 +249,7 @@ impl Comparison {
                 recorder.write_if_changed(PageNo(self.compared_pages), page)?;
             }
         }
+        // A short chunk is the end of the file.
         if length < CHUNK_BYTES {
             let header_pages = database.header()?.and_then(|header| header.page_count);
             self.file_pages = Some(header_pages.unwrap_or(self.compared_pages));
