@@ -1,5 +1,8 @@
 //! Decides without a request whether a new clone still costs at most twice the download of the
 //! data.
+//!
+//! A new clone downloads the origin's snapshot and all later commits. When the *budget* is spent, a
+//! push measures both sizes, and may write a new snapshot.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -70,6 +73,8 @@ impl Budget {
         let rest = self
             .after(header.parent_id)
             .saturating_sub(bytes + 2 * (bytes + truncated));
+        // A first commit or a snapshot has no parent. It is both the data and the whole cost, which
+        // leaves a budget of its own size.
         self.set(
             header.position,
             if header.parent_id == 0 { bytes } else { rest },

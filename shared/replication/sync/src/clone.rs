@@ -1,4 +1,7 @@
 //! Creates a store from an origin.
+//!
+//! The *origin* is the bucket through which clones exchange numbered commits. They are fetched into
+//! a *tracking branch*, which `main` then takes over.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,6 +36,7 @@ pub fn clone(
     should_continue: ShouldContinue<'_>,
     progress: Progress<'_>,
 ) -> Result<Version> {
+    // Rebuilding the path from its components removes a trailing slash.
     let path = &std::path::absolute(path.components().as_path())
         .map_err(SyncError::io(path, "resolve"))?;
     let exists = || SyncError::Exists { path: path.clone() };
@@ -52,12 +56,14 @@ pub fn clone(
             url: location.url().to_owned(),
         });
     };
+    // Without the option `keyfile`, the key comes from the environment.
     let key = location.key(&KeyChoice::Ambient)?;
     check_key(location.url(), &first, key.as_ref().map(|given| &given.key))?;
 
     // Make the clone under another name. Remove an earlier attempt, unless it is still running.
     let unfinished = path.with_added_extension(UNFINISHED);
     if unfinished.exists() {
+        // Make sure that the directory may be removed.
         check_staging(&Os, &unfinished)?;
         if TaskLock::is_taken(&Os, &unfinished, Task::Sync).unwrap_or(false) {
             return Err(exists());
@@ -111,9 +117,11 @@ fn fill(
         key.map_or(&KeyChoice::None, |given| &given.choice),
     )?;
     let origin = Origin::open(process, &store, location, should_continue, progress)?;
+    // `true` creates the tracking branch.
     origin.start_tracking(true)?;
     origin.fetch_snapshot()?;
     let tracking = origin.fetch()?;
+    // Nobody else uses the new store, so the lock needs no timeout and no cancellation.
     Ok(
         BranchWriter::lock(process, &store, BranchId::MAIN, Duration::ZERO, &|| false)?
             .fast_forward(&tracking.snapshot)?,

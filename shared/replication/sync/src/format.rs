@@ -6,6 +6,10 @@
 //! ```
 //!
 //! A commit with many pages has earlier parts, which are objects of the same form.
+//!
+//! The *origin* is the bucket through which clones exchange commits. Its *snapshot* has all pages
+//! at one commit, so that a new clone need not fetch the earlier ones. An *upgrade* is a commit
+//! that consists of an upgrade of the schema.
 
 use maniac_base::{PageNo, checksum, strip_checksum, with_checksum};
 use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};
@@ -215,6 +219,7 @@ impl Pages {
             Some(key) => Some(decrypt(key).ok_or(DecodeError::Corrupt("it has been altered"))?),
             None => None,
         };
+        // A part ends with the page that reaches `PART_BYTES`, so no valid one is larger.
         let mut pages = Vec::with_capacity(PART_BYTES + PAGE_PREFIX + MAX_PAGE_SIZE);
         zstd_safe::decompress(&mut pages, decrypted.as_deref().unwrap_or(body))
             .map_err(|_| DecodeError::Corrupt("it cannot be decompressed"))?;

@@ -1,4 +1,6 @@
 //! The URL and options of an origin, and the file `SYNC` in which a store keeps them.
+//!
+//! The *origin* is the bucket or folder through which clones exchange commits.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind::NotFound;
@@ -44,6 +46,7 @@ impl OriginLocation {
         // passed on unchanged, so that the bucket reports them.
         let mut object: Option<Map<String, Value>> = serde_json::from_str(options).ok();
         let keyfile = match object.as_mut().and_then(|object| object.remove(KEYFILE)) {
+            // The same syntax can name other sources of a key, which are not accepted here.
             Some(Value::String(path))
                 if matches!(KeyChoice::of_parameter(Some(&path)), KeyChoice::File(_)) =>
             {
@@ -110,6 +113,7 @@ impl OriginLocation {
         self.bucket.url()
     }
 
+    /// Durably writes `SYNC`, without the secret options.
     pub(crate) fn save(&self, store: &Store) -> Result<()> {
         let setting = json!({"url": self.url(), "options": self.bucket.public_options(), KEYFILE: self.keyfile});
         let disk = &**store.disk();

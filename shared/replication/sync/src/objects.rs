@@ -1,4 +1,9 @@
 //! Transfers the pages of a commit or a snapshot, as a series of objects.
+//!
+//! The *origin* is the bucket through which clones exchange commits. A commit has the pages that
+//! differ from its parent, and the origin's snapshot has all pages. Both are split into *parts*, of
+//! which the last one has the commit's name. `Header::part` is the number of the parts before an
+//! object.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -114,6 +119,7 @@ impl Objects<'_> {
             if pages.byte_count() >= PART_BYTES {
                 take_part(header, encode_part(header, std::mem::take(&mut pages))?)?;
                 header.part += 1;
+                // Release the memory of the pages that this part has mapped.
                 content.release();
                 (self.progress)(done as u64 * page_size, numbers.len() as u64 * page_size);
             }
@@ -170,6 +176,7 @@ impl Objects<'_> {
         for change in pages.iter(expected.page_size) {
             let no = change.page_no();
             let old = base_page(Some(&base), no)?;
+            // `apply` returns `None` if `old` is not the page from which the change was made.
             match change.apply(&old) {
                 Some(page) if (1..=expected.page_count).contains(&no.0) => {
                     transaction.write(no, &page)?
@@ -230,6 +237,7 @@ pub(crate) fn read_header(
 
 /// Fails unless `key` is the one with which the object of `header` is encrypted, if any.
 pub(crate) fn check_key(url: &str, header: &Header, key: Option<&MasterKey>) -> Result<()> {
+    // The id 0 stands for no encryption.
     if header.key_id == key.map_or(0, |key| key.id().0) {
         return Ok(());
     }

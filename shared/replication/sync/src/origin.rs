@@ -1,4 +1,9 @@
 //! Fetches the origin's commits into the tracking branch, and pushes `main` as the next commit.
+//!
+//! The *origin* is the bucket through which clones exchange numbered commits. The *tracking branch*
+//! has one version for each of them, labelled with its `Position`: its sequence number and its id.
+//! A large commit has several objects, its *parts*. The *budget* estimates when new clones have
+//! become so expensive that the origin should be *compacted* into a snapshot.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -115,10 +120,12 @@ impl<'a> Origin<'a> {
                 folder.restrict_to(self.store.path())?;
             }
         }
+        // Test that the server implements conditional writes, on which each push relies.
         probe(&self.objects.location.bucket, self.should_continue)?;
         self.start_tracking(tracking.is_none())
     }
 
+    /// Saves the origin's location in the store, and optionally creates the tracking branch.
     pub(crate) fn start_tracking(&self, creates_branch: bool) -> Result<()> {
         self.objects.location.save(&self.store)?;
         if creates_branch {
@@ -203,10 +210,12 @@ impl<'a> Origin<'a> {
 
     /// Fills the empty tracking branch of a new clone from the origin's snapshot, if there is one.
     pub(crate) fn fetch_snapshot(&self) -> Result<()> {
+        // The label is set below, once the snapshot's position is known.
         let mut writer = self.writer(Position::default())?;
         if let Some((header, transaction)) = Snapshots(&self.objects).download(writer.head())? {
             writer.set_label(label(header.position));
             writer.commit(transaction, Durability::Normal)?;
+            // The branch had no pages before the snapshot, hence the 0.
             self.budget.spend(&header, 0, self.objects.bytes.get());
         }
         Ok(())
@@ -229,6 +238,7 @@ impl<'a> Origin<'a> {
         }
 
         let writer = self.writer(header.position)?;
+        // The origin's first commit cannot be applied to pages from elsewhere.
         if parent.sequence == 0 && writer.head().page_count() > 0 {
             return Err(self.unrelated());
         }
@@ -271,6 +281,7 @@ impl<'a> Origin<'a> {
         let bucket = &self.objects.location.bucket;
         let before = self.objects.bytes.get();
         let mut header = self.objects.header(main, position, tracking.position.id);
+        // The first commit has no parent, so it has all pages.
         let base = (tracking.commits() > 0).then_some(&tracking.snapshot);
         let object = self.objects.upload_parts(base, main, &mut header)?;
 
@@ -293,6 +304,7 @@ impl<'a> Origin<'a> {
         self.fetch()?;
         match self.objects.read_header(&name)? {
             Some(winner) if winner.position == position => return self.compact(),
+            // Another clone has won, so this push's parts are garbage.
             Some(_) => {
                 for part in 0..header.part {
                     bucket.delete(&header.part_name(part), self.should_continue)?;
@@ -311,6 +323,7 @@ impl<'a> Origin<'a> {
         if self.budget.is_spent(tracking.position) {
             match Snapshots(&self.objects).compact(&tracking) {
                 Ok(bytes) => self.budget.set(tracking.position, bytes),
+                // The caller has cancelled, which needs no message.
                 Err(_) if !(self.should_continue)() => {}
                 Err(error) => {
                     tracing::error!(%error, "cannot compact the origin; the next push tries again")

@@ -2,6 +2,11 @@
 //!
 //! A snapshot only repeats what the commits say, so losing one in a race or a crash loses no data.
 //! See docs/design/merges.md#clones.
+//!
+//! The *origin* is the bucket through which clones exchange numbered commits, and the *tracking
+//! branch* is the local copy of its pages. A large commit or snapshot has several objects, its
+//! *parts*, and the last one is written conditionally. The *budget* is the number of bytes by which
+//! a new clone's download may still grow before it is twice the size of the data.
 
 use std::collections::HashMap;
 
@@ -56,6 +61,7 @@ impl Snapshots<'_> {
                 );
                 break;
             };
+            // Count only this attempt's bytes, from which the caller derives the budget.
             self.0.bytes.set(0);
             match self.0.download(empty, SNAPSHOT, &object, &header) {
                 // Another clone may have replaced the snapshot and deleted its parts, so try again.
@@ -90,6 +96,7 @@ impl Snapshots<'_> {
         let (mut sequence, mut version) = self.current()?;
         // The names of commits sort first, so this omits only those that the snapshot includes.
         let listed = bucket.list_after(Some(&commit_name(sequence)), should_continue)?;
+        // A snapshot has no parent, so the parent's id is 0.
         let mut header = Header {
             is_snapshot: true,
             ..self.0.header(&tracking.snapshot, tracking.position, 0)
@@ -98,6 +105,7 @@ impl Snapshots<'_> {
         let mut cost = self.cost(&listed, sequence)?;
 
         if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {
+            // Without a base, all pages are uploaded.
             let last = self.0.upload_parts(None, &tracking.snapshot, &mut header)?;
             // A snapshot never replaces a newer one, whose writer may have deleted these parts.
             while sequence < tracking.commits() {

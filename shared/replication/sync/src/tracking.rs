@@ -1,4 +1,7 @@
 //! The branch that holds the origin's pages. Its label is the origin's commit that it equals.
+//!
+//! The *origin* is the bucket through which clones exchange numbered commits. A *label* is 16 bytes
+//! that are stored with a version.
 
 use std::sync::Arc;
 
@@ -39,6 +42,7 @@ impl Tracking {
             branch => branch?,
         };
         let (_, snapshot) = store.newest_snapshot(branch.id)?;
+        // Before the first fetch or push, the position is 0.
         let label = if branch.commits == 0 {
             Label::default()
         } else {
@@ -67,6 +71,7 @@ impl Tracking {
                 has_outgoing: main.page_count() > 0,
             });
         }
+        // The merge base is the last state on which the two branches agreed.
         let base = main.merge_bases(&self.snapshot)?.newest;
         Ok(Divergence {
             has_incoming: !has_same_pages(&base, &self.snapshot)?,
@@ -82,6 +87,7 @@ impl Tracking {
 /// `Local` if the store cannot be read.
 pub fn is_upgrade(parent: &Snapshot, commit: &Snapshot) -> Result<bool> {
     let commit = position(label_of(commit)?);
+    // An upgrade is marked in the commit's id, so `next` reproduces the id only for one.
     Ok(position(label_of(parent)?).next(commit.id, true) == commit)
 }
 
