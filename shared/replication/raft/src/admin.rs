@@ -1,4 +1,7 @@
 //! Changes the membership and the leader of a cluster.
+//!
+//! A *voter* counts towards the quorum, and a *learner* only receives entries. A *write lease* is
+//! the leader's permission for one node at a time to write a branch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -274,6 +277,8 @@ impl Admin {
     ) -> Result<(), StoreError> {
         self.check_leads()?;
         if self.voters().contains(&id) {
+            // The node already votes. It is admitted once that membership is committed, and the
+            // index after the membership's entry equals that entry's version.
             let promotion = self
                 .proposer
                 .raft
@@ -341,6 +346,7 @@ impl Admin {
         self.probe(id, &address.0)?;
         self.update_own_address(should_continue)?;
         self.change(should_continue, |raft| async move {
+            // `false` does not wait for the learner, which is done below with cancellation.
             raft.add_learner(id, address, false).await
         })?;
 
@@ -374,6 +380,7 @@ impl Admin {
         let moved = BTreeMap::from([(self.config.id, Address(self.config.address()))]);
         let change = ChangeMembers::SetNodes(moved);
         self.change(should_continue, |raft| async move {
+            // `true` would keep removed voters as learners, and this change removes none.
             raft.change_membership(change, true).await
         })
     }
@@ -384,11 +391,13 @@ impl Admin {
     /// `Cluster` if this node is not the leader or the new voters have no reachable majority. After
     /// a cancellation or a timeout, the change may still take effect.
     fn promote(&self, id: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
+        // If the node is unknown, openraft reports that.
         if self.nodes().iter().any(|node| node.id == id) {
             self.check_quorum(&self.voters().into_iter().chain([id]).collect())?;
         }
         let change = ChangeMembers::AddVoterIds([id].into());
         self.change(should_continue, |raft| async move {
+            // `true` would keep removed voters as learners, and this change removes none.
             raft.change_membership(change, true).await
         })
     }
@@ -411,6 +420,7 @@ impl Admin {
             ChangeMembers::RemoveNodes([id].into())
         };
         self.change(should_continue, |raft| async move {
+            // `false` removes a voter entirely, instead of keeping it as a learner.
             raft.change_membership(change, false).await
         })
     }

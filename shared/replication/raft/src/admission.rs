@@ -1,4 +1,7 @@
 //! Lets a new node of a cluster with `members` ask to become a voter.
+//!
+//! The setting `members` has the addresses of all nodes. A store is marked as *joining* from its
+//! first start until it is admitted.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! Until then it answers every request with its `Candidate` state. Only one member can found the
 //! cluster, and all members are voters from its first entry on. See
 //! docs/design/cluster.md#membership.
+//!
+//! The setting `members` has the name and the address of every node. The *seed* is the one member
+//! whose store may already have data when the cluster is founded.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -82,6 +85,7 @@ pub(crate) fn discover(
         let mut decision = decide(config, &local, answers, |member| {
             (member.store, member.cluster)
         });
+        // The founder must also find the bucket empty.
         if matches!(decision, Ok(Decision::Found(_)))
             && let Err(reason) = check_bucket(config, should_continue)
         {
@@ -108,6 +112,7 @@ pub(crate) fn discover(
     decision.map_err(|reason| StoreError::AwaitingMembers { reason })
 }
 
+/// Describes this node to the other members. The caller adds the key id.
 fn candidate(config: &Config, has_data: bool) -> Candidate {
     let members = config
         .members
@@ -128,6 +133,7 @@ fn candidate(config: &Config, has_data: bool) -> Candidate {
 async fn ask(name: String, address: String, tls: Option<Arc<Tls>>) -> (String, Answer<Identified>) {
     let answer = match identify(&address, tls.as_ref()).await {
         Ok(member) => Answer::Member(member),
+        // A member without a cluster answers with an error whose details are its state.
         Err(status) => match Candidate::decode(status.details()) {
             Ok(candidate) if !candidate.members.is_empty() => Answer::Candidate(candidate),
             _ => Answer::Silent(format!(

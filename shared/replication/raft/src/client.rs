@@ -4,6 +4,12 @@
 //!   commit ── runs here? ──> Member ───────────────────────────────> leader
 //!                 └─ else ─> Peer ──Unix socket──> Member there ───> leader
 //! ```
+//!
+//! A commit is *pending* if it was acknowledged to its writer before Raft committed it, and *in
+//! doubt* if it has failed but may still be committed. A *write lease* is the leader's permission
+//! for one node at a time to write a branch. A node is *current* if a leader with a quorum has
+//! recently confirmed its version. The *node file* `NODE` has the settings and the socket of the
+//! running node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,6 +70,7 @@ pub fn lock_holders(store: &Store) -> Result<Vec<LockHolder>, StoreError> {
         Vec::new()
     };
     if nodes.is_empty() {
+        // No node runs, so only the locks on this machine are known.
         return store.lock_holders();
     }
     Ok(holders_on(nodes))
@@ -125,6 +132,7 @@ fn not_running(store: &Store) -> StoreError {
     ))
 }
 
+/// Adds the names that the setting `members` gives to the nodes' addresses.
 fn with_names(store: &Store, mut nodes: Vec<MemberState>) -> Vec<MemberState> {
     if let Some(config) = NodeFile::config(store) {
         for node in &mut nodes {
@@ -145,6 +153,7 @@ fn ask_for_nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
     }
     NodeFile::check_startable(store)?;
     let Ok(NodeFile { socket, config, .. }) = NodeFile::current(store) else {
+        // No process runs the node.
         return Ok(Vec::new());
     };
     let runtime = BackgroundRuntime::start(1)?;
@@ -153,6 +162,7 @@ fn ask_for_nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
         match Peer::on_socket(&socket, id, config.id).await {
             Ok(peer) => peer.nodes(config.timeout()).await,
             Err(status) if status.code() == Code::PermissionDenied => Err(status),
+            // Nothing listens on the socket, so the node's process has ended.
             Err(_) => Ok(Vec::new()),
         }
     };
@@ -250,11 +260,14 @@ impl Cluster for Client {
             };
             match committed {
                 Ok(Acknowledged::Committed(version)) => break version,
+                // The commit is pending, which satisfies the writer's `synchronous` level.
                 Ok(early) => return Ok(early),
                 Err(failure) => {
                     // Once an attempt is in doubt, the commit stays in doubt even if later attempts
                     // are rejected.
                     is_in_doubt = is_in_doubt || failure.is_in_doubt;
+                    // A retry is never acknowledged early, because the writer could mistake that
+                    // for the acknowledgement of the previous attempt's version.
                     durability = Durability::Full;
                     if failure.is_final || time_left() < 2 * RETRY_DELAY {
                         tracing::warn!(is_in_doubt, reason = failure.reason, "commit failed");
@@ -273,6 +286,7 @@ impl Cluster for Client {
             if entry.header().term > Term(0) {
                 match store.cluster_node().base_state(&entry, truncations) {
                     BaseState::InDoubt => (),
+                    // Every future leader has the base, so release the entry from its term.
                     BaseState::Committed => entry = entry.in_term(Term(0))?,
                     BaseState::Lost if !is_in_doubt => {
                         return Err(store.lost(entry.header().base).into());
@@ -336,6 +350,7 @@ impl Cluster for Client {
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
+            // `waited` is the time that the caller has already spent on earlier requests.
             let time_left = timeout(store)
                 .saturating_sub(waited)
                 .max(busy_timeout)
@@ -372,6 +387,7 @@ impl Cluster for Client {
         // The wait is in short parts, because nothing wakes it if the node ends or is replaced.
         loop {
             check_in_place(store)?;
+            // Waiting cannot help. A failure of `check_confirmed` is reported in preference.
             if let Some(reason) = self.final_obstacle(store) {
                 store.cluster_node().check_confirmed()?;
                 return Err(not_current(reason.to_string(), true));
@@ -401,6 +417,7 @@ impl Cluster for Client {
         Err(not_current(reason, false))
     }
 
+    /// Returns true if a process runs the node, or a service with `members` should start it.
     fn is_node_expected(&self, store: &Store) -> bool {
         let has_service = NodeFile::config(store).is_some_and(|config| !config.members.is_empty());
         has_service || is_running_anywhere(store)
@@ -421,6 +438,7 @@ impl Cluster for Client {
     }
 
     fn read_within(&self, store: &Arc<Store>, age: Duration) -> Result<(), StoreError> {
+        // An earlier confirmation is recent enough.
         if self
             .fresh_as_of
             .lock()
@@ -517,6 +535,7 @@ impl Client {
             };
             reporter.decided(peer.commit(&entry, durability, within, notify).await);
         }));
+        // The request has its own timeout, so this wait needs none.
         progress.follow(Duration::MAX, written)
     }
 
@@ -529,6 +548,7 @@ impl Client {
     ) -> Result<Option<Lease>, Status> {
         let (runtime, peer) = self.connect(store).map_err(unavailable)?;
         let ask = async move {
+            // `None` asks on behalf of the node itself.
             let grant = peer.lease(branch, None, busy_timeout).await?;
             Ok(grant.map(|grant| grant.lease))
         };
@@ -541,6 +561,7 @@ impl Client {
             return member.leader_head(within);
         }
         let (runtime, peer) = self.connect(store)?;
+        // `true` asks for a version that a quorum has confirmed.
         let response = wait(
             &runtime,
             async move { peer.leader_head(true, within).await },

@@ -1,4 +1,7 @@
 //! The configuration of a node, which the user gives as a JSON object.
+//!
+//! `members` names all nodes with their addresses, and lets them found or join the cluster by
+//! themselves. The *seed* is the one member whose store may already have data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -188,6 +191,7 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
         format!("{any_host}:{}", port(address).unwrap_or(0))
     };
     settings.entry("listen").or_insert(listen.into());
+    // The 0 only satisfies the parser, until the start replaces it.
     settings.insert("id".into(), 0.into());
     settings.insert("advertise".into(), address.clone().into());
     Ok(())

@@ -30,6 +30,7 @@ pub async fn seek_reelection<R: AsyncRuntime>(
         return Ok(());
     }
     if vote.elected && vote.node == *raft.node_id() {
+        // `false` skips the pre-vote.
         raft.trigger().elect(false).await?;
     }
     Ok(())

@@ -1,4 +1,7 @@
 //! What a node knows about its own lag, its files and its certificate.
+//!
+//! A *write lease* is the leader's permission for one node at a time to write a branch. The node's
+//! *lag* is how far its log is behind the leader's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +63,7 @@ impl Health {
 
     /// Returns true until the overdue version of the leader of `term` has arrived.
     pub(crate) fn is_lagging(&self, term: u64) -> bool {
+        // A later term compares as greater, so the lag of an earlier leader does not count.
         (term, self.store.last_written()) < *self.overdue.lock()
     }
 }

@@ -1,4 +1,7 @@
 //! The tasks that keep a node's `Health` up to date until the node stops.
+//!
+//! A *default read* is one that does not ask the leader, but relies on this node's last
+//! confirmation.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,6 +28,7 @@ pub(crate) async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
             continue;
         };
         while store.head() < version {
+            // While a lag is recorded, this node takes no write lease.
             if asked_at.elapsed() > MAX_WRITER_LAG || !health.report.lock().has_caught_up {
                 health.record_lag(proposer.term(), version);
             }

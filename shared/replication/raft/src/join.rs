@@ -1,4 +1,7 @@
 //! Finds the cluster that the setting `join` names.
+//!
+//! The setting is the address of any member. In the list that a member returns, `is_here` marks
+//! that member itself.
 
 use std::time::{Duration, Instant};
 

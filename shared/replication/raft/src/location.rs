@@ -75,6 +75,7 @@ impl ClusterUrl {
     }
 
     pub(crate) fn tls(&self) -> Result<Option<Arc<Tls>>, StoreError> {
+        // A read replica accepts no connections, so its certificate need not name a host.
         Tls::open([&self.tls_cert, &self.tls_key, &self.tls_ca], None)
     }
 

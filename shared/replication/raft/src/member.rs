@@ -1,4 +1,8 @@
 //! Assembles, restarts and stops the cluster nodes that this process runs.
+//!
+//! The *node lock* admits one process at a time to run a store's node. A *standby* is a process
+//! that waits for it. The *node file* `NODE` has the running node's settings and socket. A *write
+//! lease* is the leader's permission for one node at a time to write a branch.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -139,6 +143,7 @@ fn transfer_in_background(store: Arc<Store>, to: u64) {
         address: String::new(),
     };
     drop(tokio::task::spawn_blocking(move || {
+        // `false` applies the change only if this node still leads, without forwarding it.
         apply_change(&store, &change, false)
             .inspect_err(|error| tracing::warn!(%error, "the transfer is not confirmed"))
     }));
@@ -182,6 +187,7 @@ pub(crate) fn stand_by(
                     standbys.remove(index);
                     return;
                 }
+                // Another process runs the node, or it was stopped.
                 Some(Ok(false)) => standbys[index].failure = None,
                 Some(Err(error)) => standbys[index].failure = Some(error.to_string()),
             }
@@ -421,6 +427,7 @@ impl Member {
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
+        // Revoke the confirmation, so that no reader takes the stopped node for current.
         self.proposer.store.log().head().set_current_until(0);
         true
     }
@@ -456,9 +463,11 @@ impl Member {
             // version. Drop the sender in `notify`, so that the wait ends if that path's task does.
             drop(notify);
         } else if self.proposer.proposals.write(entry, durability, notify) {
+            // This node leads, and the entry is in its log already.
             return progress.follow(within, written);
         }
 
+        // Otherwise a task commits the entry through the leader, with retries.
         let proposer = self.proposer.clone();
         let leasing = self.admin.leasing.clone();
         let entry = entry.clone();
@@ -472,6 +481,7 @@ impl Member {
                 .await;
             reporter.decided(outcome.inspect_err(|_| leasing.evict(branch)));
         }));
+        // The task has its own timeout, so this wait needs none.
         progress.follow(Duration::MAX, written)
     }
 

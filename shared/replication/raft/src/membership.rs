@@ -4,6 +4,9 @@
 //!   n (4) | n x ( voter count (4), ids (8 each) )          n is 2 during joint consensus
 //!   m (4) | m x ( id (8), address length (2), address )    voters and learners
 //! ```
+//!
+//! *Joint consensus* is the phase of a membership change that has both the old and the new voters.
+//! A *learner* receives entries, but does not vote.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,7 @@
 //! The state that a node's log store and state machine share.
+//!
+//! The *purge point* is the last entry that is no longer available to Raft. A snapshot from the
+//! leader is *adopted* once its installation has begun.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -48,6 +51,7 @@ impl Node {
 
         let state = match log.replica().state().map_err(io::Error::other)? {
             Some(state) => state,
+            // The store is standalone, so everything in it precedes Raft's log.
             None => {
                 let version = store.refresh().map_err(io::Error::other)?;
                 let purged = (version > Version(0)).then_some(LogPoint {
@@ -62,6 +66,7 @@ impl Node {
                 state
             }
         };
+        // The purge point is saved before the log is reset to it, so finish that after a crash.
         if let Some(purged) = state.purged
             && purged.version > log.head().written()
         {
@@ -81,6 +86,7 @@ impl Node {
             checkpoint: Mutex::default(),
             last_history_reference: Mutex::default(),
         };
+        // A crash may have come between installing a snapshot and saving its membership.
         if node.adopted().map_err(io::Error::other)?.is_some() {
             node.update_state_blocking(apply_snapshot_membership)?;
         }
@@ -89,6 +95,7 @@ impl Node {
         if let Some((point, _)) = node.state().membership {
             log.replica().publish_committed(point.version);
         }
+        // From now on, the cluster decides again which entries are committed.
         log.head().confirm();
         Ok(Arc::new(node))
     }
@@ -121,6 +128,7 @@ impl Node {
     pub fn bootstrap(&self, voters: BTreeMap<u64, Address>) -> io::Result<()> {
         let state = self.state();
         if self.is_new() {
+            // A random id distinguishes this cluster from others with a copy of the store.
             let cluster = self.store.disk().random()? as u32;
             self.update_state_blocking(|state| state.cluster = cluster)?;
         }

@@ -1,4 +1,7 @@
 //! The file `NODE`, which lets other local processes connect to a node.
+//!
+//! It has the node's settings and its Unix socket. A *standby* is a process that waits to take the
+//! node over, and a *seed* is the member whose data founds a cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -108,6 +111,7 @@ impl NodeFile {
         let reason = reason
             .or_else(|| NodeFile::read(store)?.waiting)
             .unwrap_or_else(|| "this node is looking for the other members of its cluster".into());
+        // The node does not run yet, so it has no socket.
         let mut settings = NodeFile::new(store, config.clone(), PathBuf::new())?;
         settings.waiting = Some(reason);
         settings.write(store)
@@ -166,6 +170,7 @@ impl NodeFile {
                 "no process runs this node: start its service",
             ));
         }
+        // Double the quotes, because the message shows the settings as an SQL string.
         let config = settings.config.to_json()?.replace('\'', "''");
         Err(cluster_error(format!(
             "no process runs this node: run SELECT maniac_cluster_start('{config}')"

@@ -1,4 +1,8 @@
 //! A channel that reports the progress of a proposed entry to the committing thread.
+//!
+//! An entry is *written* once it is in the local log, and *decided* once Raft has committed it or
+//! the attempt has failed. In between, it may be *acknowledged early*, if the writer's
+//! `synchronous` level needs no majority's fsync. It is *in doubt* if it may still be committed.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -50,6 +54,8 @@ impl ProgressReceiver {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
         let started = Instant::now();
+        // The two events can arrive in either order, so remember both. `effective` is the version
+        // for which `written` has returned true.
         let mut effective = None;
         let mut acknowledged = None;
         loop {

@@ -5,6 +5,9 @@
 //!                 │       └ retained from here
 //!                 └ the slowest follower; if it lags too far, it gets a snapshot instead
 //! ```
+//!
+//! To *purge* an entry is to make it unavailable to Raft. A Raft snapshot is a checkpoint of the
+//! store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +37,7 @@ pub(crate) async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes:
         // Find out how much of the log each member still needs.
         let mut others = Vec::new();
         let mut needs_snapshot = false;
+        // Only a leader has these metrics. `matched` is the last entry that a member has.
         for (id, matched) in metrics.replication.iter().flatten() {
             let last_heartbeat = metrics
                 .heartbeat
@@ -59,6 +63,7 @@ pub(crate) async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes:
             continue;
         };
 
+        // A snapshot is outdated if a later entry may refer to history that it lacks.
         let triggered = if needs_snapshot && node.is_outdated(metrics.snapshot.next_index()) {
             raft.trigger().snapshot().await
         } else if purgeable <= purged {
@@ -67,6 +72,7 @@ pub(crate) async fn run_maintenance(raft: Raft, node: Arc<Node>, catch_up_bytes:
             // openraft never purges past its snapshot, so build a newer one first.
             raft.trigger().snapshot().await
         } else {
+            // Raft takes an index, which is the version minus one.
             raft.trigger().purge_log(purgeable.0 - 1).await
         };
         // A trigger fails only if Raft has stopped.
@@ -83,6 +89,7 @@ fn purgeable(
     others: &[Version],
     catch_up_bytes: u64,
 ) -> Result<Version, StoreError> {
+    // `catch_up` indexes the newly committed entries.
     store.replication_target().catch_up()?;
     let purgeable = store.pruner().purgeable_version()?;
     if purgeable <= purged {

@@ -6,6 +6,10 @@
 //!
 //! A replica receives only committed entries, so it never rolls back. If its node fails, it resumes
 //! from its current version at another node.
+//!
+//! A *feed* is the stream in which a node sends committed entries, preceded by a checkpoint if the
+//! replica needs one. The replica is *stalled* if it neither advances nor is known to be up to
+//! date.
 
 use std::any::Any;
 use std::cmp::Ordering;
@@ -64,6 +68,7 @@ pub fn open_read_replica(
     key: &KeyChoice,
     with_history: bool,
 ) -> Result<Arc<Store>, StoreError> {
+    // The argument is the number of threads.
     let runtime = BackgroundRuntime::start(2)?;
     let tls = location.tls()?;
     let tls_hint = tls_hint(tls.as_deref());
@@ -106,6 +111,7 @@ pub fn open_read_replica(
     let with_history = with_history || Store::is_at(&history_path);
     let path = if with_history { history_path } else { path };
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
+    // Saving this state marks a new store as a replica, which has no standalone commits.
     if !store.is_replica() {
         store.log().replica().save_state(&ReplicaState {
             joins: true,
@@ -134,6 +140,7 @@ pub fn open_read_replica(
         registered.extend(endpoints);
     }
 
+    // With an age of zero, this waits for everything that is committed now.
     store.replication_target().read_within(Duration::ZERO)?;
     Ok(store)
 }
@@ -169,6 +176,7 @@ impl Cluster for ReadReplica {
         _: Duration,
         _: Duration,
     ) -> Result<Option<Lease>, StoreError> {
+        // `commit` refuses every write, so the lease is a dummy.
         Ok(Some(Box::new(())))
     }
 
@@ -193,6 +201,7 @@ impl Cluster for ReadReplica {
                 at: last_contact,
                 failure,
             } = self.nodes.last_contact.lock().clone();
+            // A feed has this code for a diverged history or another key, which no retry fixes.
             let is_final = failure
                 .as_ref()
                 .is_some_and(|status| status.code() == Code::FailedPrecondition);
@@ -289,6 +298,7 @@ impl Upstreams {
             let index = self.next.fetch_add(1, Relaxed) % endpoints.len();
             let Endpoint { address, tls } = &endpoints[index];
             match identify(address, tls.as_ref()).await {
+                // The first node that answers determines the cluster, and all others must match it.
                 Ok(Identified { store, cluster, .. })
                     if *self.cluster.get_or_init(|| (store, cluster)) != (store, cluster) =>
                 {
@@ -329,6 +339,7 @@ impl Upstreams {
     async fn leader_head(&self, deadline: Instant) -> Result<Version, Status> {
         loop {
             let failure = match self.connect().await {
+                // `true` asks for a version that a quorum has confirmed.
                 Ok(node) => match node.peer.leader_head(true, REQUEST_TIMEOUT).await {
                     Ok(head) => return Ok(Version(head.version)),
                     Err(status) => {
@@ -356,6 +367,7 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
         let Ok(Some(progress)) =
             spawn_blocking(move || weak_store.upgrade().map(|store| progress(&store))).await
         else {
+            // The store was closed.
             return;
         };
 
@@ -429,6 +441,7 @@ async fn replicate(store: Weak<Store>, nodes: Arc<Upstreams>, with_history: bool
             Some((ReplicaWriter::begin(&store, with_history), progress(&store)))
         };
         let Ok(Some((writer, progress))) = spawn_blocking(begin).await else {
+            // The store was closed.
             return;
         };
         let failure = match writer {
@@ -480,6 +493,7 @@ async fn follow(
         .is_err_and(|status| status.code() == MISSING_HISTORY)
     {
         let from_scratch = ReplicaWriter {
+            // A request for version 0 makes the node send a checkpoint.
             since: FollowRequest::default(),
             incoming: None,
             saved,
@@ -510,6 +524,7 @@ async fn follow_one(
                 .into_iter()
                 .find(|node| node.is_here)
                 .and_then(|node| node.version);
+            // The node still lacks what the leader had committed at the previous check.
             if node_version.unwrap_or(0) < committed_before {
                 return Err(Status::unavailable(
                     "the node is not receiving committed entries",
@@ -625,6 +640,7 @@ impl ReplicaWriter {
                         .install(&image)
                         .map_err(unavailable)?;
                 }
+                // No piece has arrived, because the store has no pages.
                 None => store
                     .log()
                     .replica()
@@ -653,6 +669,7 @@ impl ReplicaWriter {
             }
         }
 
+        // The 0 stands for the time of the previous commit. The copies have their own times.
         let written = store
             .log()
             .replica()

@@ -1,4 +1,7 @@
 //! Detects a node whose directory was replaced by an older copy of itself.
+//!
+//! Such a node has lost entries that a quorum relies on. The *node file* `NODE` has the settings
+//! with which the store last ran, and the reason if it was refused.
 
 use std::time::Duration;
 
@@ -25,6 +28,7 @@ pub(crate) fn check_not_rolled_back(store: &Store, config: &Config) -> Result<()
         return Err(misconfigured(reason));
     }
     if NodeFile::id(store) != Some(config.id) {
+        // The store has never run under this id, so it has acknowledged nothing under it.
         return Ok(());
     }
     let Some(ReplicaState {
@@ -34,6 +38,7 @@ pub(crate) fn check_not_rolled_back(store: &Store, config: &Config) -> Result<()
         ..
     }) = store.log().replica().state()?
     else {
+        // A node that has not voted or has no membership has taken no part in a cluster yet.
         return Ok(());
     };
 
@@ -53,6 +58,7 @@ pub(crate) fn check_not_rolled_back(store: &Store, config: &Config) -> Result<()
         let peers = peers.clone();
         async move { peers.at(other, &address)?.nodes(TIMEOUT).await }
     });
+    // A temporary runtime with one thread suffices for these requests.
     let responses = wait(BackgroundRuntime::start(1)?.handle(), join_all(requests))?;
 
     let mut reported_nodes = Vec::new();

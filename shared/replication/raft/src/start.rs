@@ -1,4 +1,8 @@
 //! Makes a store a node of a cluster, and starts it. No other call makes a process run a node.
+//!
+//! The *node lock* admits one process at a time to run a store's node, and the others *stand by*.
+//! The *node file* `NODE` has the settings of that process. A configuration has either `join`, the
+//! address of any member, or `members`, the names and addresses of all.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,6 +66,7 @@ pub fn start(
                 store.path().display()
             )));
         }
+        // From now on the empty store refuses standalone commits.
         store.log().replica().begin_join()?;
     }
     run_or_stand_by(store, config, should_continue)
@@ -79,6 +84,7 @@ fn run_or_stand_by(
         let lock = store.cluster_node().try_lock()?;
         // A process that has just taken the lock has not written the node file yet.
         let settings = NodeFile::current(store).ok();
+        // If the empty store has joined a cluster since it was opened, another one has replaced it.
         let replacement = if lock.is_some() || settings.is_some() {
             store.replacement()?
         } else {
@@ -91,13 +97,16 @@ fn run_or_stand_by(
                 enter(store, &config, lock, should_continue)?;
                 return Ok(config.id);
             }
+            // Another process runs the node with the same settings.
             (None, Some(settings)) if settings.config.is_same_node(&config) => {
                 check_in_place(&store)?;
                 if !is_started(&store) {
+                    // `None` says that the node has not failed in this process.
                     stand_by(&store, &config, None)?;
                 }
                 return Ok(config.id);
             }
+            // The other process may be starting or stopping, so look again.
             _ if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
             (None, Some(NodeFile { config, .. })) => {
                 let other = config.to_json()?;
@@ -123,6 +132,7 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
     } else if let Some(last) = &last_config
         && last.address() == config.address()
     {
+        // An address identifies a member, so the same address keeps its id.
         last.id
     } else if has_cluster(store)? {
         let last = last_config.map_or("an unknown address".into(), |last| last.address());
@@ -146,6 +156,7 @@ fn has_cluster(store: &Store) -> Result<bool, StoreError> {
     let Some(state) = store.log().replica().state()? else {
         return Ok(false);
     };
+    // Entries up to the purge point may be from before the store became a node.
     let has_entries =
         store.last_written() > state.purged.map_or(Version(0), |purged| purged.version);
     Ok(state.joins || state.vote.is_some() || state.membership.is_some() || has_entries)
@@ -161,6 +172,7 @@ fn enter(
     check_in_place(&store)?;
     attach(&store);
     if has_cluster(&store)? {
+        // The node was started to join, and no leader has added it yet.
         let is_outside = store
             .log()
             .replica()
@@ -177,6 +189,7 @@ fn enter(
 
     let decision = match &config.join {
         Some(address) => Decision::Join(query_cluster(config, address)?),
+        // With neither setting, this node founds a cluster alone.
         None if config.members.is_empty() => {
             Decision::Found([(config.id, Address(config.address()))].into())
         }
@@ -198,6 +211,7 @@ fn enter(
             Origin::Found(voters)
         }
         Decision::Join(member) => {
+            // Replace the empty store by one with the cluster's store id and keys.
             if member.store != store.id() || store.last_written() > Version(0) {
                 store = store
                     .replication_target()
@@ -210,8 +224,10 @@ fn enter(
     run(&store, config, lock, origin)
 }
 
+/// Checks that a standalone store can become the first node, and finishes its key rotation.
 fn prepare_to_found(store: &Arc<Store>) -> Result<(), StoreError> {
     if store.is_replica() {
+        // A store that is already marked as a node needs no preparation.
         return Ok(());
     }
     if let Some(file) = store.followed_file().path()? {

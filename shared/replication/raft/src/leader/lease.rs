@@ -36,6 +36,7 @@ struct Queue {
 }
 
 impl Queue {
+    /// Asks the holder to release the lease, and waits for it. Returns `None` after the timeout.
     async fn wait(&self, timeout: Duration) -> Option<OwnedMutexGuard<()>> {
         let _waiter = self.waiters.subscribe();
         self.requests.send_replace(());
@@ -81,6 +82,7 @@ impl Leases {
         *holder = Some(node);
 
         let mut requests = queue.requests.subscribe();
+        // The lease is contended from the start if others wait, or the old guard still exists.
         if queue.waiters.receiver_count() > 0 || guard.is_none() {
             requests.mark_changed();
         }

@@ -2,6 +2,9 @@
 //!
 //! The node releases the lease as soon as its writers are idle, or if its time slice has ended and
 //! another node waits. See docs/design/cluster.md#write-leases.
+//!
+//! A *write lease* is the leader's permission for one node at a time to write a branch. A *time
+//! slice* is how long a node may keep it while another one waits.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -44,6 +47,7 @@ impl LeaseCache {
         let leases = self.0.lock();
         let CachedLease { uses, .. } = leases.get(&branch).filter(|cached| cached.term == term)?;
         uses.send_modify(|count| *count += 1);
+        // The lease stays in use until the writer drops this receiver.
         Some(Box::new(uses.subscribe()))
     }
 
@@ -101,8 +105,10 @@ impl LeaseCache {
 async fn idle(store: &Store, uses: &watch::Sender<u64>, pause: Duration) {
     loop {
         let count = *uses.borrow();
+        // This returns when the last writer has dropped its receiver.
         uses.closed().await;
         let written = store.last_written();
+        // Wait for the writers' entries to commit, for at most `IDLE_DIVISOR` pauses.
         for _ in 0..IDLE_DIVISOR {
             if store.head() >= written {
                 break;
@@ -110,6 +116,7 @@ async fn idle(store: &Store, uses: &watch::Sender<u64>, pause: Duration) {
             sleep(pause).await;
         }
         sleep(pause).await;
+        // No writer has taken the lease during the wait.
         if *uses.borrow() == count {
             return;
         }

@@ -8,6 +8,11 @@
 //! The slow path runs one operation at a time. It handles large entries, membership changes, and
 //! the first entry after an election or a membership change. Committing an entry on it proves
 //! leadership and opens the fast path.
+//!
+//! On the fast path, a writer appends its entry to the log *ahead of Raft*, which is then given a
+//! blank *placeholder* for it. *Joint consensus* is the phase of a membership change that has both
+//! sets of voters. An entry with a term other than 0 is *bound* to it, because it builds on an
+//! uncommitted entry of that term.
 
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
@@ -68,6 +73,7 @@ impl<R: AsyncRuntime> Proposals<R> {
         loop {
             let is_joint = is_joint(metrics.borrow_watched().membership_config.membership());
             if is_joint && self.raft.is_leader() {
+                // `pause` leaves joint consensus as a side effect, so its guard is not needed.
                 drop(self.pause().await);
             }
             // Poll during joint consensus, because no event signals when a retry can succeed.
@@ -78,6 +84,7 @@ impl<R: AsyncRuntime> Proposals<R> {
             } else {
                 metrics.changed().await
             };
+            // Raft has stopped.
             if changed.is_err() {
                 return;
             }
@@ -102,6 +109,7 @@ impl<R: AsyncRuntime> Proposals<R> {
         self.quorum_acked_within(self.raft.config().election_timeout_max)
     }
 
+    /// Returns true if a quorum has answered this leader within that time, or it is the only voter.
     fn quorum_acked_within(&self, within_ms: u64) -> bool {
         let metrics = self.raft.metrics();
         let max_age = Duration::from_millis(within_ms);
@@ -143,6 +151,7 @@ impl<R: AsyncRuntime> Proposals<R> {
             let _guard = self.exclusive.lock().await;
             if !try_fast_path() {
                 if !self.close().await {
+                    // Raft has rejected the entries written ahead, so it would reject this one.
                     return Ok(None);
                 }
                 return self.propose_through_raft(entry).await;
@@ -154,6 +163,7 @@ impl<R: AsyncRuntime> Proposals<R> {
                 Some(Outcome::Acknowledged(version)) => on_acknowledged(version),
                 Some(Outcome::Committed(version)) => return Ok(Some(version)),
                 Some(Outcome::Withdrawn) => return Ok(None),
+                // `None` means that the appender has dropped the entry's listener.
                 Some(Outcome::InDoubt) | None => return Err(LEADERSHIP_LOST.into()),
             }
         }
@@ -200,6 +210,7 @@ impl<R: AsyncRuntime> Proposals<R> {
         loop {
             match self.node.appender.close() {
                 Some(has_all) => return has_all,
+                // Raft has yet to accept or reject some of them.
                 None => R::sleep(LINGER).await,
             }
         }
@@ -218,6 +229,7 @@ impl<R: AsyncRuntime> Proposals<R> {
         write.await.map_err(|error| error.to_string())?;
         let written = match outcome.await {
             Ok(Ok(written)) => point::<R>(&written.log_id),
+            // This node does not lead, or not in the entry's term.
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => return Ok(None),
             Ok(Err(error)) => return Err(error.to_string()),
             Err(_) => return Err("the node has stopped".into()),
@@ -269,6 +281,7 @@ async fn submit<R: AsyncRuntime>(node: Arc<Node>, raft: Raft<TypeConfig<R>, Stat
             .client_write_many(repeat_n(Payload::blank().0, count), Default::default())
             .await
         else {
+            // Raft has stopped.
             return;
         };
         let node = node.clone();

@@ -13,6 +13,11 @@
 //! docs/design/cluster.md#writing-ahead-of-raft.
 //!
 //! A written entry is never removed within its term, because later transactions build on it.
+//!
+//! An entry is *acknowledged early* if its writer continues before the commit: with
+//! `Durability::Off` once the leader has written it, and with `Normal` once a majority has. A
+//! *receipt* is a follower's report that it has written an entry, which it may not have synced. The
+//! appender is *open* while writers may append ahead of Raft.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -127,6 +132,7 @@ impl AppenderState {
             .iter_mut()
             .filter(|waiter| waiter.awaits_receipts && waiter.at.term == self.term);
         for waiter in awaiting {
+            // The waiters are in log order, so the later ones lack a quorum too.
             if !leadership.quorum_has(waiter.at.version) {
                 break;
             }
@@ -209,12 +215,14 @@ impl LeaderAppender {
             awaits_receipts: durability == Durability::Normal,
             notify,
         });
+        // The leader alone may be a quorum.
         if durability == Durability::Normal {
             state.acknowledge_written();
         }
 
         // Decide whether the batch goes to Raft now, or waits for more entries.
         let unsubmitted = (state.end.0 - state.submitted.0) as usize;
+        // The batch is complete once it is full, or no further writer waits for the branch.
         let is_batch_complete = unsubmitted >= WRITERS_PER_ROUND
             || !self.store.cluster_node().has_waiting_writers(header.branch);
         let is_urgent = is_batch_complete
@@ -229,12 +237,14 @@ impl LeaderAppender {
             is_batch_complete && (state.is_deferred || durability == Durability::Full);
         state.is_urgent |= is_urgent;
         drop(state);
+        // The first entry starts the timer of the task that submits the batch.
         if is_first_of_batch || is_urgent {
             self.wakeup.notify_one();
         }
         true
     }
 
+    /// Writes entries to the log, and notifies the local writers that watch for them.
     fn append(
         &self,
         state: &mut MutexGuard<'_, AppenderState>,
@@ -372,6 +382,7 @@ impl LeaderAppender {
         state.accepted = version;
         state.submitted = state.submitted.max(version);
         state.is_rejected = false;
+        // Only entries of the current leader's term can be reported in a receipt.
         if copies.last().is_some_and(|(term, _)| *term == state.term) {
             self.received.send_replace(Some(LogPoint {
                 term: state.term,
@@ -441,6 +452,7 @@ impl LeaderAppender {
             .waiters
             .partition_point(|waiter| waiter.at.version <= last);
         let committed: Vec<Waiter> = state.waiters.drain(..count).collect();
+        // The batch in flight has committed, so the deferred entries may follow.
         let is_due = state.is_deferred && last >= state.submitted;
         state.is_urgent |= is_due;
         // Unlock first, because the woken writers append again immediately.
@@ -459,6 +471,7 @@ impl LeaderAppender {
         let mut state = self.state.lock();
         state.leadership = None;
         state.is_rejected = true;
+        // Every entry comes after version 0.
         state.resolve_after(Version(0), Outcome::InDoubt);
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Entries are written immediately, so they can be replicated while an fsync is in progress. The
 //! next fsync covers all entries that arrived in the meantime (group commit).
+//!
+//! The entry at Raft's index *i* has the version *i* + 1. The *appender* serializes all appends,
+//! because the leader's writers also append entries themselves, ahead of Raft.
 
 use std::io;
 use std::sync::Arc;
@@ -129,6 +132,7 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig<R>>> {
         let purged = self.node.purged().map_err(io::Error::other)?;
+        // If all entries are purged, the purge point is the end of the log.
         let last = self
             .last
             .filter(|last| purged.is_none_or(|purged| purged.version < last.version))
@@ -153,6 +157,7 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
             node,
             elected: vote.committed,
         };
+        // A new term discards the entries written ahead of Raft, which moves the log's end.
         if self.node.appender.enter_term(vote.term)? {
             self.reload_end()?;
         }
@@ -161,6 +166,7 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
             .await
     }
 
+    /// Saves nothing. It uses the notice to make entries visible before the state machine does.
     async fn save_committed(&mut self, committed: Option<LogId<R>>) -> io::Result<()> {
         if let Some(committed) = committed {
             self.node.appender.publish(point::<R>(&committed).version);
@@ -188,6 +194,7 @@ impl<R: AsyncRuntime> RaftLogStorage<TypeConfig<R>> for LogStore<R> {
                 .replica()
                 .reset_after(before)
                 .map_err(io::Error::other)?;
+            // No earlier entry is known, so there is no commit time either.
             self.node.appender.reset_end(before, 0);
         }
 

@@ -1,4 +1,7 @@
 //! Reads log entries for replication and for the state machine.
+//!
+//! The entry at Raft's index *i* has the version *i* + 1. A log segment is named by its first
+//! version. The *truncation count* changes whenever entries are removed from the log's end.
 
 use std::fmt::Debug;
 use std::io;
@@ -57,6 +60,7 @@ impl EntryReader {
         let before = Version(version.0 - 1);
         let truncations = log.truncations();
         let mut position = match self.position.take() {
+            // The cached position is valid only if the log has not been truncated since.
             Some(cached) if cached.last == before && cached.truncations == truncations => cached,
             _ => ReadPosition::find(log, before, truncations)?,
         };
@@ -119,6 +123,8 @@ impl EntryReader {
         self.read_all::<R>(last.next(), to, MAX_BYTES)
     }
 
+    /// Reads the entries in `from..to`, up to about `max_bytes`. A corrupt one is recorded in the
+    /// store's corruption marker.
     fn read_all<R: AsyncRuntime>(
         &mut self,
         from: Version,
@@ -160,6 +166,7 @@ impl ReadPosition {
             path: log.path().to_owned(),
             version: last.next(),
         })?;
+        // Scan from the segment's first entry, which follows its header.
         let (log_reader, mut cursor) = log.reader_at(first, HEADER)?;
         let mut at = Version(first.0 - 1);
         while at < last {

@@ -1,5 +1,8 @@
 //! Implements Raft's state machine. An entry's pages are already in the store's log, so applying it
 //! only makes it visible.
+//!
+//! A Raft snapshot is a checkpoint of the store. A `LogPoint` is an entry's term and version, and
+//! the entry at Raft's index *i* has the version *i* + 1.
 
 use std::io;
 use std::sync::Arc;
@@ -55,6 +58,7 @@ pub(crate) fn referenced_version(entry: &EntryCopy) -> Option<(BranchId, Version
         EntryKind::Tagged => {
             TagNote::decode(entry.note()).map(|note| (entry.header().branch, note.version))
         }
+        // A fast-forward takes its pages from a version of the branch that it merges.
         EntryKind::Transaction if entry.header().fast_forward => {
             maniac_log::TransactionNote::decode(entry.note())?.merged
         }
@@ -150,15 +154,18 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
         image: SnapshotData,
     ) -> io::Result<()> {
         let Some(last) = meta.last_log_id.as_ref().map(point::<R>) else {
+            // A snapshot without any entry has nothing to install.
             return Ok(());
         };
         let membership = meta.last_membership.log_id().as_ref().map(point::<R>);
         let membership =
             membership.map(|at| (at, membership::encode(meta.last_membership.membership())));
         let node = self.node.clone();
+        // The snapshot may replace the entries for which writers wait, so those are in doubt.
         node.appender.abandon();
         let install_blocking = move || {
             let _guard = node.checkpoint.lock();
+            // Record the snapshot first, so that a restart after a crash can recognize it.
             node.update_state_blocking(|state| state.adopted = Some(Adopted { last, membership }))?;
             let image = install(&node, last, image)?;
             node.update_state_blocking(apply_snapshot_membership)?;
@@ -193,6 +200,7 @@ fn install(node: &Node, last: LogPoint, image: SnapshotData) -> io::Result<Snaps
             .replication_target()
             .install(image)
             .map_err(io::Error::other)?,
+        // The store has no pages, so only the log's start moves.
         None => node
             .log()
             .replica()
@@ -219,6 +227,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<R>> for SnapshotBuilder<R> 
         let build_blocking = move || {
             let _guard = node.checkpoint.lock();
             let last_membership = membership::<R>(&node)?;
+            // The snapshot must include the entry of the membership that it reports.
             let applied = last_membership
                 .log_id()
                 .as_ref()
@@ -256,6 +265,7 @@ fn build(node: &Node, min_version: Version) -> Result<(Version, SnapshotData), S
     loop {
         node.store.checkpointer().run()?;
         let head = node.store.refresh()?;
+        // A store without pages has no checkpoint, so its snapshot is empty.
         if node.store.page_size() == 0 && head >= visible {
             return Ok((head, None));
         }

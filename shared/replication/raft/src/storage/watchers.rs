@@ -27,6 +27,7 @@ impl WriteWatchers {
         entry: &EntryCopy,
         notify: impl Fn(Version) + Send + 'static,
     ) -> Registration {
+        // Only a proposed transaction has an id. For other entries, nothing is registered.
         let identity = CommitId::of(entry);
         if let Some(identity) = identity {
             self.0.lock().insert(identity, Box::new(notify));

@@ -55,6 +55,8 @@ pub(crate) async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peer
             .max();
 
         let store = store.clone();
+        // Without an answer, the default setting changes nothing, but the call still starts this
+        // node's uploads.
         let adopted =
             spawn_blocking(move || maniac_remote::adopt(&store, &newest.unwrap_or_default())).await;
         if let Ok(Err(error)) = adopted {

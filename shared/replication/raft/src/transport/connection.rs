@@ -48,6 +48,8 @@ fn open(
 }
 
 impl Connection {
+    /// Prepares a connection without opening it. It counts as broken if a keep-alive ping stays
+    /// unanswered for `max_silence`.
     pub(crate) fn tcp(
         address: &str,
         tls: Option<&Arc<Tls>>,

@@ -1,6 +1,10 @@
 //! Converts between the messages of raft.proto and openraft's types.
 //!
 //! Received messages are untrusted. Every entry is fully validated before Raft sees it.
+//!
+//! The entry at Raft's index *i* has the version *i* + 1. A *feed* is the stream of checkpoints and
+//! entries to a read replica. A *receipt* is a follower's report that it has written an entry,
+//! before its fsync.
 
 use std::sync::Arc;
 
@@ -113,6 +117,7 @@ impl Point {
 
     fn validate(self) -> Result<LogId<Runtime>, Status> {
         let Point { term, version } = self;
+        // Version 0 has no Raft index.
         if version == 0 {
             return Err(missing("version"));
         }
@@ -158,6 +163,7 @@ impl Entry {
         }
     }
 
+    /// Validates a message's entries, after bounding their total size when decompressed.
     fn validate_all(entries: Vec<Entry>) -> Result<Vec<(LogId<Runtime>, EntryCopy)>, Status> {
         let decompressed_bytes: u64 = entries
             .iter()
@@ -174,6 +180,7 @@ impl Entry {
 
     fn validate(self) -> Result<(LogId<Runtime>, EntryCopy), Status> {
         let at = self.at.ok_or_else(|| missing("log position"))?.validate()?;
+        // Only a compressed entry has a `length`, which is its original size.
         let Some(length) = self.length else {
             return Ok((at, parse_entry(self.bytes)?));
         };
@@ -186,6 +193,7 @@ impl Entry {
 impl FeedMessage {
     pub(crate) fn entries(entries: &[EntryOf<Config>]) -> FeedMessage {
         FeedMessage {
+            // `true` allows compression.
             entries: entries
                 .iter()
                 .map(|entry| Entry::new(entry, true))
@@ -247,6 +255,7 @@ impl FeedMessage {
     /// Returns the version that precedes the entries, and the entries with their terms.
     pub(crate) fn into_entries(self) -> Result<(Version, Vec<(Term, EntryCopy)>), Status> {
         let entries = Entry::validate_all(self.entries)?;
+        // An entry's index is the version before it.
         let before = entries
             .first()
             .map_or(Version(0), |(at, _)| Version(at.index));
@@ -283,6 +292,7 @@ impl AppendRequest {
         let entry = |(at, copy)| EntryOf::<Config>::new(at, Payload(copy));
         let prev_log_id = self.previous.map(Point::validate).transpose()?;
         let entries = Entry::validate_all(self.entries)?;
+        // The entries must follow `previous` without a gap.
         let first = prev_log_id.map_or(0, |previous| previous.index + 1);
         if entries
             .iter()

@@ -1,5 +1,8 @@
 //! Streams committed entries to a read replica. A replica that is empty, or needs entries that the
 //! log no longer has, first receives a checkpoint.
+//!
+//! The *purge point* is the last entry that is no longer available to Raft. A replica
+//! `with_history` starts from the oldest checkpoint instead of the newest.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -59,6 +62,7 @@ impl Feed {
         let store = &self.node.store;
         let log = self.node.log();
         let mut last = Version(version);
+        // Wait until this node has the replica's version itself.
         self.wait_for_commit_after(Version(version.saturating_sub(1)))?;
         let mut reader = EntryReader::new(self.node.clone());
         // The commit time of the replica's last version shows whether both have the same history.
@@ -70,6 +74,7 @@ impl Feed {
         loop {
             let started = Instant::now();
             self.wait_for_commit_after(last)?;
+            // If the next commit came at once, the cluster is under load.
             let is_busy = started.elapsed() < BATCH_DELAY / 2;
 
             // A store without pages has no checkpoint, but its log may create branches.
@@ -124,6 +129,7 @@ impl Feed {
         let start = log.start()?;
         let min = if start > purged { start.next() } else { purged };
         if min == Version(0) {
+            // The log begins at version 1, so the replica needs no checkpoint.
             return Ok(min);
         }
         match CheckpointImage::oldest(log, min)? {
@@ -132,6 +138,8 @@ impl Feed {
         }
     }
 
+    /// Sends a checkpoint's files and its end, and returns its version. A store without pages has
+    /// no image.
     fn send_checkpoint(
         &self,
         (version, image): (Version, Option<CheckpointImage>),
@@ -139,6 +147,7 @@ impl Feed {
         if let Some(image) = image {
             // The callback can only return a `StoreError`, so keep the real reason beside it.
             let mut ended = Ok(());
+            // The empty list says that the replica has none of the packs.
             let sent = image.pieces(self.node.log(), &[], &mut |pack, bytes| {
                 self.send(FeedMessage::of_checkpoint(pack, bytes))
                     .map_err(|end| {

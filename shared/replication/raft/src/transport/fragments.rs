@@ -52,6 +52,7 @@ pub(crate) fn join<M: Message + Default + 'static>(fragments: Streaming<Fragment
                 return Ok(Some((message, fragments)));
             }
         }
+        // The stream has ended. An incomplete last message is dropped.
         Ok(None)
     };
     stream::try_unfold(fragments, next).boxed()

@@ -1,4 +1,7 @@
 //! Acquires write leases for this node's writers, and grants them as the leader.
+//!
+//! A *write lease* is the leader's permission for one node at a time to write a branch. A node
+//! keeps it in a cache between transactions, for one *time slice* if another node waits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -50,6 +53,7 @@ impl Leasing {
             return Some(lease);
         }
         if !leads {
+            // A follower must ask the leader, which means waiting.
             return None;
         }
         self.leases.try_take(branch, self.proposer.id)
@@ -84,6 +88,7 @@ impl Leasing {
         let granted = if leader == *id {
             self.grant(branch, leader, timeout).await?
         } else {
+            // A node that lags would keep the lease from the others while it catches up.
             if health.is_lagging(term) {
                 return Err(Status::unavailable(LAGGING));
             }

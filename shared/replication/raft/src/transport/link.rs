@@ -1,4 +1,7 @@
 //! Implements openraft's network traits over gRPC.
+//!
+//! A `Link` serves one other node. It sends AppendEntries requests through a `Pipeline`, which
+//! keeps several in flight on one stream.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -111,9 +114,12 @@ impl RaftNetworkV2<Config> for Link {
         S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
     {
         Box::pin(async move {
+            // A leader that hears from no majority stops sending, so that its heartbeats cannot
+            // prevent an election.
             if self.network.reachability.is_isolated() {
                 return Err(rpc_error(self.to, &Status::unavailable(NO_QUORUM)));
             }
+            // A pipeline with unanswered batches would match their responses to the new requests.
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
                 let peer = self.peer()?.clone();
                 let Network { node, pace, .. } = &self.network;
@@ -186,7 +192,9 @@ impl RaftNetworkV2<Config> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let peer = self.peer()?;
+        // The index after the snapshot's last entry equals that entry's version.
         let version = snapshot.meta.last_log_id.next_index();
+        // The snapshot may lack history that a later entry refers to, so wait for a newer one.
         if self.network.node.is_outdated(version) {
             return Err(rpc_error(
                 self.to,

@@ -74,6 +74,7 @@ impl Listener {
                     tokio::time::sleep(RELOAD_INTERVAL).await;
                 }
             };
+            // If the certificate was renewed instead, the next round starts a server with it.
             if let Either::Left((outcome, _)) = select(pin!(served), pin!(renewed)).await {
                 tracing::error!(?outcome, "gRPC server failed; restarting");
                 tokio::time::sleep(RELOAD_INTERVAL).await;

@@ -1,4 +1,8 @@
 //! The gRPC client for a node.
+//!
+//! raft.proto documents the requests. Large messages are `split` into fragments, and `join`
+//! reassembles them. A *write lease* is the leader's permission for one node at a time to write a
+//! branch.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::error::Error;
@@ -158,6 +162,7 @@ impl Peers {
 }
 
 impl Peer {
+    /// Prepares the two connections, each with the silence after which it counts as broken.
     fn tcp(address: &str, tls: Option<&Arc<Tls>>) -> Result<Peer, Status> {
         Ok(Peer {
             control: Connection::tcp(address, tls, PEER_TIMEOUT)?,
@@ -299,6 +304,7 @@ impl Peer {
                     .await,
             )?;
             let Some(head) = responses.try_next().await? else {
+                // The stream ends without a message if the lease was not granted in time.
                 return Ok(None);
             };
             // The lease lasts as long as the stream is open, and a second message means that
@@ -383,10 +389,13 @@ impl Peer {
         .await
     }
 
+    /// Tells the node that the leader is alive and busy with a large entry, so that it refuses
+    /// votes.
     pub(crate) async fn hold_elections(&self, within: Duration) -> Result<Empty, Status> {
         unary(within, client(&self.control).hold(self.request(Empty {}))).await
     }
 
+    /// Like `leader_head`, but fails unless the node itself is the leader.
     pub(crate) async fn head(
         &self,
         confirmed: bool,
@@ -399,6 +408,7 @@ impl Peer {
         .await
     }
 
+    /// Fails with `NotFound` unless the node can read the branch at the version.
     pub(crate) async fn has_version(
         &self,
         branch: BranchId,
@@ -427,6 +437,7 @@ impl Peer {
         unary(within, client(&self.control).bucket(self.request(Empty {}))).await
     }
 
+    /// Lists the packs of the node's checkpoint. There is no timeout, because it hashes them all.
     pub(crate) async fn packs(&self) -> Result<PackList, Status> {
         unary(
             Duration::MAX,

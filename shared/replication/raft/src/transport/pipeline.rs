@@ -1,4 +1,8 @@
 //! Pipelines AppendEntries requests to one follower over a single gRPC stream.
+//!
+//! A follower is *spare* if the others form a quorum without it, so its entries may be delayed and
+//! sent in larger batches. A *receipt* is a follower's report that it has written an entry, before
+//! its fsync. The *window* is the number of batches in flight.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -146,6 +150,7 @@ impl Pipeline {
         }
     }
 
+    /// Sends requests while the window has room, and returns the response to the oldest batch.
     async fn next_response<S>(
         &mut self,
         requests: &mut S,
@@ -183,6 +188,7 @@ impl Pipeline {
             previous, last, at, ..
         } = self.in_flight.pop_front().expect("a batch is in flight");
         self.round_trip = at.elapsed();
+        // Only a batch with entries shows whether they were committed without this follower.
         if last != previous {
             let was_spare = last.is_some_and(|last| version(last.index) <= self.node.store.head());
             self.spare_since = (was_spare && at.elapsed() < FAST_ROUND_TRIP).then(Instant::now);
@@ -211,11 +217,13 @@ impl Pipeline {
             return Ok(None);
         };
         let started = Instant::now();
+        // A follower stays spare only while that is confirmed again and again.
         self.spare_since
             .take_if(|since| since.elapsed() > FAST_ROUND_TRIP);
         while self.may_delay(&batch) && started.elapsed() < MAX_DELAY {
             let more = match timeout(LINGER, requests.next()).await {
                 Ok(Some(more)) => more,
+                // Entries are written that Raft has not seen yet, so another request will follow.
                 Err(_) if self.node.appender.has_unsubmitted() => continue,
                 _ => break,
             };
@@ -256,6 +264,7 @@ impl Pipeline {
     }
 }
 
+/// Returns the id of a batch's last entry, or for a heartbeat that of the entry before it.
 fn last_of(batch: &Batch) -> Option<LogId<TokioRuntime>> {
     batch
         .entries

@@ -1,4 +1,8 @@
 //! Routes commits and reads to the current leader, which may be this node.
+//!
+//! An entry is *in doubt* if an attempt has failed, but may still be committed. It is *bound* to a
+//! term if it builds on an uncommitted entry of that term, and otherwise has the term 0. It is
+//! *acknowledged early* if its writer continues before the commit.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -178,6 +182,7 @@ impl Proposer {
                     return;
                 }
                 if metrics.changed().await.is_err() {
+                    // Raft has stopped.
                     return;
                 }
             }
@@ -312,6 +317,7 @@ impl Proposer {
         let committed = version(read.read_log_id().index());
         if confirmed && acknowledged > committed {
             let wait = self.raft.wait(Some(REQUEST_TIMEOUT));
+            // Raft's index is the version minus one.
             wait.applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements")
                 .await
                 .map_err(|_| Status::unavailable(NO_QUORUM))?;
@@ -366,6 +372,8 @@ impl Proposer {
             } else {
                 "learner"
             };
+            // The time since this node last heard from the other. A follower knows it only for its
+            // leader, and counts a one-way failure of that link as silence.
             let silence = if is_here {
                 None
             } else if is_leader {
@@ -435,6 +443,7 @@ impl Proposer {
             tags.iter()
                 .any(|tag| (tag.branch, tag.version) == (branch, at))
         });
+        // Every node keeps a tagged version, and the head of a branch.
         if has_tag || self.store.branch_head(branch).is_ok_and(|head| head <= at) {
             return Ok(());
         }
@@ -479,6 +488,7 @@ impl Proposer {
                 let code = if is_behind { Code::Aborted } else { REFUSED };
                 (code, format!("node {id} does not have version {at}"))
             } else if !is_new || !is_retained {
+                // The node has not answered. That is tolerated only if it must have the version.
                 (
                     REFUSED,
                     format!("node {id} did not confirm that it has version {at}"),

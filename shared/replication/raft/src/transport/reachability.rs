@@ -2,6 +2,9 @@
 //!
 //! Raft uses only the connections that the leader opens, but a follower writes through one of its
 //! own. Each node therefore asks every other node for its view of the cluster once a second.
+//!
+//! That request is a *probe*. A *view* is the list of members as one node sees them, in which
+//! `is_here` marks that node itself. `peers.sender` is the id of this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -48,6 +51,7 @@ impl Reachability {
 
     /// Returns the round-trip time to the farthest node that answers.
     pub(crate) fn round_trip(&self) -> Duration {
+        // Take the faster of the last two rounds, so that one slow answer does not count.
         self.round_trips
             .lock()
             .into_iter()
@@ -234,6 +238,7 @@ fn is_majority(view: &[MemberState], counts: impl Fn(&MemberState) -> bool) -> b
 
 /// If the leader lacks two-way links with a majority, returns a voter that has them.
 fn successor(leader: u64, leader_view: &[MemberState], views: &Views) -> Option<u64> {
+    // The leader's own links are known from its probes, and those of others from their views.
     let reaches = |from: u64, to: u64| {
         if from == leader {
             to == leader || views.contains_key(&to)

@@ -1,4 +1,8 @@
 //! The gRPC server of a node. raft.proto documents its methods.
+//!
+//! Only another node sends the header `SENDER`; local processes and read replicas do not. A *write
+//! lease* is the leader's permission for one node at a time to write a branch. A *receipt* is a
+//! follower's report that it has written an entry, before its fsync.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -341,6 +345,7 @@ impl node_server::Node for Handler {
         {
             return Err(not_a_member(id));
         }
+        // A request from another node has been forwarded already.
         let may_forward = sender.is_none();
         let apply = move || (self.apply_change)(&self.node.store, request.get_ref(), may_forward);
         match spawn_blocking(apply).await.map_err(unavailable)? {
@@ -432,6 +437,7 @@ impl Handler {
         let is_transfer = request.transfer;
         let request = request.validate(self.raft.metrics().borrow_watched().current_leader)?;
         self.check_term(request.vote.leader_id.term)?;
+        // A transfer is the leader's own wish, so it is not postponed.
         if self.proposer.election_hold.is_active() && !is_transfer {
             return Err(Status::unavailable(
                 "the leader is replicating a large entry",
@@ -460,6 +466,7 @@ impl Handler {
         let batches = unfold(
             (batches, self.clone(), wants_receipts.clone()),
             |(mut batches, handler, wants_receipts)| async move {
+                // The end of the stream and an error both end the responses.
                 let batch = batches.try_next().await.ok()??;
                 wants_receipts.store(batch.wants_receipt, Relaxed);
                 let log_invalid = |status: &Status| {
@@ -526,6 +533,7 @@ impl Handler {
                 .proposer
                 .commit_as_leader(entry, durability, notify(&sender, Stage::Acknowledged))
                 .await?;
+            // Version 0 tells the follower that this node is not the leader.
             Ok(CommitProgress::new(
                 version.unwrap_or_default(),
                 Stage::Decided,
@@ -557,6 +565,7 @@ impl Handler {
             match committed.await {
                 Ok(version) => Ok(CommitProgress::new(version, Stage::Decided)),
                 Err(error) => {
+                    // The cached lease may be obsolete, so make the next writer ask the leader.
                     self.leasing.evict(branch);
                     Err(Status::from(error))
                 }
@@ -577,11 +586,14 @@ impl Handler {
         } = request;
         let branch = BranchId(branch);
         let timeout = Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
+        // The node's own cache handles contention, so a local process is never notified.
         let local_grant = |lease| LeaseGrant {
             lease,
             written: self.node.store.last_written(),
             contended: Box::pin(pending()),
         };
+        // Another node names itself, and asks this one as the leader. A local process names none,
+        // and this node acquires the lease on its behalf.
         let granted = match node {
             Some(node) => self.leasing.grant(branch, node, timeout).await,
             None => self
@@ -591,6 +603,7 @@ impl Handler {
                 .map(|lease| lease.map(local_grant)),
         };
         match granted {
+            // The wait has timed out, and the stream ends without a response.
             Ok(None) => (),
             Ok(Some(LeaseGrant {
                 lease,
@@ -613,6 +626,8 @@ impl Handler {
         }
     }
 
+    /// Receives a leader's checkpoint, installs it as a Raft snapshot, and returns this node's
+    /// vote.
     async fn receive_snapshot(
         &self,
         mut pieces: Streaming<SnapshotPiece>,
@@ -625,6 +640,7 @@ impl Handler {
         let (vote, meta) = header.validate()?;
         self.check_term(vote.leader_id.term)?;
         let image = if empty {
+            // The leader's store has no pages.
             None
         } else {
             Some(snapshot::receive(self.node.store.clone(), reused, pieces).await?)

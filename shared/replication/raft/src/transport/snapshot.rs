@@ -2,6 +2,9 @@
 //!
 //! The follower first lists its packs with their SHA-256 digests. The leader then sends only the
 //! other packs and the manifest.
+//!
+//! A checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages. A
+//! checkpoint *image* is the set of these files, and is absent if the store has no pages.
 
 use std::sync::Arc;
 
@@ -39,6 +42,7 @@ fn has_pack(image: &CheckpointImage, pack: &Pack) -> bool {
 /// Lists the readable packs of the store's latest checkpoint.
 pub(crate) fn packs_of(store: &Arc<Store>) -> PackList {
     let Ok(Some(image)) = store.replication_source().checkpoint_image() else {
+        // Without a readable checkpoint, the leader simply sends all packs.
         return PackList::default();
     };
     PackList {

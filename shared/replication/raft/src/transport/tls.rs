@@ -86,6 +86,7 @@ impl Tls {
             }
         };
         let current = Arc::new(Credentials::read(&paths).map_err(invalid)?);
+        // The brackets enclose an IPv6 address.
         let host = address.and_then(|address| {
             let (host, _port) = address.rsplit_once(':')?;
             host.trim_matches(['[', ']']).to_owned().try_into().ok()
