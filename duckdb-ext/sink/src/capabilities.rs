@@ -1,4 +1,7 @@
 //! Describes a sink as data, so that callers can plan without knowing its kind.
+//!
+//! A sink writes a mirror's tables to a DuckDB database or a DuckLake. A *net change* is the
+//! combined effect of a batch's changes on one key.
 
 /// The properties of a sink. They do not change after it is opened.
 #[derive(Debug)]

@@ -1,4 +1,7 @@
 //! Finds the tables of a lake's catalog. See docs/design/lakes.md#schema-pins.
+//!
+//! A lake is a DuckLake. Its *catalog* is a set of ordinary tables in another database, which list
+//! the lake's snapshots, tables and files. A mirror reads some of them directly.
 
 use maniac_duckdb_host::{Row, Session, quoted_catalog};
 use maniac_model::error::{Error, Result};
@@ -31,6 +34,7 @@ impl CatalogLocation {
             literal("<{METADATA_CATALOG}>")
         );
         let reported_location = match session.bind(&probe) {
+            // Without an error there is no text to parse, so the default location is tried below.
             Ok(()) => None,
             Err(error) => quoted_catalog(&error),
         };
@@ -75,6 +79,7 @@ impl CatalogLocation {
                 is_sqlite: time_type == "VARCHAR",
                 ..location
             }),
+            // A location that DuckLake has named is right, so the failure has another cause.
             Err(error) if is_named => Err(error),
             _ => Err(Error::input(format!(
                 "the catalog of the lake {lake} is not in {}, and a mirror must read it: attach the lake without \

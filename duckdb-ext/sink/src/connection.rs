@@ -1,4 +1,8 @@
 //! The connection on which a mirror writes to its target.
+//!
+//! The target is a schema in a DuckDB database (*native* tables) or in a DuckLake. The *applier* is
+//! the worker that writes the mirror's batches, and the *state row* records its identity and the
+//! applied version. *Locators* are indexes in memory from keys to rowids.
 
 use std::sync::Arc;
 
@@ -30,7 +34,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Calls `work` if the target is in a lake.
+    /// Calls `work` if the target is in a lake. Returns `None` for native tables.
     pub fn with_continuity<T>(&self, work: impl FnOnce(&mut Continuity) -> T) -> Option<T> {
         let continuity = self.continuity.as_ref()?;
         Some(work(&mut continuity.lock()))
@@ -98,7 +102,9 @@ impl Connection {
         if let Some(continuity) = &self.continuity {
             continuity.lock().begin(&self.session)?;
         }
+        // `run_recurring` keeps a statement's plan for the next time.
         self.session.run_recurring("BEGIN")?;
+        // In a lake, this guard keeps DuckLake's cached schema alive during each DDL statement.
         SchemaPin::install(&self.session, &self.target);
         Ok(())
     }
@@ -111,6 +117,7 @@ impl Connection {
     pub fn end(&self, commit: bool) -> Result<()> {
         let outcome = if commit { self.commit() } else { Ok(()) };
         if commit && outcome.is_ok() {
+            // The deletions are final now, so the deleted rows can leave the indexes.
             self.locators.lake.commit();
         } else {
             self.roll_back(outcome.as_ref().err());
@@ -132,6 +139,7 @@ impl Connection {
     fn roll_back(&self, commit_error: Option<&Error>) {
         // ROLLBACK fails if the transaction has already ended, which is harmless.
         let rolled_back = self.session.run("ROLLBACK");
+        // `Invalidated` means that DuckDB refuses all further work in the database.
         let is_stuck = rolled_back
             .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::Invalidated));
         // Closing the connection would roll back again, and that failure aborts the process, so
@@ -140,6 +148,7 @@ impl Connection {
             self.session.leak_connection();
         }
 
+        // If another client has committed first, nothing has changed, so the indexes stay valid.
         if commit_error.and_then(Error::database_cause) == Some(&DatabaseCause::SnapshotTaken) {
             self.locators.lake.roll_back();
         } else {

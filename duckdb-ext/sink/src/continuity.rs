@@ -11,6 +11,12 @@
 //! looks for the mirror's last commit by a unique mark. It reads no snapshot before the anchor.
 //!
 //! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
+//!
+//! The terms of this file:
+//! - A *set-back* is the loss of acknowledged commits, for example in a failover of PostgreSQL.
+//! - `extra_info` is a JSON object that DuckLake stores with a snapshot. The mirror's *label* and a
+//!   transaction's *mark* are some of its members.
+//! - An *applier* is the worker that writes a mirror, from one attach until the detach.
 
 use std::time::Duration;
 
@@ -150,7 +156,8 @@ impl Continuity {
         self.discontinuity.get_or_insert(reason);
     }
 
-    /// Records a failure, which may have been that of a connection to the catalog.
+    /// Records a failure, which may have been that of a connection to the catalog. A catalog in a
+    /// file has no connection that could break, so it is never in doubt.
     pub fn mark_in_doubt(&mut self) {
         self.is_in_doubt = self.is_on_server;
     }
@@ -163,6 +170,8 @@ impl Continuity {
         self.attachment = self.read_attachment(session)?;
         if self.is_on_server {
             self.check_restored(session)?;
+            // The ids of lost commits would be used again, with other contents than those that are
+            // cached.
             if self.has_lost_ids || self.newest(session)?.id < self.anchor.id {
                 self.outdate_caches(session)?;
             }
@@ -208,6 +217,8 @@ impl Continuity {
     /// # Errors
     /// Returns the error of a [`Discontinuity`], or that of accessing the catalog or the files.
     pub fn check_files(&mut self, session: &Session) -> Result<()> {
+        // The `false` leaves out cold storage. The result lists the files that could not be
+        // restored.
         if self.is_on_server && !self.files.restore(session, false)?.is_empty() {
             self.interrupt(Discontinuity::MissingFiles);
         }
@@ -231,7 +242,8 @@ impl Continuity {
         session.in_transaction(|| writer.add_snapshot(next, "next snapshot reserved", &extra_info))
     }
 
-    /// Returns true if an applier has written to the mirror that attached later than this one.
+    /// Returns true if an applier has written to the mirror that attached later than this one. A
+    /// catalog in a file has no marks that could rule that out, so the result is then true.
     ///
     /// # Errors
     /// Fails if the catalog cannot be read.
@@ -243,6 +255,7 @@ impl Continuity {
         Ok(!self.is_on_server || self.has_label(session, &self.label, &later)?)
     }
 
+    /// Starts the bookkeeping of a transaction. After a failure, it first verifies the lake.
     pub(crate) fn begin(&mut self, session: &Session) -> Result<()> {
         if self.is_in_doubt {
             self.verify(session)?;
@@ -254,7 +267,8 @@ impl Continuity {
         self.check_continuous()
     }
 
-    /// Returns the members to add to the current transaction's `extra_info`.
+    /// Returns the members to add to the current transaction's `extra_info`. A catalog in a file is
+    /// checked by its attach, and needs no mark.
     pub(crate) fn mark_transaction(&mut self) -> String {
         self.is_marked = true;
         if self.is_on_server {
@@ -264,6 +278,7 @@ impl Continuity {
         }
     }
 
+    /// Returns the JSON members that identify the current transaction among those of all appliers.
     fn mark(&self) -> String {
         format!(
             ", \"attached_ms\": {}, \"transaction\": \"{}\"",
@@ -278,6 +293,7 @@ impl Continuity {
         session: &Session,
         commit: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
+        // Only a transaction with a mark may create a snapshot, so any other has nothing to prove.
         if !self.is_marked {
             return commit();
         }
@@ -285,6 +301,8 @@ impl Continuity {
         if !self.is_on_server {
             return commit();
         }
+        // DuckLake deletes the transaction's files if the answer to the commit is lost. Those that
+        // the store cannot supply again are therefore copied first.
         self.files.save_new(session, self.began_ms)?;
         let committed_before = self.last_committed(session)?;
         if let Err(error) = commit() {
@@ -303,6 +321,7 @@ impl Continuity {
 
     /// Fails while a dump of the catalog is being restored, which adds primary keys after all rows.
     fn check_restored(&self, session: &Session) -> Result<()> {
+        // A target without a location has no catalog tables to inspect.
         let Some(location) = &self.files.target.location else {
             return Ok(());
         };
@@ -336,6 +355,8 @@ impl Continuity {
         }
     }
 
+    /// Fails, and records the discontinuity, unless the lake is proven to have the mirror's
+    /// commits.
     fn check_commits(&mut self, session: &Session) -> Result<()> {
         self.check_continuous()?;
         if self.is_on_server {
@@ -345,6 +366,8 @@ impl Continuity {
             self.has_lost_ids = self.discontinuity.is_some();
         } else {
             let attachment = self.read_attachment(session)?;
+            // Another id means that the lake was attached again, so its file may have been
+            // replaced.
             if attachment.is_some() && attachment != self.attachment {
                 self.interrupt(Discontinuity::Unproven);
             }
@@ -380,6 +403,7 @@ impl Continuity {
             _ => return self.classify_set_back(session).map(Some),
         };
 
+        // The mark proves the last commit. If no commit is waiting for proof, the anchor is enough.
         if has_mark || (listed_anchor.is_some() && self.unseen_mark.is_none()) {
             self.anchor = *newest;
             self.unseen_mark = None;
@@ -408,6 +432,7 @@ impl Continuity {
     /// Returns the snapshots from `first` on in order, and whether one has the unseen mark.
     fn snapshots_from(&self, session: &Session, first: i64) -> Result<RecentSnapshots> {
         let catalog = &self.files.catalog;
+        // Without an unseen mark, the search for NULL matches no snapshot.
         let mark = self
             .unseen_mark
             .as_deref()
@@ -443,6 +468,8 @@ impl Continuity {
         })
     }
 
+    /// Returns the lake's newest snapshot. Fails if the catalog has lost it between the two
+    /// queries.
     fn newest(&self, session: &Session) -> Result<Snapshot> {
         let target = &self.files.target;
         let rows = session.query(&sql!(
@@ -477,6 +504,7 @@ impl Continuity {
         ))
     }
 
+    /// Returns DuckDB's id of the attached lake, or `None` while it is detached.
     fn read_attachment(&self, session: &Session) -> Result<Option<String>> {
         let lake = literal(&self.files.target.catalog);
         session.value(&sql!(
@@ -487,6 +515,7 @@ impl Continuity {
     /// Skips the ids that the lost commits used, because every DuckLake process caches schemas and
     /// statistics by them.
     fn outdate_caches(&self, session: &Session) -> Result<()> {
+        // This function of DuckDB's PostgreSQL extension discards its cached list of tables.
         session.query("SELECT NULL::VARCHAR FROM pg_clear_cache()")?;
         let newest = self.newest(session)?;
         let skip =

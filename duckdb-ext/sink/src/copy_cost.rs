@@ -7,6 +7,8 @@
 //! The choice is made from estimated row counts, before a commit is decoded. While a mirror lags,
 //! the cost of following a table accumulates over batches. A backlog therefore never spends more on
 //! following a table than one copy would cost.
+//!
+//! A *backlog* is a series of batches during which the mirror stays behind its source.
 
 use std::collections::HashMap;
 
@@ -99,6 +101,7 @@ pub struct Size {
 }
 
 impl Costs {
+    /// Estimates the nanoseconds for applying `rows` row changes incrementally.
     fn follow(&self, rows: u64, size: Size) -> u64 {
         // Appended rows count only if they double the table. Otherwise a steady writer would add
         // enough rows during each copy to trigger the next, and the lag would grow with the table.
@@ -112,6 +115,7 @@ impl Costs {
             .saturating_add(written(rows, size).saturating_mul(self.write))
     }
 
+    /// Estimates the nanoseconds for reloading the table.
     fn copy(&self, size: Size) -> u64 {
         let clearing = size.before.saturating_mul(self.clear);
         let copying = size.after.saturating_mul(self.copy);
@@ -139,6 +143,7 @@ impl CopyCosts {
         if !behind {
             self.tables.clear();
         }
+        // A table that the last batch has reloaded starts again without costs.
         self.tables.retain(|_, table| !table.copied);
         for table in self.tables.values_mut() {
             // Without an estimate, assume that the table has only the rows that changed.

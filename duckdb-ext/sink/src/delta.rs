@@ -2,6 +2,11 @@
 //!
 //! A delta has the column `_maniac_gone`, followed by the base table's columns. Each delta row
 //! hides the base rows with the same key.
+//!
+//! Such a row is either the key's new row, or a *tombstone*, which says that the key has no row.
+//! Deltas let a view show changes on top of a table that the mirror must not write: a snapshot of a
+//! lake, or another mirror's table. In this file, `table` describes the base table, and `name` is
+//! the name of the delta.
 
 use std::iter::once;
 
@@ -59,6 +64,7 @@ pub(crate) fn hide(
     name: &str,
     keys: &[&[Value]],
 ) -> Result<()> {
+    // The value 1 sets `GONE` to true, and the empty clause lets all keys through.
     add_keys(connection, table, name, keys, (ColumnType::Boolean, 1), "")
 }
 
@@ -106,6 +112,7 @@ pub(crate) fn add_keys(
                 .collect()
         })
         .collect();
+    // `from` yields the rows to SQL for as long as `_handle` lives.
     let (_handle, from) = register_rows(
         session,
         delta_table(table, name, kind, table.key_columns()),
@@ -116,6 +123,8 @@ pub(crate) fn add_keys(
         target.table(name),
         table.key_list()
     );
+    // `run_recurring` caches the plan. That is impossible in a lake, and unsafe for a join, whose
+    // plan depends on the statistics of the moment.
     if target.lake || !join.as_sql().is_empty() {
         session.run(&insert)?;
     } else {
@@ -157,7 +166,8 @@ pub fn columns_of(table: &MirrorTable) -> Sql {
         .joined(", ")
 }
 
-/// Applies a table's changes to its delta.
+/// Applies a table's changes to its delta. Returns `Outcome::Diverged`, after which the caller
+/// reloads the table, if a change lacks some of its row's values.
 pub(crate) fn write(
     connection: &Connection,
     table: &MirrorTable,
@@ -181,6 +191,7 @@ pub(crate) fn write(
     };
     upsert::delete_by(connection, &delta, search, &keys)?;
 
+    // Without a projection, the table has no mapping, and the source's rows are stored as they are.
     if table.projection.is_none() {
         append(connection, table, name, changes)?;
         return Ok(Outcome::Applied);
@@ -189,6 +200,7 @@ pub(crate) fn write(
     // A row filter may drop the new version of any row, so then every key gets a tombstone.
     let hidden_keys = changes.keys(|net| matches!(net, Net::Delete) || has_row_filter(table));
     hide(connection, table, name, &hidden_keys)?;
+    // `mapped` is a relation with the new rows after the mapping. None of them is a tombstone.
     if let Some(rows) = &changes.mapped {
         connection.session.run(&sql!(
             "INSERT INTO {} SELECT false, * FROM {rows}",

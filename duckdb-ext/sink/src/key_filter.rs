@@ -2,6 +2,8 @@
 //!
 //! For a full scan, this predicate is cheaper than a join with a temporary table. DuckDB pushes it
 //! into the scan, and materializes the other columns only for matching rows.
+//!
+//! The *handle* is the number under which the set is registered with the session.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -78,6 +80,7 @@ impl KeyFilter {
         let list_cost =
             keys.count() as u64 * ROWS_PER_LISTED_KEY + groups.len() as u64 * 2 * ROW_GROUP;
         let filter_cost = min.abs_diff(max);
+        // A single key needs no filter, because a list with one value is already exact.
         min < max && filter_cost < list_cost
     }
 
@@ -142,6 +145,8 @@ impl KeySet {
 }
 
 impl NumberSet for KeySet {
+    /// Sets `marks[i]` if `numbers[i]` is in the set. `numbers` is one vector of the scanned
+    /// column.
     fn mark(&self, numbers: &[i64], marks: &mut [bool]) {
         // Rows are usually stored in key order. Then only the keys in their range need a lookup.
         if is_ascending(numbers) {

@@ -4,6 +4,10 @@
 //! may list them. Tables can be loaded again, but histories and definitions cannot. So their new
 //! files are copied to the mirror's *spare file* before the commit
 //! (docs/design/lakes.md#catalog-failures).
+//!
+//! A *history* is a table that keeps earlier versions of rows, and the *definitions* are the
+//! `DEFINITION_TABLES`. *Cold storage* has the old files of a tiered mirror, under absolute paths.
+//! A catalog row is current while its `end_snapshot` is NULL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -76,6 +80,7 @@ impl LakeFiles {
         })
     }
 
+    /// Starts a transaction, which may write any metadata table until `writes_only` is called.
     pub(crate) fn begin(&mut self) {
         self.written = [&DEFINITION_TABLES[..], &[STATE_TABLE, COLUMNS_TABLE]].concat();
     }
@@ -123,6 +128,7 @@ impl LakeFiles {
         Ok(ids)
     }
 
+    /// Returns the schema's directory, or `None` if the catalog does not list the schema yet.
     fn directory(&mut self, session: &Session) -> Result<Option<String>> {
         if self.directory.is_none() {
             self.directory = session.value(&sql!("SELECT directory FROM {}", self.schema()))?;
@@ -165,6 +171,7 @@ impl LakeFiles {
             .iter()
             .map(|directory| format!("{directory}{}", &first[..common_length]));
         let mut new = list(session, prefixes)?;
+        // The shared prefix also matches files from before the transaction.
         new.retain(|path| base_name(path) >= first.as_str());
 
         if !new.is_empty() {
@@ -201,6 +208,7 @@ impl LakeFiles {
 
     /// Restores the current files that meet a condition, and returns those that are still missing.
     fn restore_where(&mut self, session: &Session, condition: &Sql) -> Result<MissingFiles> {
+        // Look the directory up again, because the schema may have been replaced.
         self.directory = None;
         let live = |kind: &'static str| {
             sql!(
@@ -209,6 +217,7 @@ impl LakeFiles {
                 self.catalog
             )
         };
+        // List the current data files, and the current delete files that belong to them.
         let rows = session.query(&sql!(
             "WITH data AS ({}) SELECT table_name, {}, data_file_id::VARCHAR \
              FROM (FROM data UNION ALL {} AND data_file_id IN (SELECT data_file_id FROM data)) \
@@ -227,6 +236,7 @@ impl LakeFiles {
             });
         }
 
+        // One listing of each directory replaces a request for each file.
         let directories: BTreeSet<&str> = files
             .iter()
             .map(|file| &file.path[..file.path.len() - base_name(&file.path).len()])
@@ -274,6 +284,7 @@ impl LakeFiles {
         }
 
         let is_local = !path.contains("://");
+        // Object storage has no directories to create, and only DuckDB expands `~`.
         if is_local
             && !path.starts_with('~')
             && let Some(directory) = Path::new(path).parent()
@@ -375,6 +386,7 @@ fn base_name(path: &str) -> &str {
 
 /// Lists the files whose paths begin with one of the prefixes, without those in subdirectories.
 fn list(session: &Session, prefixes: impl Iterator<Item = String>) -> Result<Vec<String>> {
+    // A character that is special in a glob is replaced with `?`, which matches it too.
     let patterns: Vec<String> = prefixes
         .map(|prefix| prefix.replace(['[', '*', '\\'], "?") + "*")
         .collect();
@@ -385,6 +397,7 @@ fn list(session: &Session, prefixes: impl Iterator<Item = String>) -> Result<Vec
     }
 }
 
+/// Returns all values of a query's result, without NULLs.
 fn texts(session: &Session, query: &Sql) -> Result<Vec<String>> {
     Ok(session
         .query(query)?

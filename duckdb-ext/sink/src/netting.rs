@@ -1,4 +1,8 @@
 //! Reduces a batch to one net change per table and key, so that each row is written only once.
+//!
+//! A batch is a series of the source's commits that a mirror applies in one transaction. The source
+//! reports only the changed columns of an update, so its net change may be a *patch* instead of a
+//! whole row.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -153,6 +157,7 @@ struct Netting {
 impl Netting {
     fn add(&mut self, changes: &TableChanges) {
         for change in &changes.rows {
+            // An insert has no old values, so its key is taken from the new row.
             let value = |index: &usize| {
                 change
                     .old_value(*index)
@@ -207,6 +212,7 @@ fn unchanged_columns(changes: &[(Row, Net)]) -> Vec<usize> {
     let mut unchanged: Option<Vec<usize>> = None;
     for (_, net) in changes {
         match net {
+            // A whole row does not say which of its values have changed.
             Net::Replace(_) => return Vec::new(),
             Net::Patch(values) => {
                 let columns = unchanged.get_or_insert_with(|| (0..values.len()).collect());
@@ -266,6 +272,7 @@ fn overlay(row: Row, new: &[Option<Value>]) -> Row {
         .collect()
 }
 
+/// Returns the net change for an update, in which `None` marks a column that it does not set.
 fn whole_or_patch(values: Vec<Option<Value>>) -> Net {
     if values.iter().all(Option::is_some) {
         Net::Replace(values.into_iter().flatten().collect())

@@ -1,4 +1,7 @@
 //! Selects the kind of sink for a target.
+//!
+//! A *tiered* mirror has two sinks: its hot tier keeps recent rows in native tables, and its lake
+//! tier has all rows.
 
 use std::sync::Arc;
 
@@ -25,6 +28,7 @@ pub fn open(
     if connection.target.lake {
         return Ok(Box::new(DuckLakeSink::new(connection, link)?));
     }
+    // A merged table is a view that reads some of its rows from the lake tier.
     let merged = MergedTable::read(&connection)?;
     match link {
         Some(link) => Ok(Box::new(TieredSink::new(

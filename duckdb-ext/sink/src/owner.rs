@@ -1,4 +1,7 @@
 //! Identifies the process that applies a mirror, and checks whether it is still running.
+//!
+//! An *applier* is the worker that writes a mirror. Its token is stored in the mirror's state row,
+//! and a batch commits only while it is still there, which *fences* out a previous owner.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,6 +31,7 @@ impl Owner {
 
     /// Parses a token. Returns `None` if it is empty or malformed.
     pub fn parse(token: &str) -> Option<Owner> {
+        // The host comes last, because it may contain slashes.
         let mut parts = token.splitn(4, '/');
         let mut next_number = || parts.next()?.parse::<u64>().ok();
         let process = next_number()?;

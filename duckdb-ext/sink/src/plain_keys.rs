@@ -1,4 +1,7 @@
 //! Checks whether distinct SQLite keys stay distinct in the mirror's column types.
+//!
+//! A key is *plain* if its values cannot collide with those of another plain key in that
+//! conversion.
 
 use maniac_base::Version;
 use maniac_model::error::Result;
@@ -14,6 +17,7 @@ pub(crate) fn has_plain_keys(
     table: &MirrorTable,
     at: Version,
 ) -> Result<bool> {
+    // The key's column types keep all values distinct, so no row needs to be read.
     if !table.keys_may_clash() {
         return Ok(true);
     }
@@ -32,6 +36,7 @@ pub(crate) fn has_plain_keys(
 /// Returns true if no changed key can collide with another key when it is converted from its SQLite
 /// value to the mirror's column type. See `has_plain_keys`.
 pub(crate) fn changes_plain_keys(table: &MirrorTable, changes: &NetTable) -> bool {
+    // Transient keys were inserted and deleted again within the batch.
     let keys = changes
         .changes
         .iter()

@@ -1,4 +1,6 @@
 //! Sets of rowids or timestamps that describe which rows of a table belong to a tier.
+//!
+//! A tiered mirror reads some ranges of a table from its lake, and the others from native tables.
 
 use std::borrow::Cow;
 
@@ -77,7 +79,8 @@ impl Ranges {
             .collect()
     }
 
-    /// Returns a prefix of the set that has at most `keys` keys within `min..=max`.
+    /// Returns a prefix of the set that has at most `keys` keys within `min..=max`. Those are the
+    /// bounds of the table's rows, so keys outside them do not count.
     pub(crate) fn prefix(&self, keys: u64, (min, max): (i64, i64)) -> Ranges {
         let mut left = i128::from(keys);
         let mut taken = Vec::new();
@@ -132,6 +135,8 @@ impl Ranges {
             return Some(Cow::Borrowed(changes));
         }
 
+        // `mapped` is a relation with the new rows of a mapped table. Its columns are named `c0`,
+        // `c1` and so on.
         let condition = self.condition(&sql!("c{}", table.output_key_index()));
         let mapped = changes
             .mapped

@@ -19,7 +19,8 @@ pub struct RowsJob {
 }
 
 impl RowsJob {
-    /// Moves the whole rows out of `changes`, leaving the keys.
+    /// Moves the whole rows out of `changes`, leaving the keys. The caller passes them to a query
+    /// through [`RowsJob::register`].
     pub fn take(table: &MirrorTable, changes: &mut NetTable) -> Arc<RowsJob> {
         let rows = changes.changes.iter_mut().filter_map(|(_, net)| match net {
             Net::Insert(row) | Net::Replace(row) => Some(std::mem::take(row)),
@@ -50,13 +51,15 @@ pub(crate) fn register_rows(
     rows: Vec<Row>,
 ) -> Result<(Handle, Sql)> {
     let types = table.types();
+    // Only the check matters here. The table function converts the values when it runs.
     for row in &rows {
         fitted(&table, row.iter().map(Some), &types)?;
     }
     Ok(Arc::new(RowsJob { table, rows }).register(session))
 }
 
-/// Converts values to the given column types. Fails on a type mismatch.
+/// Converts values to the given column types. Fails on a type mismatch. An absent value becomes
+/// NULL.
 pub(crate) fn fitted<'a>(
     table: &MirrorTable,
     values: impl Iterator<Item = Option<&'a Value>>,

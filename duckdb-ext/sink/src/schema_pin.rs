@@ -6,6 +6,10 @@
 //!
 //! Each load of a schema has a new object id, and enters the cache once. If the id is the same
 //! before the pin and after a DDL statement, both connections have used that one load.
+//!
+//! To *pin* a load is to hold it in this way, and the *holder* is the second connection. The
+//! session calls `before` and `after` around each DDL statement, and aborts the transaction if one
+//! of them returns false.
 
 use std::sync::Weak;
 
@@ -56,10 +60,12 @@ impl SchemaPin {
 impl DdlGuard<Session> for SchemaPin {
     fn before(&mut self, session: &Session) -> Result<bool> {
         let id = self.cached_id(session)?;
+        // An earlier statement of the transaction has already pinned this load.
         if id.is_some() && id == self.pinned {
             return Ok(true);
         }
 
+        // The pool never waits for a connection, and has none to give if it is closed or exhausted.
         let holder = self
             .holder
             .take()
@@ -78,6 +84,7 @@ impl DdlGuard<Session> for SchemaPin {
         ))?;
         let table = self.target.table(STATE_TABLE);
         let snapshot = Sql::unchecked(snapshot.unwrap_or_default());
+        // Binding any table at the transaction's snapshot makes the holder refer to the same load.
         let bound = holder.bind(&sql!("DESCRIBE FROM {table} AT (VERSION => {snapshot})"));
         let is_pinned = match bound {
             Ok(()) => true,

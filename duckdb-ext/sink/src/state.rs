@@ -6,6 +6,10 @@
 //! The state row guarantees that each batch is applied exactly once. A batch updates it only if it
 //! holds the expected version and the applier's token. A repeated batch, or one from a previous
 //! owner, matches no row or conflicts, and is rolled back.
+//!
+//! An *applier* is the worker that writes a mirror, and the *owner* is the one whose token the row
+//! holds. Any other is *fenced*: its writes fail. The *attachment* is the source and the options of
+//! the last attach, and the *selection* is the set of source tables to mirror.
 
 use std::time::Duration;
 
@@ -104,6 +108,7 @@ impl StoredOptions {
         options.mirror.tables = patterns(&self.selection.tables);
         options.mirror.exclude_tables = patterns(&self.selection.exclude);
         options.mirror.on_mismatch = Some(self.on_mismatch);
+        // Only a mirror with a lake has maintenance.
         if options.mirror.lake.is_some() {
             options.maintenance.maintenance_interval = Some(Interval(self.maintenance.every));
             options.maintenance.snapshot_retention = Some(Interval(self.maintenance.keep));
@@ -193,7 +198,8 @@ pub fn has_row(session: &Session, target: &Target) -> Result<bool> {
     Ok(rows.len() == 1)
 }
 
-/// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history.
+/// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history. A
+/// *stopped* table is one that the mirror no longer updates.
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
@@ -230,7 +236,8 @@ pub fn read_config(session: &Session, target: &Target) -> Result<Option<(String,
     Ok(config.zip(stopped))
 }
 
-/// Appends the state of the mirror's evolutions, as JSON.
+/// Appends the state of the mirror's evolutions, as JSON. An *evolution* is a change of a table's
+/// mapping that is carried out while the mirror runs.
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
@@ -318,6 +325,7 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
          version = {version}, committed = {committed}",
         identity.branch_id
     );
+    // The condition is `true` because the version may move in either direction.
     update_row(connection, &set, &Sql::new("true"))
 }
 
@@ -388,7 +396,8 @@ fn parse_state_row(mut row: Row) -> Result<StateRow> {
     })
 }
 
-/// Turns a failure to read a metadata table into an error that explains the remedy.
+/// Turns a failure to read a metadata table into an error that explains the remedy. It
+/// distinguishes a detached database from a missing table.
 pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
     let attached_count = session.value(&sql!(
         "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower({})",
@@ -453,7 +462,8 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
     Ok(())
 }
 
-/// Returns the expression for the column `committed`.
+/// Returns the expression for the column `committed`. It is NULL if the store no longer has that
+/// commit.
 fn committed(connection: &Connection, version: Version) -> Sql {
     connection
         .source
@@ -485,6 +495,7 @@ pub(crate) fn advance(
     let register = |value: String| Texts::register(session, [(from, value)].into());
     let handles = [
         register(change.to.to_string()),
+        // `make_timestamp` takes microseconds.
         register(change.time_ms.saturating_mul(1000).to_string()),
         register(owner.token()),
     ];
@@ -537,6 +548,7 @@ fn update_row(
 ) -> Result<()> {
     let table = target.table(STATE_TABLE);
     let owner = literal(&owner.token());
+    // Clearing `open_since` declares that the row's version is exact.
     let update =
         sql!("UPDATE {table} SET {set}, open_since = NULL WHERE {condition} AND owner = {owner}");
     if target.change(session, &update)? == 1 {
@@ -700,6 +712,7 @@ pub fn write_tables(
                 .iter()
                 .position(|key| *key == index)
                 .map_or(0, |at| at + 1);
+            // `steps` lists the column's earlier and current types, as in `BIGINT -> DOUBLE`.
             let mut types = column.steps();
             if column.has_numeric_times {
                 types.push_str(FROM_NUMBERS);

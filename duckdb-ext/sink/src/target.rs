@@ -1,4 +1,7 @@
 //! Locates a mirror, and builds its qualified names and DDL statements.
+//!
+//! A tiered mirror has two targets: its *hot tier* keeps recent rows in a DuckDB database, and its
+//! lake has all rows. A lake's *catalog* is the set of tables that list its snapshots and files.
 
 use std::time::Duration;
 
@@ -105,6 +108,7 @@ impl Target {
 
         let catalog = &attached.name;
         let kind = &attached.kind;
+        // A lake may also be named as `database`, but `lake` must name a lake.
         match (lake, kind.as_str()) {
             (Some(_), "ducklake") | (None, "duckdb" | "ducklake") => {}
             (Some(_), _) => {
@@ -177,7 +181,7 @@ impl Target {
     }
 
     /// Returns the default batch interval of a lake. Every batch leaves a snapshot and files, and
-    /// object storage bills each of them.
+    /// object storage bills each of them. Returns `None` for a target that is not a lake.
     pub fn batch_interval(&self) -> Option<Duration> {
         let location = self.location.as_ref()?;
         let seconds = if location.has_remote_files { 60 } else { 2 };
@@ -200,6 +204,7 @@ impl Target {
     /// Returns the reserved column names of the tier that later receives this target's rows.
     pub fn downstream_reserved_names(&self) -> Option<Names> {
         let is_hot_tier = self.has_lake && !self.lake;
+        // The `true` selects the names that a lake reserves.
         is_hot_tier.then(|| Names::of_columns(true))
     }
 

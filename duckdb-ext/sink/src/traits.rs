@@ -7,6 +7,14 @@
 //! ```text
 //!   prepare ── begin ── alter, create_table, fill, write ── advance ── end
 //! ```
+//!
+//! The terms of this file:
+//! - An *applier* is the worker that applies the source's commits to a mirror, in *batches*. It is
+//!   *fenced* once another one has taken over the mirror's state row.
+//! - A *fork* is a frozen version of a table for the mirror of another branch, whose table is an
+//!   *overlay* on it.
+//! - A tiered mirror keeps recent rows in its *hot tier*, and all rows in a lake, which an
+//!   *inventory* describes. A *merged* table is a view that reads from both.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,6 +47,7 @@ pub struct Batch<'b> {
 /// Describes the versions of a batch for a commit message, such as `versions 3 to 7`.
 pub fn versions(commits: &[Commit]) -> String {
     match (commits.first(), commits.last()) {
+        // A commit may stand for several versions, of which `first` is the earliest.
         (Some(first), Some(last)) if first.first < last.version => {
             format!("versions {} to {}", first.first, last.version)
         }

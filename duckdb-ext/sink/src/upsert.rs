@@ -1,4 +1,9 @@
 //! Applies a table's net changes: completes patched rows, deletes old rows, and inserts new ones.
+//!
+//! A *net change* is the combined effect of a batch on one key, and a *patch* is an update that has
+//! only some of the row's values. A table's *projection* is its resolved mapping, which may compute
+//! columns and filter rows. A *locator* is an index in memory from keys to rowids, and a
+//! `KeyFilter` is a SQL predicate that tests a set of integers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -49,6 +54,7 @@ pub enum Outcome {
 impl Outcome {
     /// Classifies an unexpected number of `rows` found for `keys` keys.
     fn of_count(table: &MirrorTable, rows: u64, keys: usize) -> Outcome {
+        // Surplus rows are explained if distinct source keys can be equal in the mirror's types.
         if rows > keys as u64 && table.keys_may_clash() {
             Outcome::Clashed
         } else {
@@ -90,6 +96,7 @@ impl Search {
         statement: &Sql,
         keys: &[&[Value]],
     ) -> Option<Result<u64>> {
+        // This predicate has no constants, so the statement's text recurs and its plan is reused.
         if self == Search::Recurring
             && let Some((filter, column)) = key_filter(session, table, keys)
         {
@@ -121,6 +128,7 @@ impl Search {
         };
 
         let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
+        // Try the cheaper form first. Each is `None` for the keys that it cannot express.
         let prefers_filter = if target.lake {
             keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers)
         } else {
@@ -162,6 +170,7 @@ pub(crate) fn apply_with(
             _ => None,
         })
         .collect();
+    // A mapped table does not store the source's columns, so it cannot complete a patch.
     if !patches.is_empty() && table.projection.is_some() {
         return Ok(Outcome::Diverged);
     }
@@ -183,6 +192,7 @@ pub(crate) fn apply_with(
         return Ok(Outcome::of_count(table, deleted, old_keys.len()));
     }
 
+    // The new rows of a mapped table come from a relation that applies the mapping.
     if let Some(rows) = &changes.mapped {
         connection.session.run(&sql!(
             "INSERT INTO {} FROM {rows}",
@@ -274,6 +284,7 @@ pub(crate) fn delete_by(
 
         // No predicate selects exactly these keys, so join a temporary table of them.
         write_keys(session, table, keys)?;
+        // IN lists may match too many rows, but let DuckDB skip row groups before the join.
         let condition = match listed(table, keys, "t.") {
             Some(condition) => sql!(" AND {condition}"),
             None => Sql::default(),
@@ -305,6 +316,8 @@ pub(crate) fn lake_rowids(
         return Ok(Vec::new());
     }
     if Locators::suit(table) {
+        // A key that is known to exist is usually found without reading any key. A row filter may
+        // have left it out of the mirror.
         let existence = if has_row_filter(table) {
             Keys::MayBeAbsent
         } else {
@@ -541,7 +554,8 @@ fn complete(
         .ok_or_else(|| Error::source(format!("a change of table {} has no key", table.source)))?;
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
     let name = target.table(&table.name);
-    // An IN list in a subquery can use the index, whereas the join cannot.
+    // An IN list in a subquery can use the index, whereas the join cannot. The empty prefix leaves
+    // the columns unqualified, because the subquery has no alias.
     let from = match listed(table, &keys, "") {
         Some(condition) => sql!("(FROM {name} WHERE {condition})"),
         None => name,

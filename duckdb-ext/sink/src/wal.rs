@@ -25,6 +25,7 @@ impl Wal {
             session, target, ..
         }: &Connection,
     ) -> Result<Option<Wal>> {
+        // A lake has no log of its own, so the database of its catalog is checkpointed.
         let database = target
             .location
             .as_ref()

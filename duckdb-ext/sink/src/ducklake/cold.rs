@@ -2,6 +2,9 @@
 //!
 //! The file keeps its id, so row ids, deletions and snapshots remain valid. An interrupted move
 //! leaves an unreferenced copy. The `clean` step later deletes the original.
+//!
+//! *Cold storage* is the directory or bucket that the user has named for the old files of a tiered
+//! mirror.
 
 use super::metadata::MetadataWriter;
 use crate::Connection;
@@ -10,6 +13,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_model::sql::{literal, sql};
 
+/// Moves one of the files of `table` into `directory`. Does nothing if the lake no longer has it.
 pub(crate) fn move_file(
     Connection {
         session, target, ..
@@ -19,6 +23,7 @@ pub(crate) fn move_file(
     directory: &str,
 ) -> Result<()> {
     let name = file.path.rsplit('/').next().unwrap_or_default();
+    // The catalog's path may be relative, so ask DuckLake for the full one.
     let old = session.value(&sql!(
         "SELECT data_file FROM ducklake_list_files({}, {}, schema => {}) WHERE ends_with(data_file, {})",
         literal(&target.catalog),
@@ -50,6 +55,7 @@ pub(crate) fn move_file(
     }
     session.run(&sql!("COPY ({content}) TO {copy} (FORMAT blob)"))?;
 
+    // The original will be deleted, so the copy must be complete before the catalog names it.
     let bytes = session.value(&sql!("SELECT size::VARCHAR FROM read_blob({copy})"))?;
     if bytes != Some(file.bytes.to_string()) {
         return Err(Error::input(format!(

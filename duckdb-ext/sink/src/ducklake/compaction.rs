@@ -13,6 +13,10 @@
 //!
 //! The catalog's bounds distinguish base files from deltas only for rowid keys. For other keys, a
 //! file's range is computed from its rows, and much smaller files count as its deltas.
+//!
+//! A *tiered* mirror keeps recent rows in native tables and all rows in a lake. Its old files may
+//! have been moved to cold storage; these are *cold*, and the others *warm*. A table's *layout* is
+//! the partitioning and sort order that its mapping declares.
 
 use std::cmp::Reverse;
 
@@ -64,6 +68,8 @@ fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
     if has_layout(table) {
         return Vec::new();
     }
+    // `TieringKey::Time` means that the time in this column decides which rows stay in native
+    // tables.
     let time = if let Some(TieringKey::Time(index)) = TieringKey::of(rules, table) {
         Some(index)
     } else {
@@ -78,6 +84,7 @@ fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
 
 /// Returns the ORDER BY clause for `order`, with a leading space.
 pub(crate) fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
+    // ORDER BY counts columns from 1.
     let numbers: Vec<usize> = order(rules, table).iter().map(|index| index + 1).collect();
     if numbers.is_empty() {
         Sql::default()
@@ -88,6 +95,7 @@ pub(crate) fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
 
 /// Plans a rewrite of each base file in which the share of deleted rows exceeds `ratio`.
 pub(crate) fn dirty(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
+    // The range of one base file's keys also covers the new versions of its rows in the deltas.
     let (bases, _) = bases_and_deltas(files);
     bases
         .into_iter()
@@ -137,6 +145,7 @@ pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
     // Deltas come first, because compacting a key range may empty them.
     let (cold, warm): (Vec<&DataFile>, _) = deltas.into_iter().partition(|file| file.is_cold());
     for mut deltas in [cold, warm] {
+        // A mostly deleted delta is always rewritten. The others wait until they form a run.
         let mut chosen: Vec<&DataFile> = deltas
             .extract_if(.., |file| file.deleted > file.live())
             .collect();
@@ -189,6 +198,8 @@ fn keys_of(files: &[&DataFile]) -> Option<(i64, i64)> {
 /// Returns the base files in key order, and the deltas. A base file has more rows than all other
 /// files have in its key range, assuming uniformly distributed keys.
 fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
+    // Estimates how many live rows of `other` have keys in the range. A file without key statistics
+    // adds none.
     let rows_within = |other: &DataFile, (first, last): (i64, i64)| {
         let Some((min, max)) = other.keys else {
             return 0.0;
@@ -243,6 +254,7 @@ impl Compaction {
         )
     }
 
+    /// Returns the number of files that the report of this compaction counts.
     pub(crate) fn files(&self) -> u64 {
         match self {
             Compaction::Keys(_, files) => *files as u64,
@@ -273,6 +285,8 @@ impl Compaction {
                 if deltas.is_empty() {
                     return in_base;
                 }
+                // Without a sort column, the base file has no range by which delta rows could be
+                // chosen.
                 let Some(&first) = order(rules, table).first() else {
                     return in_base;
                 };
@@ -356,8 +370,10 @@ fn reinsert(
     let name = lake.connection.target.table(table);
     let message = format!("{table}{COMPACTED}{version}");
     lake.transaction(&message, Some(version), |connection| {
+        // No metadata table is written, so the commit need not look for new files of those.
         connection.with_continuity(|continuity| continuity.files().writes_only(table));
         let session = &connection.session;
+        // The statements may take minutes without being reported as stuck.
         let _bulk = session.activity().bulk_work();
         session.run(&sql!("CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"))?;
         let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;

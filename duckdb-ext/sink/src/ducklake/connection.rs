@@ -7,6 +7,10 @@
 //! repeats the whole transaction. Only an initial load, which deletes no rows, keeps them.
 //!
 //! A commit without retries is also fenced, because a takeover takes its snapshot id.
+//!
+//! A *takeover* is another process's attach of the same mirror, and a transaction is *fenced* if it
+//! cannot commit after one. A snapshot's *label* is its commit message and the JSON in its
+//! `extra_info`, which names the mirror and its version.
 
 use maniac_base::Version;
 
@@ -53,8 +57,11 @@ impl LakeConnection {
         self.placed_until = 0;
     }
 
+    /// Checks the lake's settings, waits until a commit has a chance to succeed, and begins a
+    /// transaction.
     pub(crate) fn begin(&mut self) -> Result<()> {
         settings::check(&self.connection)?;
+        // This does nothing unless the deletion after the last commit has failed or is still due.
         self.delete_column_stats()?;
         self.is_insert_only = false;
         self.contention.begin_attempt(&self.connection)?;
@@ -85,6 +92,7 @@ impl LakeConnection {
             .as_ref()
             .is_err_and(|error| error.database_cause() == Some(&DatabaseCause::SnapshotTaken));
         if has_lost {
+            // This fails with `Starved` once the transaction has lost too often.
             self.contention.record_loss(&self.connection)?;
         } else {
             self.contention.record_end(&self.connection);
@@ -139,6 +147,8 @@ impl LakeConnection {
         let time = version.and_then(|version| source.time_of(version));
         let time = time.map_or(String::new(), |time| format!(", \"time_ms\": {time}"));
         let version = version.map_or(String::new(), |version| format!(", \"version\": {version}"));
+        // The mark identifies this transaction, so that a later check can prove that the lake still
+        // has it.
         let mark = self
             .connection
             .with_continuity(|continuity| continuity.mark_transaction())
@@ -158,6 +168,7 @@ impl LakeConnection {
     }
 
     /// Deletes the table-wide column statistics in the mirror's schema, also of dropped tables.
+    /// DuckLake applies them to all snapshots, for which they may be too narrow.
     fn delete_column_stats(&mut self) -> Result<()> {
         if !self.may_have_stats {
             return Ok(());
@@ -166,6 +177,7 @@ impl LakeConnection {
         let catalog = self.connection.target.metadata();
         let stats = sql!("{catalog}.ducklake_table_column_stats");
         let hash = session.value(&sql!("SELECT sum(hash(table_id))::VARCHAR FROM {stats}"))?;
+        // If the same tables have statistics as at the last check, none of them is the mirror's.
         if hash != self.foreign_stats {
             let query = sql!(
                 "SELECT table_id::VARCHAR FROM {catalog}.ducklake_table SEMI JOIN {stats} USING (table_id) \
@@ -194,6 +206,8 @@ impl LakeConnection {
         let catalog = target.metadata();
         let schema_id = target.schema_id();
         let newest = current_snapshot(session, target)?;
+        // Find the live tables that this mirror's snapshots have created outside its schema. One
+        // whose name is taken in that schema cannot be moved there.
         let query = sql!(
             "SELECT table_id::VARCHAR FROM {catalog}.ducklake_table AS t \
              JOIN {catalog}.ducklake_snapshot_changes AS made ON made.snapshot_id = t.begin_snapshot \

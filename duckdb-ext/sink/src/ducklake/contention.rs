@@ -7,6 +7,9 @@
 //! A long transaction would always lose to another mirror's batches. It therefore *reserves* the
 //! next snapshot id, with an empty snapshot whose label has a duration. Other mirrors begin no
 //! transaction while that snapshot is the newest, up to that duration.
+//!
+//! A snapshot's *label* is the JSON in its `extra_info`. A transaction is *starved* if it keeps
+//! losing, and is then given up for the time being.
 
 use std::hash::{BuildHasher, RandomState};
 use std::thread;
@@ -87,6 +90,7 @@ impl Contention {
         let losing_since = *self.losing_since.get_or_insert(began);
         self.losses += 1;
         self.attempt_time = began.elapsed();
+        // This lets the mirror's status show the contention.
         connection.session.activity().set_losing_commits(true);
 
         if self.losses < MIN_LOSSES || losing_since.elapsed() < MIN_STARVED_TIME {
@@ -105,6 +109,7 @@ impl Contention {
 
 /// Returns between a quarter and all of `pause`, so that two writers do not stay in step.
 fn random_share(pause: Duration) -> Duration {
+    // A new `RandomState` has random keys, so its hash serves as a random number.
     let percent = 25 + RandomState::new().hash_one(()) % 76;
     pause * percent as u32 / 100
 }
@@ -149,7 +154,9 @@ impl NewestSnapshot {
         let author: Option<String> = row.optional()?;
         let label: Option<String> = row.optional()?;
 
+        // A label that lacks the members of a reservation belongs to an ordinary snapshot.
         let reservation = label.and_then(|label| serde_json::from_str::<Reservation>(&label).ok());
+        // A mirror does not wait for its own reservation, which it recognizes by the schema.
         let reserved_ms = match reservation {
             Some(reservation) if reservation.schema != target.schema => reservation.reserved_ms,
             _ => 0,

@@ -6,6 +6,9 @@
 //! ```
 //!
 //! A run reads only the snapshots that have crossed one of these ages since the previous run.
+//!
+//! All snapshots expire after the retention period. Before that they are *thinned*: only one of
+//! each minute or hour stays. Snapshots of other clients never expire here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -65,6 +68,8 @@ impl Expiry {
         older_than: Option<Duration>,
         in_use: impl Fn(i64) -> bool,
     ) -> Result<(Vec<i64>, Expiry)> {
+        // Read from the lake's first snapshot on. Of those beyond the retention, all of the
+        // mirror's expire.
         let outdated = read(connection, 0, older_than.unwrap_or(retention))?;
         let mut expired: BTreeSet<i64> = outdated
             .iter()
@@ -74,6 +79,8 @@ impl Expiry {
 
         for (Thinning { age, period_ms }, cursor) in THINNINGS.iter().zip(&mut self.cursors) {
             let age = thin_after.max(*age);
+            // Snapshots beyond the retention are already listed, so thinning at such an age would
+            // add none.
             if older_than.is_some() || age >= retention {
                 break;
             }
@@ -130,6 +137,7 @@ fn read(
     let last: Option<i64> = session.parsed_value(&sql!(
         "SELECT max(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE {is_old}"
     ))?;
+    // The maximum is NULL if no snapshot is old enough.
     let Some(last) = last else {
         return Ok(Vec::new());
     };

@@ -1,4 +1,8 @@
 //! Lists a mirror's data files from the lake's catalog (DuckLake specification, "Tables").
+//!
+//! The lake tier of a tiered mirror uses the list to plan compactions and moves. A catalog row is
+//! current while its `end_snapshot` is NULL. A *delete file* lists the deleted rows of one data
+//! file.
 
 use std::collections::HashMap;
 
@@ -50,6 +54,7 @@ impl CatalogFiles {
             )
         });
         let columns = columns.chain([Sql::new("(NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR)")]);
+        // Joins the statistics of one column of each file: `k` is the key, and `a` the time column.
         let stats = |name: &'static str| {
             sql!(
                 "LEFT JOIN stats AS {name} ON {name}.data_file_id = f.data_file_id AND {name}.name = lower({name}_column)"
@@ -90,6 +95,7 @@ impl CatalogFiles {
         let mut next_id = 0;
         for mut row in rows.into_iter().map(Row::from) {
             let table: String = row.optional()?.unwrap_or_default();
+            // The sum is NULL if the table has no file from `from_id` on.
             if let Some(bytes) = row.optional()? {
                 written.insert(table, bytes);
             }
@@ -119,6 +125,7 @@ fn read_data_file(row: &mut Row, has_time_column: bool) -> Result<DataFile> {
     let null_times: u64 = row.optional()?.unwrap_or(0);
     let partition = row.optional()?.unwrap_or_default();
 
+    // Without a time column, a row's age is that of its file.
     let times = if has_time_column {
         min_time.zip(max_time)
     } else {
@@ -157,8 +164,10 @@ pub(crate) fn numbers(session: &Session, query: &Sql) -> Result<Vec<i64>> {
     Ok(numbers)
 }
 
-/// Returns the Unix time in milliseconds from the UUIDv7 in a file's name (RFC 9562, 5.7).
+/// Returns the Unix time in milliseconds from the UUIDv7 in a file's name (RFC 9562, 5.7). Returns
+/// `None` if DuckLake has not named the file that way.
 fn written_ms(path: &str) -> Option<i64> {
+    // The first two groups of the UUID are the time, and the third begins with its version.
     let mut parts = path.rsplit_once("ducklake-")?.1.split('-');
     let high = parts.next()?;
     let low = parts.next()?;

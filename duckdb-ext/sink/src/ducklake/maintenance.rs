@@ -2,6 +2,11 @@
 //! the steps.
 //!
 //! A step reads the files of all tables in one query, and then visits only the tables that need it.
+//!
+//! The *applier* is the worker that writes the mirror's batches. A *tiered* mirror keeps recent
+//! rows in native tables and all rows in a lake, and a `TierLink` connects the two. Only its tables
+//! get *targeted* compactions, which choose rows by their keys. A transaction is *starved* if other
+//! writers keep committing first.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -86,7 +91,8 @@ impl MaintenanceState {
     }
 }
 
-/// Implements [`crate::Maintain::maintain`].
+/// Implements [`crate::Maintain::maintain`]. `views` names the auxiliary tables to compact, and
+/// `version` is the applied version, with which new snapshots are labelled.
 pub(crate) fn run(
     lake: &mut LakeConnection,
     MaintenanceState {
@@ -104,6 +110,7 @@ pub(crate) fn run(
         *deleting_batches = 0;
     }
     settings::check(&lake.connection)?;
+    // If another process has taken over the mirror, its files and snapshots must be left alone.
     state::check_owner(&lake.connection)?;
     let auxiliary_tables = OWN_TABLES
         .iter()
@@ -184,6 +191,7 @@ impl MaintenanceRun<'_> {
         outcome
     }
 
+    /// Runs one step, and adds the names of the mirror and of the step to its error.
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {
         let outcome = match step {
             MaintenanceStep::Rewrite => self.compact(step),
@@ -237,6 +245,7 @@ impl MaintenanceRun<'_> {
 
             match files.get(&name.to_ascii_lowercase()) {
                 Some(files) => run.compact_untargeted(step, name, files),
+                // A table without data files has nothing to compact.
                 None => Ok(()),
             }
         })
@@ -275,6 +284,7 @@ impl MaintenanceRun<'_> {
         if self.request.dry_run {
             return Ok(planned);
         }
+        // Without a call, DuckLake's functions cannot select just these files.
         let Some(LakeCall { function, argument }) = call else {
             for paths in groups {
                 compaction::reinsert_files(self.lake, table, paths, self.version)?;
@@ -293,7 +303,9 @@ impl MaintenanceRun<'_> {
         let counts = self
             .lake
             .transaction(&message, Some(self.version), |connection| {
+                // The commit need not look for new files of any other metadata table.
                 connection.with_continuity(|continuity| continuity.files().writes_only(table));
+                // The statement may take minutes without being reported as stuck.
                 let _bulk = connection.session.activity().bulk_work();
                 numbers(&connection.session, &statement)
             })?;
@@ -312,11 +324,13 @@ impl MaintenanceRun<'_> {
 
     /// Moves the files whose rows are all old enough to cold storage, if the mirror has any.
     fn move_old(&mut self) -> Result<()> {
+        // Only a tiered mirror has cold storage.
         let Some(link) = self.link else { return Ok(()) };
         let Some((directory, age)) = &link.rules.cold else {
             return Ok(());
         };
         let cutoff_ms = now_ms() - age.as_millis() as i64;
+        // A file is old if its newest row is, or if none of its rows has a time.
         let is_old = |file: &DataFile| {
             file.has_only_null_times || file.times.is_some_and(|(_, newest)| newest <= cutoff_ms)
         };
@@ -341,19 +355,23 @@ impl MaintenanceRun<'_> {
         Ok(())
     }
 
+    /// Returns the current data files with their key and time bounds, by table name.
     fn catalog_files(&self, link: &TierLink) -> Result<HashMap<String, Vec<DataFile>>> {
         let Connection {
             session, target, ..
         } = &self.lake.connection;
+        // The last argument limits only the count of written bytes, which is not used here.
         let catalog = CatalogFiles::read(session, target, self.tables, &link.rules.age_column, 0)?;
         Ok(catalog.files)
     }
 
+    /// Expires the mirror's old snapshots, apart from those that the views of a tiered mirror read.
     fn expire(&mut self) -> Result<()> {
         let in_use = self
             .link
             .map(TierLink::snapshots_in_use)
             .unwrap_or_default();
+        // The lake's own option can only lengthen the mirror's retention.
         let retention_of_lake = settings::interval(&self.lake.connection, "expire_older_than")?;
         let settings = MaintenanceSettings {
             keep: self.settings.keep.max(retention_of_lake),
@@ -389,6 +407,7 @@ impl MaintenanceRun<'_> {
         Ok(())
     }
 
+    /// Deletes the files that have been scheduled for deletion for longer than the grace period.
     fn clean(&mut self) -> Result<()> {
         let age = match self.request.older_than {
             Some(age) => age,
@@ -407,6 +426,7 @@ impl MaintenanceRun<'_> {
             .hold()?;
         }
         if target.is_in_sqlite() {
+            // DuckLake compares these times as text, so they must all have the same form.
             MetadataWriter::open(session, &target.metadata())?.normalize_deletion_times()?;
         }
 
@@ -481,7 +501,8 @@ fn load_schema_versions(
 }
 
 /// Plans a step for a tiered table, or returns `None` to leave it to DuckLake. DuckLake cannot
-/// compact cold files, because their paths do not contain their partitions.
+/// compact cold files, because their paths do not contain their partitions. A table with a *layout*
+/// has its own partitions or sort order.
 fn plan_compactions(
     step: MaintenanceStep,
     rules: &TierRules,

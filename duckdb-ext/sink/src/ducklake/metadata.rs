@@ -1,5 +1,8 @@
 //! Owns all direct writes to DuckLake's metadata tables. Each method says why DuckLake's SQL cannot
 //! do its work. The tables are those of the DuckLake specification, version 1.0.
+//!
+//! The metadata tables form the lake's *catalog*. A mirror can also publish its tables as Iceberg
+//! metadata, whose files DuckLake's cleanup deletes too.
 
 use maniac_base::Kind;
 use maniac_duckdb_host::Session;
@@ -132,9 +135,12 @@ impl<'w> MetadataWriter<'w> {
              WHERE data_file_id = {id} AND path = {}",
             literal(stored_path)
         ))?;
+        // The file no longer has the expected path, so its original must not be scheduled.
         if updated == 0 {
             return Ok(());
         }
+        // The values are the id, the path, whether that is relative, and the start of the grace
+        // period.
         self.run(&sql!(
             "INSERT INTO {catalog}.{SCHEDULE} VALUES ({}, {original}, false, now())",
             id + MOVED_ID_OFFSET
@@ -157,6 +163,7 @@ impl<'w> MetadataWriter<'w> {
     ///
     /// DuckLake's cleanup is the only way to delete a file through DuckDB.
     pub(crate) fn schedule_deletion(&self, files: &Sql) -> Result<()> {
+        // The id is random, within the range that is set aside for Iceberg's files.
         let id = sql!("{FIRST_ICEBERG_ID} + (hash(uuid()) % {FIRST_ICEBERG_ID})::BIGINT");
         self.run(&sql!(
             "INSERT INTO {}.{SCHEDULE} SELECT {id}, path, true, now() FROM ({files})",
@@ -188,6 +195,7 @@ impl<'w> MetadataWriter<'w> {
     /// DuckLake 1.5.5 compares them with that form as text, and would delete the files of running
     /// queries (findings/ducklake-sqlite-cleanup-ignores-time.sh).
     pub(crate) fn normalize_deletion_times(&self) -> Result<()> {
+        // DuckLake writes local times with a space, whereas ISO 8601 has a `T` after the date.
         let is_local = Sql::new("schedule_start NOT LIKE '%T%'");
         let time = "strftime(make_timestamp(epoch_us(schedule_start::TIMESTAMPTZ)), '%Y-%m-%dT%H:%M:%S.%f+00')";
         self.reschedule_deletions(&is_local, &Sql::new(time))

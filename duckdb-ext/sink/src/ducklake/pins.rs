@@ -3,6 +3,9 @@
 //! DuckLake deletes a file some time after it was scheduled for deletion. A pinned file is *held*:
 //! its time in that schedule is set to the far future. The pins of all mirrors are in one table in
 //! the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
+//!
+//! A *pin* is a row of that table, which says that a mirror's Iceberg metadata refers to a file. An
+//! *own* file (`is_own = 1`) is one that Maniac wrote for Iceberg, and that DuckLake does not know.
 
 use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
@@ -91,6 +94,7 @@ impl Pins<'_> {
     /// Fails if the catalog has an unknown format, or cannot be read or written.
     pub fn hold(&self) -> Result<()> {
         let pins = self.table();
+        // No mirror is left to release the pins of a dropped schema, so they are released here.
         let orphaned_pin = self.session.value(&sql!(
             "SELECT path FROM {pins} WHERE {} LIMIT 1",
             self.is_dropped()
@@ -103,6 +107,7 @@ impl Pins<'_> {
             "(path IN (SELECT path FROM {pins} WHERE is_own = 1) \
              OR parse_filename(path) IN (SELECT path FROM {pins} WHERE is_own = 0))"
         );
+        // Only the entries that are pinned but not held, or held but not pinned, need a new time.
         let is_wrong = sql!("{is_pinned} <> (schedule_start::TIMESTAMPTZ = {NEVER})");
         let time = sql!("CASE WHEN {is_pinned} THEN {NEVER} ELSE now() END");
         MetadataWriter::open(self.session, self.catalog)?.reschedule_deletions(&is_wrong, &time)

@@ -26,6 +26,7 @@ pub(crate) fn acquire(
         return Ok(None);
     }
     let catalog = target.file(session)?.unwrap_or_default();
+    // A catalog whose path names no file, such as one in memory, has no place for a lock.
     let Ok(mut path) = std::fs::canonicalize(catalog.trim_start_matches("sqlite:")) else {
         return Ok(None);
     };
@@ -38,6 +39,7 @@ pub(crate) fn acquire(
 
     let file = try_lock_whole_file(&path)
         .map_err(|error| Error::input(format!("{}: {error}", path.display())))?;
+    // `None` means that another process holds the lock.
     let Some(file) = file.map(Arc::new) else {
         let message = format!(
             "another process applies changes to {}, and a catalog in SQLite supports only one: attach this mirror \

@@ -3,6 +3,9 @@
 //!
 //! `table_changes` follows a table's id. If a reload dropped the table and created another, the
 //! feed would show every row as inserted, and none as deleted.
+//!
+//! That function is the lake's *change feed*. A *layout* is a table's partitioning and sort order.
+//! To *promote* a column is to widen its type in place.
 
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident, literal, sql};
@@ -52,6 +55,7 @@ pub fn is_reusable(connection: &Connection, table: &str) -> Result<bool> {
     if !connection.target.lake || !connection.has_table(table) {
         return Ok(false);
     }
+    // Only a connection to a lake has a `Continuity`, which knows the lake's files.
     let Some(continuity) = &connection.continuity else {
         return Ok(false);
     };
@@ -96,7 +100,9 @@ pub fn clear_table(
 ) -> Result<()> {
     let session = &connection.session;
     let name = connection.target.table(table);
+    // The deletion may take minutes without being reported as stuck.
     let _bulk = session.activity().bulk_work();
+    // The index from keys to rowids describes the rows that are about to be deleted.
     connection.locators.forget(table);
     connection
         .target
@@ -125,10 +131,12 @@ pub fn replace_rows(connection: &Connection, table: &str, query: &Sql) -> Result
         session.run(&sql!("CREATE OR REPLACE TABLE {name} AS {query}"))?;
         return Ok(());
     }
+    // The rows are staged first, because the query may read the table that is emptied next.
     session.run(&sql!(
         "CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS {query}"
     ))?;
     let columns = ColumnDefinition::describe(connection, &Sql::new(STAGING_TABLE))?;
+    // The empty layout leaves the table's partitions as they are.
     clear_table(connection, table, &columns, &[])?;
     session.run(&sql!("INSERT INTO {name} FROM {STAGING_TABLE}"))?;
     session.run(&sql!("DROP TABLE {STAGING_TABLE}"))?;

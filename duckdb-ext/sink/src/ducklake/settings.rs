@@ -1,4 +1,7 @@
 //! Sets and checks the settings of DuckDB and DuckLake on which a mirror's writes depend.
+//!
+//! *Inlined* rows are stored in the lake's catalog instead of a Parquet file. The option `version`
+//! is the format of that catalog.
 
 use std::time::Duration;
 
@@ -46,6 +49,8 @@ pub(crate) fn check(connection: &Connection) -> Result<()> {
     sqlite_catalog::require_single_threaded_scans(session, target)?;
 
     let schema = literal(&target.schema);
+    // Read the catalog's format, the size of row groups, and all options of the mirror's schema and
+    // tables. The third column is the table's name, or NULL for a wider scope.
     let options = session.query(&sql!(
         "SELECT option_name, value, if(scope = 'TABLE', scope_entry[length({schema}) + 2:], NULL) FROM {}() \
          WHERE option_name IN ('version', '{ROW_GROUP_BYTES}') OR if(scope = 'TABLE', \
@@ -102,9 +107,11 @@ fn check_default_order(session: &Session) -> Result<()> {
     Ok(())
 }
 
-/// Sets the options of the mirror's schema, which must exist.
+/// Sets the options of the mirror's schema, which must exist. `is_tier` is true for the lake of a
+/// tiered mirror, which also gets defaults for the compression and the size of its files.
 pub(crate) fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
     for fixed in &OVERRIDES {
+        // Without a table, the option applies to the whole schema.
         fixed.apply(connection, None)?;
     }
     if !is_tier {

@@ -1,4 +1,14 @@
 //! Writes batches into a lake.
+//!
+//! The terms of this file:
+//! - A *tiered* mirror keeps recent rows in native tables, and its *lake tier* has all rows.
+//! - A *fork* is a frozen version of a table, which the mirror of another branch reads. An
+//!   *overlay* is that mirror's table: a view of the fork and of a *delta* with its own changes.
+//! - A *retired* table is due to be dropped at the commit. If the transaction creates it again, it
+//!   is emptied and reused instead, so that DuckLake's change feed continues.
+//! - A *layout* is the partitioning and sort order that a table's mapping declares.
+//! - A *placeholder* is a text such as `{DATA_PATH}`, which DuckLake expands in its own SQL.
+//! - A large transaction's changes to one table are written in several *pieces*.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -107,6 +117,8 @@ impl DuckLakeSink {
             let Connection {
                 session, target, ..
             } = &self.lake.connection;
+            // The empty list means that no column gets a compression method, which only native
+            // tables have.
             session.run(&target.create_table(table, &[]))?;
             for clause in layout {
                 session.run(&sql!("ALTER TABLE {} {clause}", target.table(&table.name)))?;
@@ -156,6 +168,7 @@ impl DuckLakeSink {
     /// Drops a retired table that has this name in any case of its letters.
     fn release_name(&mut self, name: &str) -> Result<()> {
         if self.is_retired(name) {
+            // The `true` says that its rows are valid, so its forks are preserved.
             self.drop_table(name, true)?;
         }
         Ok(())
@@ -173,6 +186,8 @@ impl DuckLakeSink {
         }
         self.has_deleted |= changes.deleted() > 0;
         let connection = &self.lake.connection;
+        // This saves the old rows for the table's forks. It returns an outcome only for an overlay,
+        // whose changes it has written too.
         if let Some(outcome) = self.shared.write(connection, table, changes)? {
             return Ok(outcome);
         }
@@ -183,7 +198,8 @@ impl DuckLakeSink {
             return upsert(changes);
         }
 
-        // Write appended keys and updated rows separately, to get a base file and a delta file.
+        // Write appended keys and updated rows separately. The appended ones then form a file with
+        // a key range of its own, which a compaction can distinguish from scattered updates.
         let last_existing_rowid = changes
             .changes
             .iter()
@@ -193,6 +209,7 @@ impl DuckLakeSink {
         let existing = Ranges::up_to(last_existing_rowid);
         let appended = existing.complement();
         for ranges in [&existing, &appended] {
+            // `None` means that no change has a rowid in these ranges.
             let Some(part) = ranges.part_of(table, changes) else {
                 continue;
             };
@@ -203,6 +220,8 @@ impl DuckLakeSink {
         Ok(Outcome::Applied)
     }
 
+    /// Drops the forks that no mirror reads any more, in a transaction that is labelled with
+    /// `version`.
     fn remove_idle_forks(&mut self, version: Version) -> Result<()> {
         let idle = self.shared.forks.idle(&self.lake.connection);
         if idle.is_empty() {
@@ -244,7 +263,9 @@ impl SchemaWriter for DuckLakeSink {
 
     fn alter(&mut self, step: &Step) -> Result<()> {
         match step {
+            // A drop is postponed, because the transaction may create the table again.
             Step::Drop { table } => return self.retire_table(table, true),
+            // A retired table may still occupy the new name.
             Step::RenameTable { to, .. } => self.release_name(to)?,
             _ => {}
         }
@@ -261,10 +282,13 @@ impl SchemaWriter for DuckLakeSink {
 
     fn retire_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
         let connection = &self.lake.connection;
+        // Deletions that earlier pieces have postponed are void once the table's rows are replaced.
         self.postponed_deletions.clear();
+        // An overlay is a view, and a table with missing files or inlined rows cannot be emptied.
         if self.shared.is_overlay(table) || !is_reusable(connection, table)? {
             return self.drop_table(table, is_valid);
         }
+        // The forks must stop reading the table, whose rows are about to be replaced.
         self.shared.forks.detach(connection, table, is_valid)?;
         self.retired.push(table.to_string());
         Ok(())
@@ -306,10 +330,13 @@ impl SchemaWriter for DuckLakeSink {
 
 impl RowWriter for DuckLakeSink {
     fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
+        // A lake tier sorts the rows so that its files cover separate ranges. A layout has its own
+        // order.
         let order = match &self.maintenance.link {
             Some(link) if !has_layout(table) => order_by(&link.rules, table),
             _ => Sql::default(),
         };
+        // The load may take minutes without being reported as stuck.
         let _bulk = self.session().activity().bulk_work();
         self.session().run(&sql!("{statement}{order}"))
     }
@@ -321,6 +348,8 @@ impl RowWriter for DuckLakeSink {
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         self.write_with(table, changes, &mut |connection, keys| {
+            // A single integer key is found through the files' statistics. Other keys are first
+            // translated to rowids by an index in memory.
             if !Locators::suit(table) {
                 return upsert::delete_by(connection, table, Search::Statistics, keys);
             }
@@ -338,6 +367,7 @@ impl RowWriter for DuckLakeSink {
     }
 
     fn write_piece(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        // A column named `rowid` hides the rowids by which deletions are postponed.
         if Locators::is_rowid_shadowed(table) {
             return self.write(table, changes);
         }
@@ -364,6 +394,8 @@ impl RowWriter for DuckLakeSink {
         let deleted = locators
             .lake
             .delete_rowids(session, target, &table.name, rowids)?;
+        // Any other count means that the table did not have the expected rows, so it must be
+        // reloaded.
         if deleted == expected {
             Ok(Outcome::Applied)
         } else {
@@ -414,6 +446,8 @@ impl Transactional for DuckLakeSink {
     }
 
     fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()> {
+        // Without a schema change, the state table is the only metadata table that a batch writes,
+        // so the commit need not look for new files of the others.
         if !altered {
             self.lake
                 .connection
@@ -453,6 +487,7 @@ impl Sink for DuckLakeSink {
         } = &self.lake.connection;
         settings::check(connection)?;
         let schema_id = session.value(&sql!("SELECT {}::VARCHAR", target.schema_id()))?;
+        // Before the first load, the schema does not exist. `create_schema` then sets its options.
         if schema_id.is_some() {
             settings::configure_schema(connection, self.is_tiered())?;
         }
@@ -491,10 +526,13 @@ impl Sink for DuckLakeSink {
                 return Ok(Drift::default());
             }
             Some(_) => {}
+            // The first check also repairs the tables that DuckLake may have put into another
+            // schema before this attach.
             None => self.lake.repair_misplaced_tables()?,
         }
         self.last_check = Some(Instant::now());
         self.remove_idle_forks(version)?;
+        // The `true` also reports the overlays whose views can no longer be read.
         self.shared.lost(&self.lake.connection, tables, true)
     }
 

@@ -1,4 +1,7 @@
 //! Finds a lake's snapshots. A mirror labels each of its own with its source and its version.
+//!
+//! The label is JSON in the snapshot's `extra_info`. The *state row* is the one row of the mirror's
+//! state table, and has the applied version and the identity of the process that owns the mirror.
 
 use maniac_base::Version;
 
@@ -40,6 +43,7 @@ pub fn snapshot_at_version(
     };
 
     state::check_owner(connection)?;
+    // Another version in both snapshots means that another process has written the mirror.
     for snapshot in [newest_own, Some(current)].into_iter().flatten() {
         let query = sql!(
             "SELECT version::VARCHAR FROM {} AT (VERSION => {snapshot})",

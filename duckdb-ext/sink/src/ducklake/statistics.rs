@@ -1,5 +1,8 @@
 //! Keeps the statistics in a lake's catalog true and small, so that an old lake plans its queries
 //! as well and as fast as a new one (docs/design/lakes.md#statistics).
+//!
+//! A *superseded* file is one that only earlier snapshots have. A catalog row is current while its
+//! `end_snapshot` is NULL.
 
 use maniac_base::Version;
 use maniac_duckdb_host::Row;
@@ -68,6 +71,7 @@ pub(crate) fn correct_row_counts(lake: &mut LakeConnection, version: Version) ->
     // the cached ones back. Rewriting the state row adds a file.
     let state = connection.target.table(STATE_TABLE);
     lake.transaction("row counts corrected", Some(version), |connection| {
+        // The commit need not look for new files of any other metadata table.
         connection.with_continuity(|continuity| continuity.files().writes_only(STATE_TABLE));
         connection
             .session

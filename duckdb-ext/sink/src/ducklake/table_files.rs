@@ -3,6 +3,10 @@
 //!
 //! A file is copied only if its deletions are costly, or together with at least as many bytes of
 //! other files. The bytes written therefore follow the changes, and not the size of the table.
+//!
+//! A *rewrite* copies files without their deleted rows, and a *merge* combines small files.
+//! `small_runs` finds groups of many small files of similar sizes, each of which fits into one
+//! file.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -143,6 +147,7 @@ impl TableFiles {
             jobs.extend(CompactionJob::new(Some(rewrite_from(threshold)), &groups));
         } else {
             jobs.extend(CompactionJob::new(Some(rewrite_from(share)), &due_groups));
+            // Without a call, the rows of exactly these files are deleted and inserted again.
             jobs.extend(CompactionJob::new(None, &early_groups));
         }
         jobs
@@ -158,6 +163,8 @@ impl TableFiles {
         for mut files in partitions.into_values() {
             let runs = small_runs(files.iter().copied());
             files.retain(|file| file.bytes < NEGLIGIBLE_BYTES);
+            // Tiny files are cheap to copy, so they are merged even if their sizes are too uneven
+            // for a run.
             if runs.is_empty() && files.len() >= MANY_FILES {
                 groups.push(files);
             } else {

@@ -2,6 +2,9 @@
 //!
 //! They inlined rows. They also did not update the state row in every batch: while the row is
 //! *open*, the applied version is the maximum over the row and the labels of all later snapshots.
+//!
+//! *Inlined* rows are stored in the lake's catalog instead of a Parquet file. The *state row*
+//! records a mirror's applied version, and a snapshot's *label* is the JSON in its `extra_info`.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +34,9 @@ pub fn applied_version(
         return Ok(Some(state.version));
     };
     let info = "TRY_CAST(commit_extra_info AS JSON)";
+    // The first column says whether every later id is accounted for, either by a snapshot or as one
+    // that a mirror has skipped after a failure. The second is the newest version in this mirror's
+    // labels.
     let rows = session.query(&sql!(
         "SELECT (count(*) + ifnull(sum(TRY_CAST(({info}->>'skipped') AS BIGINT)) FILTER (({info}->>'store') IS NOT NULL), 0) \
          = coalesce(max(snapshot_id) - {since}, 0))::VARCHAR, \

@@ -1,4 +1,7 @@
 //! The identity of a fork, and the names of its tables.
+//!
+//! The *base* mirror owns the forked table, and the *reader* is the mirror of the other branch. A
+//! *delta* is a table whose rows override those with the same keys in another table.
 
 /// A frozen version of a mirror table, which the mirror of another branch reads.
 #[derive(Clone, Debug, PartialEq)]

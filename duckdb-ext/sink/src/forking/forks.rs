@@ -7,6 +7,11 @@
 //!
 //! A row is saved before it first changes. The view is materialized before the table is dropped or
 //! altered. Each mirror writes only to its own schema, so the two never conflict.
+//!
+//! Each such version is a *fork*. The reading mirror's table is an *overlay*: a view of the fork
+//! and of that branch's own changes. The saved rows are in a *delta*, whose first column, `GONE`,
+//! is true for a *tombstone*: a key that the fork must not show. To *materialize* a fork is to
+//! replace its view with a table.
 
 use std::sync::{Arc, Weak};
 
@@ -47,6 +52,7 @@ impl Forks {
         }: &Connection,
     ) -> Result<()> {
         self.list.clear();
+        // The list is created with the first fork.
         if target.columns(session, FORKS_TABLE).is_none() {
             return Ok(());
         }
@@ -58,6 +64,7 @@ impl Forks {
             let fork = Fork {
                 schema: target.schema.clone(),
                 number: row.get()?,
+                // Only the reader needs the row count, which it stores itself.
                 rows: 0,
             };
             self.list.push(ForkEntry {
@@ -99,7 +106,9 @@ impl Forks {
             Some(first) => {
                 let max =
                     session.parsed_value(&sql!("SELECT max({first})::VARCHAR FROM {name}"))?;
+                // The maximum is NULL for an empty table.
                 let bound = max.unwrap_or(i64::MIN);
+                // SQLite allows NULL in every key except a rowid.
                 let or_null = if table.key_is_rowid {
                     Sql::default()
                 } else {
@@ -183,6 +192,7 @@ impl Forks {
                 .guards
                 .iter()
                 .any(|(number, _)| *number == entry.fork.number);
+            // A reader uses a fork for as long as it has the table of its own changes to it.
             !is_guarded
                 && columns(session, &target.catalog, &entry.reader, &entry.fork.own()).is_none()
         };
@@ -230,6 +240,8 @@ impl Forks {
         let mut remaining = Vec::new();
         for mut entry in std::mem::take(&mut self.list) {
             if entry.table.as_deref() == Some(table) {
+                // A fork that cannot be preserved is removed, and its reader then reloads the
+                // table.
                 if !is_valid || !entry.materialize(connection)? {
                     entry.remove(connection)?;
                     continue;
@@ -244,6 +256,7 @@ impl Forks {
 }
 
 impl ForkEntry {
+    /// Saves the old rows that `changes` will replace, and hides the keys that they will add.
     fn preserve_rows(
         &self,
         connection @ Connection {
@@ -253,6 +266,7 @@ impl ForkEntry {
         is_overlay: bool,
         changes: &NetTable,
     ) -> Result<()> {
+        // Keys above the bound are outside the fork's view, and need no entry.
         let keys_in_fork = |is_selected: &dyn Fn(&Net) -> bool| {
             let mut keys = changes.keys(is_selected);
             keys.retain(|key| {
@@ -285,7 +299,8 @@ impl ForkEntry {
                     "INSERT INTO {kept} SELECT false, {names} FROM (SELECT t.* FROM {rows}) ANTI JOIN {kept} USING ({key})"
                 ))
             };
-            // An overlay is a view, which has no rowids, so a locator cannot find its rows.
+            // An overlay is a view, which has no rowids, so a locator cannot find its rows. A
+            // locator is an index in memory from keys to rowids.
             if Locators::suit(table) && !is_overlay {
                 let located = connection
                     .locators
@@ -296,7 +311,9 @@ impl ForkEntry {
             }
         }
 
-        // Hide the rows that the fork never had.
+        // Hide the rows that the fork never had. A mapping's row filter may have left out a key
+        // that the source had, so any key may be new to the table. Keys that were saved above get
+        // no tombstone.
         let new_keys = keys_in_fork(&|net| !net.was_there() || upsert::has_row_filter(table));
         delta::hide_new(connection, table, &kept, &new_keys)
     }
@@ -328,6 +345,7 @@ impl ForkEntry {
         Ok(true)
     }
 
+    /// Drops the fork's tables, and deletes it from the stored list.
     fn remove(
         &self,
         Connection {

@@ -6,6 +6,13 @@
 //! ```
 //!
 //! An overlay is replaced by a full copy when its columns change or too many of its rows differ.
+//!
+//! A *fork* is a frozen version of the other mirror's table. It consists of a view of the unchanged
+//! rows, and of the *kept* originals of those that have changed since. A *delta* overrides rows by
+//! key, and its *tombstones* (`GONE`) stand for absent rows.
+//!
+//! Distinct keys of the source *clash* if they are equal in the mirror's column types, as 1 and '1'
+//! are in a VARCHAR. *Plain* keys cannot clash.
 
 use std::collections::{HashMap, HashSet};
 
@@ -41,6 +48,7 @@ impl Overlays {
             session, target, ..
         }: &Connection,
     ) -> Result<Overlays> {
+        // The list is created with the first overlay.
         if target.columns(session, OVERLAYS_TABLE).is_none() {
             return Ok(Overlays::default());
         }
@@ -69,6 +77,7 @@ impl Overlays {
         self.forks.get(table)
     }
 
+    /// Returns the names of the overlays' deltas.
     pub(crate) fn tables(&self) -> Vec<String> {
         self.forks.values().map(Fork::own).collect()
     }
@@ -167,6 +176,8 @@ impl Overlays {
         let Some(delta_name) = self.fork(&table.name).map(Fork::own) else {
             return Ok(None);
         };
+        // A delta row hides every row with its key. After a clash, the caller must copy the table
+        // instead.
         if self.may_clash(connection, table, changes, at)?
             && hides_others(connection, table, changes)?
         {
@@ -187,6 +198,8 @@ impl Overlays {
         if !table.keys_may_clash() {
             return Ok(false);
         }
+        // Without a version, the source's keys cannot be checked, so a clash is assumed to be
+        // possible.
         let Some(at) = at else {
             return Ok(true);
         };
@@ -208,6 +221,7 @@ fn fork_numbers(
     schema: &str,
 ) -> Result<HashSet<i64>> {
     let mut numbers = HashSet::new();
+    // That mirror has no forks, or has been dropped.
     if columns(session, &target.catalog, schema, FORKS_TABLE).is_none() {
         return Ok(numbers);
     }
@@ -229,6 +243,7 @@ fn hides_others(connection: &Connection, table: &MirrorTable, changes: &NetTable
     };
     let new = changes.keys(|net| !net.was_there());
     let old = changes.keys(Net::was_there);
+    // A new key must match no row, and an existing key only its own.
     Ok(count_rows(&new)? > 0 || count_rows(&old)? > old.len() as u64)
 }
 

@@ -1,4 +1,8 @@
 //! Keeps a mirror's forks and overlays consistent while its tables change.
+//!
+//! A *fork* is a frozen version of one of this mirror's tables, which the mirror of another branch
+//! reads. An *overlay* is the reverse: a table of this mirror that is a view of another mirror's
+//! fork and of its own changes.
 
 use std::collections::HashSet;
 
@@ -32,6 +36,7 @@ impl SharedTables {
         self.overlays.fork(table).is_some()
     }
 
+    /// Returns true if the table is an overlay, or if a fork depends on it.
     pub(crate) fn has(&self, table: &str) -> bool {
         self.is_overlay(table) || self.forks.has(table)
     }
@@ -41,6 +46,7 @@ impl SharedTables {
         [self.forks.tables(), self.overlays.tables()].concat()
     }
 
+    /// Returns true if an overlay can be read, or if another table has the expected columns.
     pub(crate) fn is_intact(&self, connection: &Connection, table: &MirrorTable) -> bool {
         if self.is_overlay(&table.name) {
             overlays::is_readable(connection, &table.name)
@@ -49,7 +55,8 @@ impl SharedTables {
         }
     }
 
-    /// Returns the source names of the overlays whose forks are missing or unreadable.
+    /// Returns the source names of the overlays whose forks are missing or unreadable. Only
+    /// `bind_views` finds the unreadable ones, at the cost of a statement for each.
     pub(crate) fn lost(
         &self,
         connection: &Connection,
@@ -74,12 +81,16 @@ impl SharedTables {
 
     /// Executes a schema change step, whether or not the table is shared.
     pub(crate) fn alter(&mut self, connection: &Connection, step: &Step) -> Result<()> {
+        // The cached index from keys to rowids may not survive the change.
         connection.locators.forget(step.table());
         match step {
+            // The `true` here and below says that the table's rows are valid, so its forks are
+            // preserved.
             Step::Drop { table } => return self.drop_table(connection, table, true),
             Step::RenameTable { from: table, .. }
             | Step::RenameColumn { table, .. }
             | Step::DropColumn { table, .. } => {
+                // The forks' views use the old names, so each gets a copy of its rows first.
                 self.forks.detach(connection, table, true)?;
             }
             // Forks list their columns explicitly, so a new column does not affect them.

@@ -3,6 +3,11 @@
 //! ```text
 //!   entry   [ the key's hash: 32 bits | tombstone: 1 bit | the lower 31 bits of the rowid ]
 //! ```
+//!
+//! It lets a batch find the changed rows of a native table without scanning its keys. DuckDB may
+//! renumber rows, so the caller verifies the index through *anchors*: sample rows whose rowids and
+//! hashes are remembered. The index *covers* the rows up to its last anchor. A *tombstone* is the
+//! entry of a deleted row.
 
 /// One indexed row in this many becomes an anchor. Fewer rows than this stay unindexed.
 const ROWS_PER_ANCHOR: usize = 256;
@@ -38,6 +43,7 @@ struct Run {
 }
 
 impl Run {
+    /// Returns an entry's rowid, whose upper bits are those of the run's `last` rowid.
     fn rowid(last: i64, entry: u64) -> i64 {
         let upper_bits = (last >> LOW_BITS) << LOW_BITS;
         upper_bits | (entry & LOW_MASK) as i64
@@ -62,6 +68,8 @@ impl Run {
         self.tombstones = 0;
     }
 
+    /// Returns true if `newer` is at least as large as this run, and both fit into one. Merging
+    /// only such runs keeps their number small.
     fn can_merge(&self, newer: &Run) -> bool {
         let older_len = self.entries.len();
         let newer_len = newer.entries.len();
@@ -129,6 +137,7 @@ impl RowIndex {
     pub(crate) fn remove(&mut self, rows: &[HashedRow]) {
         for row in rows {
             let number = self.runs.partition_point(|run| run.last < row.rowid);
+            // This row is after the last run, and so are all that follow.
             let Some(run) = self.runs.get_mut(number) else {
                 break;
             };
@@ -139,6 +148,7 @@ impl RowIndex {
             run.entries[at] |= TOMBSTONE;
             run.tombstones += 1;
             if run.tombstones > run.entries.len() / 2 {
+                // The limit `i64::MAX` removes only the tombstones.
                 run.compact(i64::MAX);
             }
         }

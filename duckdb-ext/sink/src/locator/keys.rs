@@ -1,4 +1,8 @@
 //! Encodes keys in SQL, and passes them to the extension through `_maniac_locate`.
+//!
+//! Key columns of any types become one BLOB, which the extension can hash and compare. The
+//! function's arguments are a rowid, that BLOB, and the number of a registered object that receives
+//! them.
 
 use std::sync::Arc;
 
@@ -58,6 +62,7 @@ pub(crate) fn encode_keys(
     )?;
     let collector = Arc::new(KeyCollector::default());
     let handle = session.register_reusable(collector.clone());
+    // The statement only feeds the collector, which ignores the rowid 0.
     session.run_recurring(&sql!(
         "SELECT {}(0, {}, {}) FROM {from} AS t",
         ROW_FILTER.name,

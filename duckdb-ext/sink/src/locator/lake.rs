@@ -8,6 +8,9 @@
 //!
 //! If a key is known to exist, and only one entry has its hash, that entry is therefore the key's.
 //! In every other case, the keys of the candidates are read and compared.
+//!
+//! The *wanted* keys are those that the caller looks up, and their *candidates* are the entries
+//! with the same hashes.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -121,6 +124,7 @@ impl LakeLocator {
         if let Some(indexed) = self.tables.borrow_mut().get_mut(table) {
             indexed.deleted.extend(&rowids);
         }
+        // There is no filter if there are no rowids.
         let Some(filter) = KeyFilter::of_numbers(session, rowids) else {
             return Ok(0);
         };
@@ -142,6 +146,7 @@ struct Lookup<'l> {
 }
 
 impl Lookup<'_> {
+    /// Brings the index up to date, and returns the sorted rowids of the wanted keys.
     fn run(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
         let mut rowids = self.index_new_rows(indexed)?;
         let mut hashes: Vec<KeyHash> = self
@@ -185,6 +190,7 @@ impl Lookup<'_> {
     /// the uncommitted rows, that have a wanted key.
     fn index_new_rows(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
         let current = self.current_snapshot()?;
+        // The index stays valid only for the same table, in a lake that has not gone back.
         let is_continued = current.table_id.is_some()
             && current.table_id == indexed.indexed.table_id
             && current.snapshot >= indexed.indexed.snapshot;
@@ -209,8 +215,10 @@ impl Lookup<'_> {
         Ok(new_rows.matches)
     }
 
+    /// Removes the entries of the rows that the table no longer has.
     fn remove_deleted_rows(&self, indexed: &mut IndexedTable) -> Result<()> {
         let mut live = self.scan(&Sql::new("true"), Purpose::ListRowids)?.rowids;
+        // This transaction's own deletions keep their entries, because it may still be rolled back.
         for rowid in &indexed.deleted {
             live.insert(*rowid);
         }

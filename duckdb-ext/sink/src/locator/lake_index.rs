@@ -4,6 +4,8 @@
 //!   entry   [ the upper 44 bits of the key's hash | the lower 20 bits of the rowid ]
 //!   block   the entries of 2^20 consecutive rowids, sorted
 //! ```
+//!
+//! A rowid's upper bits are the number of its block, and the lower ones its *offset* in the block.
 
 use std::collections::BTreeMap;
 
@@ -128,6 +130,7 @@ impl LakeIndex {
     pub(crate) fn candidates(&self, hashes: &[KeyHash]) -> BTreeMap<KeyHash, Vec<i64>> {
         let mut candidates: BTreeMap<KeyHash, Vec<i64>> = BTreeMap::new();
         for (number, block) in &self.blocks {
+            // Both lists are sorted, so each search continues where the previous one ended.
             let mut rest = block.as_slice();
             for hash in hashes {
                 rest = &rest[rest.partition_point(|entry| *entry < hash.0)..];

@@ -1,4 +1,6 @@
 //! Collects the rows that a statement on a lake's table passes to `_maniac_locate`.
+//!
+//! The rows serve a lookup of the *wanted* keys, and an index in memory from key hashes to rowids.
 
 use std::sync::Arc;
 
@@ -50,6 +52,8 @@ impl LakeScan {
 }
 
 impl RowFilter for LakeScan {
+    /// Receives one vector of rowids and encoded keys. The statement ignores the function's result,
+    /// so no row is marked.
     fn mark(&self, rowids: &[i64], keys: &[&[u8]], _: &mut [bool]) {
         if self.purpose == Purpose::ListRowids {
             let mut rows = self.rows.lock();
@@ -70,6 +74,7 @@ impl RowFilter for LakeScan {
         let mut rows = self.rows.lock();
         rows.matches.append(&mut matches);
         for (rowid, hash) in rowids.iter().zip(hashes) {
+            // An uncommitted row has a temporary rowid, which must not enter the index.
             if self.purpose == Purpose::Index && *rowid <= MAX_COMMITTED_ROWID {
                 rows.entries.push(*rowid, KeyHash::new(hash));
             }

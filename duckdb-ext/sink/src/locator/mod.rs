@@ -60,7 +60,8 @@ pub struct Locators {
 
 impl Locators {
     /// Returns true if rows of this table should be found by a locator. A single integer is cheap
-    /// to scan, and a column named `rowid` shadows DuckDB's pseudocolumn.
+    /// to scan, and a column named `rowid` shadows DuckDB's pseudocolumn. Such a table is searched
+    /// with ordinary predicates instead.
     pub(crate) fn suit(table: &MirrorTable) -> bool {
         let key_types = table.key_columns().map(|column| column.column_type);
         let is_single_integer = key_types.eq([ColumnType::BigInt]);
@@ -96,6 +97,8 @@ impl Locators {
         keys: &[&[Value]],
     ) -> Result<u64> {
         if target.lake {
+            // `MayBeAbsent` has every candidate's key compared, because the table may lack some
+            // keys.
             let rowids = self
                 .lake
                 .find(session, target, table, keys, Keys::MayBeAbsent)?;
@@ -134,6 +137,8 @@ impl Locators {
                 .find(session, target, table, keys, Keys::MayBeAbsent)?;
             match KeyFilter::of_numbers(session, rowids) {
                 Some(filter) => copy(&filter.recurring(&Sql::new("t.rowid")))?,
+                // No row has one of the keys, so the result is an empty table with the right
+                // columns.
                 None => copy(&Sql::new("false"))?,
             }
         } else {
@@ -159,6 +164,7 @@ impl Locators {
             .borrow_mut()
             .remove(&table.name)
             .unwrap_or_default();
+        // The first attempt checks only the last anchor, which usually suffices.
         let mut anchor_count = 1;
         loop {
             // Visit the candidates, the sampled anchors, and all rows after the index's end.
@@ -186,6 +192,7 @@ impl Locators {
             // Extend the index if its rows were in place. Otherwise keep only the part that is
             // proven, which the second attempt finds with more anchors.
             let seen = probe.finish();
+            // The index was right if every candidate and the last anchor were at their rowids.
             let missing = candidates
                 .iter()
                 .chain(anchors.first())
@@ -212,6 +219,8 @@ impl Locators {
                 from = index.end(),
                 "rows were renumbered; indexing them again"
             );
+            // The anchors are sampled at doubling distances, so this many reach back through the
+            // whole index.
             anchor_count = u32::BITS;
         }
     }

@@ -1,4 +1,8 @@
 //! The state of one lookup, which `_maniac_locate` reads and updates during a statement.
+//!
+//! A lookup finds the rows of a native table that have the *wanted* keys. An index in memory
+//! predicts their rowids, the *candidates*. DuckDB may have renumbered the rows since, so the
+//! statement also visits *anchors*, sample rows that show whether the index is still right.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
@@ -120,6 +124,7 @@ impl Probe {
 }
 
 impl RowFilter for Probe {
+    /// Receives one vector of rowids and encoded keys, and marks the rows with wanted keys.
     fn mark(&self, rowids: &[i64], keys: &[&[u8]], marks: &mut [bool]) {
         let rows: Vec<HashedRow> = rowids
             .iter()

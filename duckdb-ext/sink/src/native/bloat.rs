@@ -4,6 +4,9 @@
 //! Every update that is not in place leaves a dead row, so a busy table would grow without bound. A
 //! table is rebuilt once its dead rows take more bytes than its live ones, at a small amortized
 //! cost per changed byte. Bytes are those of the uncompressed values.
+//!
+//! A *dead* row is a deleted one that still takes space, and a table with too many is *bloated*. An
+//! update *in place* is an UPDATE statement; any other is a deletion and an insert.
 
 use std::collections::HashMap;
 
@@ -47,6 +50,7 @@ struct Usage {
 }
 
 impl Usage {
+    /// Returns the estimates as they will be once `changes` are written.
     fn after(mut self, changes: &NetTable) -> Usage {
         let deleted = changes.deleted() as u64;
         self.dead += deleted;
@@ -87,6 +91,8 @@ impl Bloat {
         changes: &NetTable,
     ) -> Result<bool> {
         let estimate = self.tables.get(&table.name).copied();
+        // Inserts leave no dead rows, so a table is not measured before its first update or
+        // deletion.
         if estimate.is_none() && changes.deleted() == 0 {
             return Ok(false);
         }
@@ -181,6 +187,7 @@ fn size_of_column(column: &str, data_type: &Sql) -> Sql {
     let length = match data_type.as_str() {
         "VARCHAR" | "JSON" => sql!("strlen({column})"),
         "BLOB" => sql!("octet_length({column})"),
+        // Each element of a list counts as four bytes.
         list if list.ends_with(']') => sql!("4 * len({column})"),
         _ => return sql!("{VALUE_BYTES}"),
     };

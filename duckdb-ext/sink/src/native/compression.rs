@@ -3,6 +3,8 @@
 //! DuckDB analyzes every value with every compression method. For mostly distinct strings, the
 //! search for duplicates wastes 15 to 20 percent of the load time. `USING COMPRESSION fsst` skips
 //! it, and selects the method that DuckDB would choose anyway.
+//!
+//! FSST (Fast Static Symbol Table) is DuckDB's compression of strings by their common substrings.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -46,6 +48,7 @@ pub(crate) fn fsst_columns(
         "SELECT tags['storage_version'] FROM duckdb_databases() WHERE database_name = {}",
         literal(&target.catalog)
     ))?;
+    // An empty result leaves the choice to DuckDB.
     if !storage_version.is_some_and(|version| WITH_FSST.contains(&version.as_str())) {
         return Ok(Vec::new());
     }
@@ -86,6 +89,7 @@ impl Sample {
         }
     }
 
+    /// Returns true if the sample has enough strings, they are long enough, and few are duplicates.
     fn is_mostly_distinct(&self) -> bool {
         self.texts >= MIN_TEXTS
             && self.bytes > self.texts * MIN_AVERAGE_BYTES

@@ -3,6 +3,10 @@
 //! Deleting and reinserting a row takes two statements and two index updates. DuckDB's planner also
 //! counts dead rows, so it mistakes a small, busy table for a large one and joins it last
 //! (docs/design/mirrors.md#updates-in-place).
+//!
+//! Each key has one net change: `Replace` has its whole new row, and `Patch` only some values. The
+//! new values reach the UPDATE as texts, which a function of the extension looks up by key and
+//! DuckDB casts.
 
 use std::collections::HashMap;
 
@@ -59,6 +63,8 @@ impl<'c> Update<'c> {
             .clone()
             .map(|index| weight(table.columns[index].column_type))
             .sum::<Option<u64>>()?;
+        // Values are looked up by an integer key, and are not passed through a mapping (the
+        // projection). A weight of 0 means that no column changes.
         if !has_integer_key
             || table.projection.is_some()
             || row_weight == 0
@@ -87,6 +93,7 @@ impl<'c> Update<'c> {
                 };
                 column.keys.push(key);
                 if *value != Value::Null {
+                    // A value that does not fit its column rules out the update in place.
                     let text = cast_text(value, table.columns[column.index].column_type)?;
                     column.texts.insert(number, text);
                 }
@@ -178,10 +185,12 @@ impl<'c> Update<'c> {
             search
         };
         for part in search.parts(&keys) {
+            // `None` is for keys that need a join, which single integers never do.
             if let Some(updated) = search.change(session, (target, table), &update, part) {
                 matched_rows += updated?;
             }
         }
+        // Each updated or deleted key must have matched one row. Otherwise the table is reloaded.
         if matched_rows != changes.deleted() as u64 {
             return Ok(Outcome::Diverged);
         }

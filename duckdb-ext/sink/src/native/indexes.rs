@@ -1,5 +1,7 @@
 //! Creates and drops the secondary indexes that mappings declare
 //! (docs/design/mappings.md#secondary-indexes).
+//!
+//! A *mapping* is the user's definition of how a source table appears in the mirror.
 
 use crate::{Connection, Wal};
 use maniac_model::error::Result;
@@ -51,7 +53,8 @@ pub fn remove(connection: &Connection, table: &MirrorTable) -> Result<()> {
 }
 
 /// Drops the indexes of mapped tables and of materialized views if DuckDB may have damaged them
-/// while the mirror was detached. Returns the names of those that remain.
+/// while the mirror was detached. Returns the names of those that remain. `view_tables` names the
+/// tables that store materialized views.
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
@@ -64,6 +67,7 @@ pub fn drop_untrusted(connection: &Connection, view_tables: &[String]) -> Result
         target.listing("indexes"),
         literals(view_tables)
     );
+    // The listing visits all attached databases, which is unsafe beside a transaction in a lake.
     let rows = session.with_lakes_paused(|session| session.query(&query))?;
     let mut present: Vec<String> = rows.into_iter().flatten().flatten().collect();
     if loses_entries(connection)? {
@@ -100,6 +104,7 @@ fn loses_entries(connection: &Connection) -> Result<bool> {
     let major = version
         .strip_prefix('v')
         .and_then(|number| number.split('.').next()?.parse::<u32>().ok());
+    // A version that cannot be parsed is assumed to have the fault.
     Ok(major.is_none_or(|major| major < 2))
 }
 

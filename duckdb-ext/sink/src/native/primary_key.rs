@@ -8,6 +8,9 @@
 //!
 //! Until the key exists, a query checks new rows for duplicates. That is almost free for ascending
 //! keys.
+//!
+//! A *native* table is one in a DuckDB database. *Drift* means that its rows differ from those that
+//! the mirror has written.
 
 use std::collections::HashMap;
 
@@ -56,6 +59,7 @@ struct Unindexed {
 }
 
 impl Unindexed {
+    /// Adds the cost that an index would have saved in one scan for this many keys.
     fn record_lookup(&mut self, keys: usize) {
         if keys > 0 {
             self.wasted_reads += self.rows.saturating_sub(keys as u64 * READ_PER_CHANGE);
@@ -95,6 +99,7 @@ impl PrimaryKeys {
                 continue;
             }
             let rows = match count_if_keyless(session, &target.table(&table.name)) {
+                // The table has its key already, or is empty.
                 Ok(None | Some(0)) => continue,
                 Ok(Some(rows)) => rows,
                 // A dropped table is ignored here, and detected when it is next written.
@@ -123,6 +128,7 @@ impl PrimaryKeys {
         rows: u64,
     ) -> Result<()> {
         self.unindexed.remove(&table.name);
+        // Only a table whose key is the rowid can have a primary key.
         let Some(statement) = add_key(target, table) else {
             return Ok(());
         };
@@ -152,6 +158,8 @@ impl PrimaryKeys {
     pub(crate) fn search(&self, table: &MirrorTable, rows: u64, keys: usize) -> Search {
         let has_key = key_column(table).is_some() && !self.unindexed.contains_key(&table.name);
         let has_many_keys = rows / ROWS_PER_LISTED_KEY <= keys as u64 + KEYS_PER_LIST;
+        // `Recurring` scans with a cached plan, and `Scan` with a new one. `Index` and `Statistics`
+        // list the keys, so that the primary key or the zone maps can find them.
         if (1..=ROWS_PER_PLAN).contains(&rows) {
             Search::Recurring
         } else if has_many_keys {
@@ -213,12 +221,15 @@ impl PrimaryKeys {
                     tracing::info!(table = table.name, "primary key added");
                     self.unindexed.remove(&table.name);
                 }
+                // The build was cancelled, so the remaining keys wait for the next idle time.
                 Err(error) if error.is_interrupt() => return,
                 Err(_) => {
                     tracing::debug!(
                         table = table.name,
                         "could not add the primary key; will retry"
                     );
+                    // Halving the count postpones the next attempt until more scans have been
+                    // wasted.
                     unindexed.wasted_reads /= 2;
                 }
             }
@@ -238,6 +249,7 @@ impl PrimaryKeys {
         };
         let new_keys = changes.keys(|net| matches!(net, Net::Insert(_)));
         unindexed.rows += new_keys.len() as u64;
+        // If no row is within the range of the new keys, none of them can be a duplicate.
         if !is_within(connection, table, &new_keys)? {
             return Ok(true);
         }
@@ -292,6 +304,7 @@ fn is_within(
         keys.iter()
             .filter_map(|key| key.first().and_then(Value::as_integer))
     };
+    // There is no range if there are no keys.
     let Some((min, max)) = numbers().min().zip(numbers().max()) else {
         return Ok(false);
     };

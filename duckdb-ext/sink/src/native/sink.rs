@@ -1,4 +1,10 @@
 //! Writes batches into tables of a DuckDB database.
+//!
+//! The terms of this file:
+//! - A table is *bloated* if its deleted rows take more space than its live ones.
+//! - A *fork* is a frozen version of a table, which the mirror of another branch reads. An
+//!   *overlay* is that mirror's table: a view of the fork and of its own changes.
+//! - A *projection* is the mapping that computes a table's columns from those of the source.
 
 use std::sync::Arc;
 
@@ -52,6 +58,7 @@ struct TableState {
 }
 
 impl NativeSink {
+    /// With `low_lag`, larger tables get their primary keys during the load.
     pub(crate) fn new(connection: Connection, low_lag: bool) -> Result<NativeSink> {
         let state = TableState {
             keys: PrimaryKeys::new(low_lag),
@@ -76,11 +83,13 @@ impl NativeSink {
 
     /// Rebuilds a table from its own rows if it is bloated. The transaction must do nothing else.
     pub(crate) fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
+        // `None` means that the count has not confirmed the bloat.
         let Some(rows) = self.bloat.recount(&self.connection, table)? else {
             return Ok(());
         };
         tracing::info!(table = table.name, rows, "rebuilding a bloated table");
         self.rewrite(table, None)?;
+        // The copy has no primary key or indexes yet.
         self.filled(table, rows)
     }
 
@@ -119,10 +128,13 @@ impl SchemaWriter for NativeSink {
 
     fn alter(&mut self, step: &Step) -> Result<()> {
         match step {
+            // A rename to `None` records that the table is gone.
             Step::Drop { table } => self.state.keys.renamed(table, None),
             Step::RenameTable { from, to } => self.state.keys.renamed(from, Some(to)),
             _ => {}
         }
+        // DuckDB refuses to change a table that a trigger reads, so those are dropped until the
+        // commit.
         self.triggers.suspend(&self.connection, step.table())?;
         self.state.shared.alter(&self.connection, step)
     }
@@ -137,6 +149,8 @@ impl SchemaWriter for NativeSink {
 
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
         self.bloat.forget(&table.name);
+        // The sample for choosing FSST compression has the source's columns, so a mapped table gets
+        // none.
         let fsst = match table.projection {
             None => fsst_columns(&self.connection, table, scan)?,
             Some(_) => Vec::new(),
@@ -185,15 +199,21 @@ impl RowWriter for NativeSink {
 
     fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         let TableState { keys, shared } = &mut self.state;
+        // A table without a primary key is checked by a query for inserted keys that it already
+        // has.
         if !shared.is_overlay(&table.name) && !keys.check(&self.connection, table, changes)? {
             return Ok(Outcome::Diverged);
         }
+        // This saves the old rows for the table's forks. It returns an outcome only for an overlay,
+        // whose changes it has written too.
         if let Some(outcome) = shared.write(&self.connection, table, changes)? {
             return Ok(outcome);
         }
 
         let rows = self.bloat.rows(&table.name);
         let search = keys.search(table, rows, changes.deleted());
+        // A small table with an integer key gets an UPDATE. Other rows are deleted and inserted
+        // again.
         if let Some(update) = Update::of(table, rows, changes) {
             self.bloat.overwrite(&table.name, update.long_text_rows());
             return update.apply(&self.connection, search);
@@ -209,6 +229,7 @@ impl Transactional for NativeSink {
     }
 
     fn end(&mut self, commit: bool) -> Result<()> {
+        // This restores the suspended triggers, and then ends the transaction.
         let ended = self.triggers.end(&self.connection, commit);
         if !commit || ended.is_err() {
             self.state = self.before.clone();
@@ -239,6 +260,7 @@ impl Sink for NativeSink {
 
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.state.shared.batch_version = batch.commits.last().map(|last| last.version);
+        // Forks that no mirror reads any more are dropped in a transaction of their own.
         let idle = self.state.shared.forks.idle(&self.connection);
         if !idle.is_empty() {
             self.begin()?;
@@ -246,6 +268,7 @@ impl Sink for NativeSink {
             self.end(removed.is_ok())?;
             removed?;
         }
+        // The batch's lookups count towards the decision to give a large table its primary key.
         self.state.keys.record_lookups(batch);
         Ok(())
     }

@@ -70,6 +70,7 @@ impl Triggers {
         let catalog = literal(&target.catalog);
         let schema = literal(&target.schema);
         let table = literal(table);
+        // The search is by text, so it may find too many triggers, which are merely created again.
         let rows = session.query(&sql!(
             "SELECT trigger_name, schema_name, table_name, sql FROM duckdb_triggers() WHERE database_name = {catalog} \
              AND contains(lower(sql), lower({table})) AND lower(schema_name) <> lower({schema})"
@@ -107,6 +108,7 @@ impl Triggers {
         // All three steps run, whichever of them fails.
         let restored = restore(session, &suspended);
         let ended = connection.end(restored.is_ok());
+        // Creating a trigger has changed the session's default schema.
         let reset = session.run("RESET search_path");
         ended?;
         restored?;

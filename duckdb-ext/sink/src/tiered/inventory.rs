@@ -1,4 +1,9 @@
 //! Describes the lake tier's tables and files.
+//!
+//! A tiered mirror keeps *hot* rows in native tables, and all rows in its *lake tier*. After each
+//! *flush*, a write of new changes to the lake, that tier publishes an inventory. The hot tier uses
+//! it to decide which rows it may drop. A row's *position* is its rowid or its time, and a *slice*
+//! is a range of positions.
 
 use std::collections::HashMap;
 
@@ -131,6 +136,7 @@ impl LakeTable {
     /// Returns the base-2 logarithm of a slice's width. Sparser keys give wider slices.
     pub fn slice_bits(&self) -> u32 {
         let span = self.span().map_or(0, |(min, max)| max.abs_diff(min));
+        // The limit keeps the width of a slice within a positive `i64`.
         let max_bits = if self.table.key_is_rowid {
             i64::BITS - 2
         } else {
@@ -147,7 +153,9 @@ impl LakeTable {
         // Rows with the same position always fall into one slice, which is therefore at least as
         // large as their number.
         let rows_per_position = match (tiering_key, self.span()) {
+            // With `Whole`, all rows have the position 0.
             (TieringKey::Whole, _) => total_rows,
+            // With a date, all rows of one day have the same position.
             (TieringKey::Time(index), Some((oldest, newest)))
                 if self.table.output_columns()[index].1 == "DATE" =>
             {

@@ -1,4 +1,7 @@
 //! The tiering key, which determines the tier of a row.
+//!
+//! A tiered mirror keeps *hot* rows in native tables, and reads the others from its lake. A table's
+//! *visible* columns are those that it has in the mirror, after any mapping.
 
 use crate::delta;
 use crate::netting::Net;
@@ -23,6 +26,8 @@ pub enum TieringKey {
 impl TieringKey {
     /// Returns the table's tiering key, or `None` if the table must stay hot.
     pub fn of(rules: &TierRules, table: &MirrorTable) -> Option<TieringKey> {
+        // Changes to rows in the lake are kept in a delta table, which needs a reserved column
+        // name.
         if !delta::is_possible(table) {
             return None;
         }
@@ -31,6 +36,7 @@ impl TieringKey {
         }
         match rules.age_column.get(&table.name) {
             Some(column) => time_column(table, column).map(TieringKey::Time),
+            // Without a time, rows have no age. They move only if the rules keep no young rows hot.
             None => rules.hot.is_zero().then_some(TieringKey::Whole),
         }
     }
@@ -101,6 +107,7 @@ pub fn time_in(table: &MirrorTable, index: usize) -> Sql {
 /// column's type, which allows file pruning and is independent of the time zone.
 pub(crate) fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql {
     let time = time_of(column, data_type);
+    // A date's position is its midnight, so a bound is rounded up to a whole day.
     let constant = |ms: i64| match data_type {
         "DATE" => sql!(
             "DATE '1970-01-01' + {}",
@@ -112,6 +119,7 @@ pub(crate) fn time_within(ranges: &Ranges, column: &Sql, data_type: &str) -> Sql
     ranges.any(|range| match range {
         (i64::MIN, i64::MAX) => Sql::new("true"),
         (i64::MIN, last) => sql!("{time} < {}", constant(last + 1)),
+        // Rows without a time have the position `NULL_TIME`, which is the end of this range.
         (first, i64::MAX) => sql!("{time} >= {} OR {time} IS NULL", constant(first)),
         (first, last) => sql!(
             "{time} >= {} AND {time} < {}",
@@ -126,6 +134,7 @@ fn is_time(data_type: &str) -> bool {
     (data_type.starts_with("DATE") || data_type.starts_with("TIMESTAMP")) && !is_list
 }
 
+/// Returns the column as a time. One that has been widened to another type needs a cast.
 fn time_of(column: &Sql, data_type: &str) -> Sql {
     if is_time(data_type) {
         column.clone()

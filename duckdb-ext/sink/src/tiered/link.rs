@@ -1,4 +1,9 @@
 //! The state shared by the two tiers of a mirror.
+//!
+//! The *hot tier* applies every batch to native tables. The *lake tier* catches up from time to
+//! time in a *flush*, and then publishes an *inventory*: its tables and files at one snapshot. A
+//! *merged table* is a view of the hot tier that reads old rows from such a snapshot. *Mappings*
+//! define how source tables appear in the mirror, and the lake tier adopts those of the hot tier.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -90,6 +95,7 @@ impl TierLink {
     /// Publishes an inventory, and marks the batches up to its version as flushed.
     pub fn publish(&self, inventory: LakeInventory) {
         let exchange = &mut *self.exchange.lock();
+        // The first inventory after a loss of files describes the repaired lake.
         if std::mem::take(&mut exchange.has_lost_files) {
             exchange.first_readable = inventory.snapshot;
         }
@@ -119,6 +125,7 @@ impl TierLink {
     }
 
     /// Returns the number of recorded losses, and the first snapshot that has all of its files.
+    /// That is `i64::MAX` until the lake has been repaired.
     pub(crate) fn losses(&self) -> (u64, i64) {
         let exchange = self.exchange.lock();
         let first_readable = if exchange.has_lost_files {
@@ -152,6 +159,7 @@ impl TierLink {
     /// flush.
     pub fn record_batch(&self, version: Version, rows: u64) -> bool {
         let exchange = &mut *self.exchange.lock();
+        // The lake reads the store independently, and may already have this batch.
         let is_flushed = exchange
             .inventory
             .as_ref()
@@ -282,6 +290,7 @@ impl ReadCounter {
         let columns = indexes.iter().filter_map(|index| self.columns.get(*index));
         self.with_tracker(|tracker| {
             for column in columns {
+                // The `false` counts a read, as opposed to a change.
                 tracker.count_column(&self.table, column, false, now_ms());
             }
             // A table with a single slice counts as read at position 0.
@@ -292,6 +301,7 @@ impl ReadCounter {
 }
 
 impl NumberSet for ReadCounter {
+    /// Counts one vector of row positions as read, and lets all rows pass.
     fn mark(&self, numbers: &[i64], marks: &mut [bool]) {
         marks.fill(true);
         self.with_tracker(|tracker| {

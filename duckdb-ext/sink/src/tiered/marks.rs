@@ -4,6 +4,10 @@
 //! all rows outside the lake's ranges, and all rows changed after the lake's version. The delta
 //! holds only *marks*: changed keys, with the batch's version in the `GONE` column. A mark hides
 //! the lake's row and prevents eviction of the hot row.
+//!
+//! A *merged table* is a view of a native *hot* table and of a snapshot in the lake. Its *delta* is
+//! a second native table, here named by `marks`. To *evict* a row is to delete it from the hot
+//! table, so that the view reads it from the lake.
 
 use maniac_base::Version;
 
@@ -32,10 +36,12 @@ pub(crate) fn write(
     if changes.has_patches() {
         return Ok(Outcome::Diverged);
     }
+    // If two source keys could be equal in the mirror's types, a mark might hide the wrong row.
     if !changes_plain_keys(hot, changes) {
         return Ok(Outcome::Clashed);
     }
 
+    // Mark every changed key with the batch's version. The empty clause lets all keys through.
     delta::add_keys(
         connection,
         hot,
@@ -48,6 +54,7 @@ pub(crate) fn write(
     // The number of deleted rows is not checked, because some rows exist only in the lake.
     let existing_keys = changes.keys(Net::was_there);
     upsert::delete_by(connection, hot, upsert::Search::Statistics, &existing_keys)?;
+    // `mapped` is a relation with the new rows of a table that has a mapping.
     match &changes.mapped {
         Some(rows) => {
             connection.session.run(&sql!(
@@ -97,6 +104,7 @@ pub(crate) fn evict(
         same_key.joined(" AND ")
     ))?;
     if evicted > 0 {
+        // The cached index from keys to rowids still has the evicted rows.
         locators.forget(&hot.name);
     }
     Ok(())

@@ -10,6 +10,12 @@
 //! reader therefore always sees a matching view and delta, however far the lake has advanced.
 //!
 //! This describes rowid tables. See `marks` for other keys.
+//!
+//! To *pin* is to choose the lake snapshot that the view reads, which comes from an *inventory* of
+//! the lake's tables. The *tiering key* gives each row the *position* to which the ranges refer:
+//! its rowid, its time, or 0 for a table that moves as a whole. A table without a rowid key is
+//! *marked*: its delta has only the changed keys, and its hot table has their rows. In a delta,
+//! `GONE` is true for a *tombstone*, which hides a row.
 
 use std::collections::BTreeMap;
 
@@ -75,6 +81,7 @@ impl MergedTable {
             session, target, ..
         }: &Connection,
     ) -> Result<BTreeMap<String, MergedTable>> {
+        // The list is created with the first merged table.
         if target.columns(session, TIERS_TABLE).is_none() {
             return Ok(BTreeMap::new());
         }
@@ -193,12 +200,15 @@ impl MergedTable {
             } else {
                 None
             };
+            // The new snapshot has the changes up to its version. Their marks can go, and so can
+            // the hot rows that only those marks have kept.
             marks::forget_up_to(connection, &self.delta(), inventory.version)?;
             return self.evict(connection, table, &self.ranges.clone(), changed);
         }
 
         // Recreate the delta, because DELETE would not free space.
         let delta = connection.target.table(&self.delta());
+        // Keep only the keys that are newer than the snapshot. Without any, there is no filter.
         let filter = KeyFilter::of_numbers(&connection.session, changed.to_vec());
         let kept = filter.as_ref().map_or(Sql::new("false"), |filter| {
             filter.condition(&ident(&self.key))
@@ -262,12 +272,16 @@ impl MergedTable {
         lake: &Target,
         ranges: &Ranges,
     ) -> Result<u64> {
+        // The cached index from keys to rowids is discarded, because deleted rows return.
         locators.forget(&self.hot());
+        // The predicate `true` takes the place of the read counter, since this is no user's query.
         let rows = self.lake_rows_query(target, lake, ranges, "true");
         let rows = session.run(&sql!(
             "INSERT INTO {} FROM ({rows})",
             target.table(&self.hot())
         ))?;
+        // The fetched rows include those of the delta. Marks stay, because they still hide the
+        // lake's rows.
         if self.marked.is_none() {
             let delta = target.table(&self.delta());
             let within = ranges.condition(&ident(&self.key));
@@ -299,6 +313,7 @@ impl MergedTable {
                     typed_literal(default, column.column_type).unwrap_or_else(|| "NULL".into());
                 let name = column.name.clone();
                 let data_type = sql!("{}", column.column_type);
+                // The pinned snapshot lacks the column, so its rows show the default.
                 self.columns.push(Column {
                     in_lake: sql!("CAST({value} AS {data_type})"),
                     name,
@@ -341,7 +356,8 @@ impl MergedTable {
         name: &str,
         reads: Option<i64>,
     ) -> Result<()> {
-        // The view is the union of the hot rows, the lake's rows, and a probe without rows.
+        // The view is the union of the hot rows, the lake's rows, and a probe without rows. This
+        // predicate is always true. It counts the positions of the rows that a query reads.
         let counted = match (reads, self.position()) {
             (Some(reads), Some(position)) => sql!("{}({position}, {reads})", READ_FILTER.name),
             _ => Sql::new("true"),
@@ -423,7 +439,8 @@ impl MergedTable {
         Ok(())
     }
 
-    /// Returns the query for the rows in `ranges` that are not in the hot table.
+    /// Returns the query for the rows in `ranges` that are not in the hot table. `counted` is a
+    /// predicate that counts the reads, or `true`.
     fn lake_rows_query(
         &self,
         target: &Target,
@@ -471,6 +488,7 @@ impl MarkedKey {
     fn within(&self, ranges: &Ranges, named: impl Fn(&Column) -> Sql) -> Sql {
         match &self.time {
             Some(time) => time_within(ranges, &named(time), &time.data_type),
+            // Without a time column, every row has the position 0.
             None => sql!("{}", ranges.contains(0)),
         }
     }

@@ -3,6 +3,9 @@
 //! The keys are kept only in memory. Extra keys are harmless, so a rollback removes none. Losing
 //! track of a table is safe too, and only delays its moves until the next flush. For a table
 //! without a rowid key, each batch is recorded as key 0, to show that something changed.
+//!
+//! The hot tier of a tiered mirror needs them when it *moves* rows: it may leave a row to the lake
+//! only if the lake's copy is current. A *flush* brings the lake up to date.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -26,6 +29,7 @@ pub(crate) struct RecentChanges {
 }
 
 struct ChangedKeys {
+    /// The version after which all changes are known.
     since: Version,
     /// Each key with the last version of its batch, in version order.
     keys: Vec<(Version, i64)>,
@@ -54,6 +58,7 @@ impl RecentChanges {
         self.knows_all = false;
     }
 
+    /// Records the keys of a batch that ends with `version`. Does nothing for an untracked table.
     pub(crate) fn add(&mut self, table: &str, version: Version, keys: impl Iterator<Item = i64>) {
         let Some(changed) = self.tables.get_mut(table) else {
             return;

@@ -1,4 +1,17 @@
 //! Writes batches to the hot tier, and moves rows between it and the lake.
+//!
+//! The *hot tier* is a set of native tables with the recent rows, and the lake has all rows. The
+//! terms of this file:
+//! - A *merged* table is a view of a native *hot table*, of some *ranges* of rows at a *pinned*
+//!   snapshot of the lake, and of a *delta* with later changes to those ranges.
+//! - The *tiering key* gives each row its position in the ranges: its rowid, its time, or 0 for a
+//!   table that moves as a whole. A *slice* is the part of the ranges that one move covers.
+//! - A *flush* brings the lake up to date, and publishes an *inventory* of its tables. That also
+//!   lists the *old* ranges, which need not stay hot.
+//! - To *evict* rows is to leave them to the lake, and to *fetch* them is to copy them back.
+//! - If the key is not the rowid, the delta has only *marks*: the changed keys. That requires keys
+//!   that stay distinct in the mirror's column types.
+//! - A *temperature policy* keeps often used rows hot, and its *tracker* counts the accesses.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -82,6 +95,7 @@ impl TieredSink {
         sink
     }
 
+    /// Tells the lake tier which snapshots the views read, so that it does not expire them.
     fn publish_pinned_snapshots(&self) {
         let reading = self
             .merged
@@ -103,6 +117,7 @@ impl TieredSink {
     }
 
     /// Stores a merged table and creates its view. Reads are counted only if `source` is given.
+    /// That is the table's name in the source.
     fn create_view(&mut self, name: &str, source: Option<&str>, merged: MergedTable) -> Result<()> {
         let connection = self.native.connection();
         let read_counter = match source {
@@ -127,7 +142,8 @@ impl TieredSink {
         Ok(())
     }
 
-    /// Drops a merged table's view and delta. Returns the name of the remaining hot table.
+    /// Drops a merged table's view and delta. Returns the name of the remaining hot table. Returns
+    /// `None` if the table is not merged.
     fn unmerge(&mut self, name: &str) -> Result<Option<String>> {
         let Some(merged) = Arc::make_mut(&mut self.merged).remove(name) else {
             return Ok(None);
@@ -174,6 +190,8 @@ impl TieredSink {
             .merged
             .get(&table.name)
             .filter(|merged| !merged.ranges.is_empty());
+        // If the rules give no tiering key any more, a table that reads the lake keeps its present
+        // one.
         let tiering_key =
             TieringKey::of(&self.link.rules, table).or_else(|| reading?.tiering_key())?;
         let keeps_key = reading.is_none_or(|merged| merged.tiering_key() == Some(tiering_key));
@@ -204,6 +222,7 @@ impl TieredSink {
         at: Version,
     ) -> Result<MoveProgress> {
         let before = self.merged.get(&table.name).cloned();
+        // If the keys that the lake lacks are unknown, no row can move safely.
         let Some(changed) = self.recent.changed_after(&table.name, inventory.version) else {
             return self.shrink(table);
         };
@@ -278,6 +297,7 @@ impl TieredSink {
             return Ok(MoveProgress::MayHaveMore);
         }
 
+        // Nothing has changed, so the table has reached its desired ranges.
         if before.as_ref() == Some(&merged) {
             return self.shrink(table);
         }
@@ -312,6 +332,7 @@ impl TieredSink {
             && let Some(tiering_key) = TieringKey::of(&self.link.rules, table)
         {
             let positions = changes.filter_map(|change| tiering_key.position_of(table, change));
+            // The `true` counts these accesses as changes, as opposed to reads.
             tracker.lock().count_rows(
                 &table.source.to_ascii_lowercase(),
                 positions,
@@ -321,6 +342,7 @@ impl TieredSink {
         }
     }
 
+    /// Counts one change in the access statistics for each column that the commits update.
     fn count_changed_columns(&self, commits: &[Commit], tables: &Tables) {
         let Some(tracker) = &self.link.tracker else {
             return;
@@ -399,6 +421,8 @@ fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
             )
         })
     };
+    // Equal inputs and an equal mapping give equal rows. Two mapped tables may also agree although
+    // their definitions differ.
     let are_alike = one.key == other.key
         && one.types() == other.types()
         && mapping_of(one) == mapping_of(other);
@@ -437,6 +461,7 @@ impl SchemaWriter for TieredSink {
         };
         // The new view has no read counter until the next flush.
         match step {
+            // The `true` says that the table's rows are valid.
             Step::Drop { .. } => self.drop_table(name, true),
             Step::RenameTable { to, .. } => {
                 MergedTable::drop_view(self.connection(), name)?;
@@ -481,6 +506,7 @@ impl RowWriter for TieredSink {
         let Some(merged) = self.merged.get(&table.name) else {
             return self.native.is_bloated(table, changes);
         };
+        // Only the changes outside the lake's ranges reach the hot table of a rowid table.
         let hot = if table.key_is_rowid {
             merged.ranges.complement().part_of(table, changes)
         } else if changes_plain_keys(table, changes) {
@@ -571,6 +597,7 @@ impl Sink for TieredSink {
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.at = batch.commits.last().map_or(self.at, |last| last.version);
         for commit in batch.commits {
+            // A commit may stand for several versions, at which the changed keys are then unknown.
             self.recent.skip(commit.first..commit.version);
         }
 
@@ -604,10 +631,12 @@ impl Sink for TieredSink {
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
         let mut drift = self.native.find_drift(tables, version)?;
         let (losses, first_readable) = self.link.losses();
+        // The snapshots have been checked since the lake last lost commits or files.
         if self.checked_at == Some(losses) {
             return Ok(drift);
         }
 
+        // The inventory may describe a snapshot that is lost, so its moves are abandoned.
         self.inventory = None;
         self.due.clear();
         for table in tables.iter() {
@@ -630,6 +659,7 @@ impl Sink for TieredSink {
                 drift.insert(table.source.clone());
             }
         }
+        // After drift, no check is recorded, so that the next call checks the repaired tables.
         self.checked_at = drift.is_empty().then_some(losses);
         Ok(drift)
     }
@@ -668,6 +698,8 @@ impl Tier for TieredSink {
         source: &dyn Source,
         at: Version,
     ) -> Result<Option<Arc<LakeInventory>>> {
+        // A table with a history would read the lake in every batch, and one without a tiering key
+        // has no ranges.
         let stays_hot =
             table.history().is_some() || TieringKey::of(&self.link.rules, table).is_none();
         if stays_hot || self.load_source == LoadSource::Store {
@@ -699,6 +731,7 @@ impl Tier for TieredSink {
         source: &dyn Source,
         at: Version,
     ) -> Result<Option<u64>> {
+        // If all rows must be hot, the lake would save nothing.
         let Some(lake) = inventory.table(&table.source).filter(|lake| lake.has_old()) else {
             return Ok(None);
         };
@@ -727,6 +760,7 @@ impl Tier for TieredSink {
         connection
             .session
             .run(&connection.target.create_table(&hot, &[]))?;
+        // The empty list says that no key has changed since the snapshot yet.
         merged.pin(connection, table, (inventory, lake, tiering_key), &[])?;
         merged.ranges = Ranges::default().complement();
         let hot_ranges = lake.old.clone().unwrap_or_default().complement();
@@ -744,6 +778,7 @@ impl Tier for TieredSink {
         Ok(Some(rows))
     }
 
+    /// Compares the number of losses at the last check with the present one.
     fn has_unchecked_loss(&self) -> bool {
         self.checked_at.unwrap_or(0) != self.link.losses().0
     }
@@ -778,6 +813,7 @@ impl Tier for TieredSink {
         let Some(source_name) = self.due.pop_front() else {
             return Ok(());
         };
+        // The table may have been dropped since it became due.
         let Some(index) = tables.position(&source_name) else {
             return Ok(());
         };

@@ -10,6 +10,10 @@
 //!
 //! The three terms come from "A Hierarchical Storage Mechanism for Hot and Cold Data Based on
 //! Temperature Model" (DEXA 2024).
+//!
+//! A tiered mirror keeps *hot* rows in native tables, and reads old ones from its lake. A row's
+//! *position* is its rowid or its time, and a *slice* is a range of positions. With
+//! `TieringKey::Whole`, the whole table is one slice.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +48,7 @@ struct AccessCount {
 }
 
 impl AccessCount {
+    /// Returns the decayed count at `now_ms`.
     fn at(&self, policy: &TemperaturePolicy, now_ms: i64) -> f64 {
         self.decayed * decay(policy, now_ms - self.last_ms)
     }
@@ -59,6 +64,7 @@ impl AccessCount {
     }
 }
 
+/// Returns the factor by which a count shrinks in this time.
 fn decay(policy: &TemperaturePolicy, passed_ms: i64) -> f64 {
     (-(passed_ms.max(0) as f64) / policy.half_life_ms as f64).exp2()
 }
@@ -91,6 +97,7 @@ impl Heat {
         let temperature = self.temperature(policy, bytes, now_ms);
         let is_above = temperature > PROMOTE_ABOVE;
         let was_above = std::mem::replace(&mut self.was_above, is_above);
+        // A slice that is not hot yet needs a high temperature in two consecutive evaluations.
         let Some(hot_since_ms) = self.hot_since_ms.take() else {
             return (was_above && is_above).then_some(Claim {
                 rank: temperature,
@@ -99,6 +106,7 @@ impl Heat {
         };
 
         let min_residence_ms = MIN_RESIDENCE * policy.half_life_ms as f64;
+        // A hot slice stays for a minimum time, and then until it has cooled down or is displaced.
         let rank = if ((now_ms - hot_since_ms) as f64) < min_residence_ms {
             RESIDENT_RANK
         } else if temperature >= DEMOTE_BELOW {
@@ -146,6 +154,7 @@ impl Slicing {
         }
     }
 
+    /// Returns the first and the last position of a slice.
     fn range(&self, number: i64) -> (i64, i64) {
         match self.tiering_key {
             TieringKey::Whole => (i64::MIN, i64::MAX),
@@ -320,6 +329,7 @@ impl AccessTracker {
                     ..stats_of(heat, slicing.bytes)
                 });
             }
+            // A column has no size that would lower its temperature.
             for (column, heat) in &table.columns {
                 stats.push(AccessStats {
                     column: Some(column.clone()),
