@@ -1,4 +1,7 @@
 //! Makes the result of a view a real, partitioned table of a lake.
+//!
+//! A *step* is one stored stage of a view. Users normally read a SQL view that *projects* the last
+//! *hidden* step, which is called `_t0` in that projection. Partitions need a table instead.
 
 use std::sync::Arc;
 
@@ -13,7 +16,8 @@ use maniac_model::schema::partition_keys;
 use maniac_model::sql::{Sql, ident, sql};
 
 /// Returns a plan whose last step stores the view's own columns under the view's own name. A view
-/// that stores the state of aggregates, or has hidden steps, gets one more step for that.
+/// that stores the state of aggregates, or has hidden steps, gets one more step for that. `terms`
+/// are the user's partition keys, and `prefix` begins the names of hidden steps.
 pub(crate) fn partitioned(
     planner: &Planner<'_>,
     mut plan: ViewPlan,

@@ -1,4 +1,8 @@
 //! The plan of a whole view: one step, a graph of hidden steps, or a periodic refresh.
+//!
+//! A *step* stores one stage of the query, and is maintained from the *delta*, the changed rows, of
+//! its inputs. A *composed* view has several hidden ones, and a *projection* of the last to the
+//! user's columns. A *refresh* recomputes the whole view instead.
 
 use std::sync::Arc;
 
@@ -66,6 +70,8 @@ impl ViewPlan {
             });
         }
         let mut statement = planner.parser.read(sql)?;
+        // `whole` is the plan that recomputes the query. `foreign` is the error for a table outside
+        // the mirror, which only a refresh can read.
         let (whole, foreign) = planner.unplanned(&statement)?;
         rewrite_method_calls(&mut statement);
         check_names(&whole.columns)?;
@@ -79,9 +85,13 @@ impl ViewPlan {
         let check =
             |allows_clock| check_functions(planner.functions, &is_column, allows_clock, &statement);
         let clock_view = planner.clock_views.iter().find(|view| whole.reads(view));
+        // This check allows neither the clock nor columns that are named like `current_date`, so it
+        // errs towards calling the result volatile.
         let is_volatile = foreign.is_some()
             || clock_view.is_some()
             || check_functions(planner.functions, &|_| false, false, &statement).is_err();
+        // Any function that is not deterministic sets this. `check(reads_clock)` below then refuses
+        // all but those of the clock.
         let reads_clock =
             mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
         let replaces_all = replaces_all(planner, &statement, &whole.columns, foreign.is_some());
@@ -159,10 +169,13 @@ impl ViewPlan {
             // Try a single step first, and then the decomposition.
             let refusal = match planner.incremental(&statement, whole.clone()) {
                 Ok(plan) if plan.class != Class::Whole => return Ok(single(plan)),
+                // A single step that every change recomputes may still be split into cheaper ones.
                 Ok(_) => None,
                 Err(error) if error.is_final => return Err(error),
                 Err(error) => Some(error),
             };
+            // Without a refresh interval, a step may scan whole tables. With one, the refresh is
+            // used instead.
             let freedom = if mode == Mode::Incremental {
                 Freedom::ScanTables
             } else {
@@ -307,6 +320,8 @@ impl ViewPlan {
             .map(|column| ident(&column.name))
             .collect();
         let numbered = (0..names.len()).map(|index| sql!("r{index}")).joined(", ");
+        // The view already has its new rows. The old copies of a row are the new ones minus the net
+        // change.
         let rows = affected.map_or(PROJECTED.clone(), |affected| {
             let condition = affected.condition(&names.iter().map(|name| sql!("v.{name}")).collect::<Vec<_>>());
             sql!(

@@ -1,4 +1,8 @@
 //! Takes apart the calls of aggregates that have at most one argument and no ORDER BY.
+//!
+//! A bound call keeps its SQL text as a *template*, with a numbered placeholder such as `$0` for
+//! each argument. An aggregate is *additive* if its stored value can be updated from the changed
+//! rows.
 
 use super::query::{Expr, Operator};
 use crate::parse::select::PLACEHOLDER;
@@ -30,6 +34,7 @@ impl<'e> AggregateCall<'e> {
             arguments.get(index)
         };
 
+        // The arguments are placeholders, so the first parentheses enclose nothing but the value.
         let (name, rest) = template.split_once('(')?;
         let (inside, suffix) = rest.split_once(')')?;
         let distinct = inside.strip_prefix("DISTINCT ");

@@ -1,4 +1,7 @@
 //! The lowered form of a subquery that reads columns of an outer query.
+//!
+//! Such a subquery is *correlated*. To *lower* it is to turn it into one join that computes its
+//! rows for all outer rows at once. Its *links* then say which of them belong to an outer row.
 
 use super::join::Rows;
 use super::query::{Expr, Operator};

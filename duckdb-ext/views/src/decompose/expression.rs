@@ -1,4 +1,7 @@
 //! Builds, searches and rewrites bound expressions.
+//!
+//! A *bound* expression refers to columns of numbered relations. Anything else is a call, whose
+//! *template* is its SQL text with a numbered placeholder for each argument.
 
 use super::query::{ColumnId, Expr, Operator};
 use crate::parse::select::PLACEHOLDER;
@@ -177,6 +180,7 @@ impl Expr {
         match self {
             Expr::Column(column) => is_null(*column),
             Expr::Call {
+                // `Strict` is any operator that returns NULL if an argument is NULL.
                 operator: Operator::Equal | Operator::Strict,
                 arguments,
                 ..

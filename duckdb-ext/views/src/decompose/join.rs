@@ -1,4 +1,8 @@
 //! Filtered joins of stored relations, which are what a single step can read.
+//!
+//! A *step* is one stored stage of a view, which is maintained from the changes of its inputs. A
+//! join's *sources* are the items of its FROM clause. A call's *template* is its SQL text with a
+//! numbered placeholder for each argument.
 
 use super::query::{ColumnId, Expr, Operator, SortKey};
 use crate::parse::error::{PlanResult, refuse};
@@ -123,6 +127,7 @@ impl Join {
             .copied()
             .chain(conditions.flat_map(Expr::columns))
             .all(|column| is_kept(&column));
+        // Dropping a subquery together with the conditions on it can only add rows.
         if needs_no_subquery {
             join.sources.retain(|source| !source.is_subquery);
             join.filter
@@ -159,6 +164,8 @@ impl Join {
                 let text = if arguments.is_empty() {
                     template.clone()
                 } else {
+                    // `substitute_tables` fills in numbered placeholders, which here stand for
+                    // arguments.
                     substitute_tables(template, &|index| arguments[index].clone())
                 };
                 let is_delimited = *operator == Operator::Literal
@@ -208,6 +215,7 @@ impl Join {
             let table = self.print_source(position, &ident(&source.relation.name))?;
             query.push(match &source.on {
                 _ if position == 0 => table,
+                // The conditions of inner joins are in `filter`.
                 None => sql!(" CROSS JOIN {table}"),
                 Some(on) => sql!(
                     " LEFT JOIN {table} ON {}",
@@ -225,6 +233,7 @@ impl Join {
     pub(crate) fn empty_input(&self) -> PlanResult<Sql> {
         let mut from = Sql::new("FROM (SELECT 1)");
         for (position, source) in self.sources.iter().enumerate() {
+            // `from` is a FROM item that has the relation's columns during planning.
             let table = source.relation.from.clone().unwrap_or_default();
             from.push(sql!(", {}", self.print_source(position, &table)?));
         }

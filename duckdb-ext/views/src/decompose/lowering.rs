@@ -1,5 +1,12 @@
 //! Lowers a bound query to a join. Projections, filters and joins are merged into the join that
 //! reads them. Every other operator ends a step, which the later clauses read like a table.
+//!
+//! A *step* is one stored stage of a view, which the *delta rules* maintain from the changes of its
+//! inputs. To *lower* a query is to rewrite it as such steps and a final join. A *correlated*
+//! subquery is computed for all outer rows at once. Its *links* match its rows with theirs, and
+//! their inner sides are its *partition* keys, to each of which the later clauses apply separately.
+//!
+//! `define` maps the columns of a relation to expressions, and `expanding` substitutes those.
 
 use std::mem::take;
 
@@ -84,6 +91,7 @@ impl Lowering<'_> {
         select: &mut Select,
         outer: &Join,
     ) -> PlanResult<(Join, Vec<Link>)> {
+        // Move filters and projections into the subqueries in FROM, so that their steps store less.
         push_down(select);
         let outer_columns = select.outer_columns();
         let mut join = Join::default();
@@ -104,6 +112,8 @@ impl Lowering<'_> {
         self.join_input(&mut join, take(&mut select.input), &used, &mut definitions)?;
         select.rewrite(&mut expanding(&definitions));
 
+        // Otherwise the outer columns are read only outside FROM, where equalities may become
+        // links.
         if links.is_empty() {
             links = self.decorrelate(&mut join, select, outer, &outer_columns)?;
         }
@@ -112,6 +122,7 @@ impl Lowering<'_> {
     }
 
     /// Adds a FROM item to `join`. `definitions` gets the expressions that its columns stand for.
+    /// `used` lists the columns that the query reads.
     fn join_input(
         &mut self,
         join: &mut Join,
@@ -123,6 +134,8 @@ impl Lowering<'_> {
             Input::Nothing => return Ok(()),
             Input::Table { id, name } => (id, self.steps.table(id, &name)?.rows()),
             Input::Constant { id, query } => (id, self.steps.constant(query, Size::Groups)?.rows()),
+            // The function needs an earlier source to read, which a side of an outer join lacks on
+            // its own.
             Input::Function { .. } if join.sources.is_empty() => {
                 return refuse(
                     "an outer join with a table function over a column is not incremental",
@@ -205,6 +218,8 @@ impl Lowering<'_> {
     /// Casts the literals that a subquery returns, because a literal adapts its type to the
     /// expression that reads it, and a column does not.
     fn type_literals(&self, columns: &mut [Expr]) -> PlanResult<()> {
+        // With a predicate that accepts no column, `is_null_with` holds only for the literal NULL,
+        // which is left as it is.
         for value in columns
             .iter_mut()
             .filter(|value| value.is(Operator::Literal) && !value.is_null_with(&|_| false))
@@ -254,6 +269,7 @@ impl Lowering<'_> {
         used: &[ColumnId],
         definitions: &mut Definitions,
     ) -> PlanResult<()> {
+        // A left side without any table needs a stored row to which the right side can be joined.
         *join = self.steps.with_source(join)?;
         right.rewrite(&mut expanding(definitions));
         let (ids, side) = self.join_side(right, used, join)?;
@@ -285,6 +301,7 @@ impl Lowering<'_> {
         on.extend(links.iter().map(Link::condition).chain(rows.join.filter));
         let mut source = rows.join.sources.remove(0);
         source.on = Some(on);
+        // Unlike the step of a subquery in an expression, this source may duplicate rows.
         source.is_subquery = false;
         join.sources.push(source);
         Ok(())
@@ -317,6 +334,7 @@ impl Lowering<'_> {
             condition.rewrite(&mut expanding(&definitions));
         }
 
+        // `first` is the index of the side that is on the left of the LEFT JOIN.
         let left_join_from = |first: usize, filter: Vec<Expr>| {
             let mut sources = vec![stored[first].clone(), stored[1 - first].clone()];
             sources[1].on = Some(on.clone());
@@ -334,6 +352,7 @@ impl Lowering<'_> {
             left_join_from(0, Vec::new()),
             left_join_from(1, vec![is_unmatched]),
         ];
+        // The `true` selects UNION ALL.
         let rows = self.steps.union(&parts, true)?;
         Ok((ids, rows))
     }
@@ -365,6 +384,7 @@ impl Lowering<'_> {
         for mut right in parts {
             left.columns.push(Expr::literal("true"));
             right.columns.push(Expr::literal("NULL"));
+            // Put both sides into one UNION ALL, and group that by all columns but the marker.
             let mut both = self.steps.union(&[left, right], true)?;
             let is_left = both.columns.split_off(both.columns.len() - 1);
             let copies = Expr::call(Operator::Other, copies, &[&is_left[0]]);
@@ -398,6 +418,8 @@ impl Lowering<'_> {
             self.join_subqueries(&mut join, value)?;
         }
         let partition = select.partition.clone();
+        // A grouping set without keys has a row even without input, which a step that is grouped by
+        // the partition keys would lack.
         if !partition.is_empty() && sets.iter().any(Vec::is_empty) {
             return refuse(
                 "a correlated total with a window function, OFFSET or grouping sets is not incremental",
@@ -476,6 +498,7 @@ impl Lowering<'_> {
         aggregates: &[Expr],
         having: &[Expr],
     ) -> PlanResult<Rows> {
+        // An aggregation over a window of time is stored by day, and completed when it is read.
         if let Some(rows) = time_window::split(&mut self.steps, join, keys, aggregates, having)? {
             return Ok(rows);
         }
@@ -488,6 +511,8 @@ impl Lowering<'_> {
             .collect();
         let is_recomputed =
             |call: &Expr| AggregateCall::of(call).is_none_or(|call| call.kind().is_none());
+        // The extra steps save nothing if another aggregate or the clock forces a scan.
+        // `Freedom::None` allows no step that scans whole tables for each change.
         let scans_anyway = (self.steps.freedom != Freedom::None
             && others.iter().any(is_recomputed))
             || join.filter.iter().any(Expr::reads_clock);
@@ -545,9 +570,12 @@ impl Lowering<'_> {
                 return refuse("a window function in a correlated subquery is not incremental");
             }
 
+            // A step with the fewest keys also computes each function whose partitions lie within
+            // them.
             let is_due = |value: &Expr| {
                 value.is_window() && keys.iter().all(|key| partition_keys(value).contains(key))
             };
+            // QUALIFY may read any of the functions, so only the last step applies it.
             let is_last = select
                 .find(&|value| value.is_window() && !is_due(value))
                 .is_empty();
@@ -558,6 +586,8 @@ impl Lowering<'_> {
             };
             let stores_results =
                 is_last && select.find(&|value| value.is(Operator::Unnest)).is_empty();
+            // The last step stores the final values. An earlier one stores its functions, and the
+            // columns that later steps need.
             let mut values = if stores_results {
                 select.stored_values()
             } else {
@@ -569,6 +599,7 @@ impl Lowering<'_> {
             select.replace(&[keys, values].concat(), &stored.columns);
             join = stored.join;
         }
+        // If no step has taken QUALIFY, it is an ordinary filter.
         for condition in take(&mut select.qualify) {
             join.add_filter(condition);
         }
@@ -612,6 +643,7 @@ impl Lowering<'_> {
 
         let limit = select.limit;
         let Limit { count, offset } = limit;
+        // Keep the first rows including those that OFFSET skips, which the step below removes.
         if select.partition.is_empty()
             && let Some(count) = count
         {
@@ -622,6 +654,7 @@ impl Lowering<'_> {
             select.replace(&values, &stored.columns);
             join = stored.join;
         }
+        // An offset, or a limit for each outer row, needs the rows to be numbered.
         if offset > 0 || (count.is_some() && !select.partition.is_empty()) {
             join = self.first_rows(&join, select, &select.partition.clone(), limit)?;
         }
@@ -700,6 +733,8 @@ pub(crate) fn check_order(join: &Join, select: &mut Select) -> PlanResult<()> {
             let is_independent = ORDER_INDEPENDENT
                 .iter()
                 .any(|name| template.starts_with(name));
+            // A function with its own ORDER BY is safe. A ROWS frame depends on the order with any
+            // aggregate.
             !template.contains("ORDER BY") && (!is_independent || template.contains("ROWS "))
         }
         _ => false,

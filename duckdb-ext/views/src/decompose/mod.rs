@@ -8,6 +8,9 @@
 //! ```
 //!
 //! See docs/design/views.md#steps.
+//!
+//! A *step* is one stored stage of a view: a join with at most one grouping. The *delta rules*
+//! update it from the changed rows of its inputs.
 
 mod aggregate_call;
 mod binder;
@@ -34,6 +37,7 @@ pub(crate) use steps::Freedom;
 use steps::Steps;
 
 /// Decomposes `statement`, whose result has `columns`. The names of the steps begin with `prefix`.
+/// `freedom` says which steps are allowed besides incremental ones.
 pub(crate) fn decompose(
     planner: &Planner<'_>,
     statement: &Json,
@@ -43,6 +47,7 @@ pub(crate) fn decompose(
 ) -> PlanResult<Graph> {
     let mut binder = Binder::new(planner, freedom == Freedom::ReadClock);
     let (select, _) = binder.query(&statement["node"])?;
+    // DuckDB has expanded some expression, such as the `unnest` of a struct, into several columns.
     if select.columns.len() != columns.len() {
         return refuse("an expression that makes columns of its own is not incremental: name each");
     }

@@ -61,6 +61,7 @@ impl Namespace {
             Some(qualified) => qualified,
             None => (lookup(&self.columns, names.first()?)?, &names[1..]),
         };
+        // Each remaining name selects a field of a struct.
         let field = |value: Expr, field: &&str| Expr::Call {
             operator: Operator::Strict,
             template: sql!("({PLACEHOLDER}0).{}", ident(field)),

@@ -5,6 +5,8 @@
 //!   SELECT v FROM (SELECT *, row_number() OVER w AS n FROM t) WHERE n = 1
 //!   SELECT v FROM (SELECT v FROM t QUALIFY row_number() OVER w = 1)
 //! ```
+//!
+//! A *step* is one stored stage of a view.
 
 use super::query::{ColumnId, Expr, Input, JoinKind, Limit, Operator, Select, define, expanding};
 
@@ -41,6 +43,8 @@ fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
             right,
             on,
         } => {
+            // WHERE may filter the left side early, but ON must not, since unmatched left rows
+            // stay. For the right side, it is the reverse.
             push_conditions(left, conditions);
             push_conditions(right, on);
         }
@@ -56,6 +60,7 @@ fn push_condition(id: usize, select: &mut Select, condition: &Expr) -> bool {
         column.relation == id && !select.columns[column.index].is(Operator::Literal)
     };
     let mut pushed = condition.clone();
+    // Replace the subquery's columns in the condition with the expressions that they stand for.
     pushed.rewrite(&mut expanding(
         &define(id, select.columns.clone()).collect(),
     ));

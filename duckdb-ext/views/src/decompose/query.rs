@@ -1,5 +1,9 @@
 //! Bound queries and expressions, in which every name is a column of a numbered relation.
 //! Every query is a `Select`; a set operation is one of its inputs.
+//!
+//! A relation is one occurrence of a table, a subquery, or a *step*, which is a stored stage of a
+//! view. The *correlation keys* of a subquery are the values by which its rows belong to outer
+//! rows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -276,7 +280,8 @@ impl Input {
         }
     }
 
-    /// Removes and returns the join conditions that may as well be in WHERE.
+    /// Removes and returns the join conditions that may as well be in WHERE. Those of an outer
+    /// join, or within its right side, would remove unmatched rows there.
     pub(crate) fn take_conditions(&mut self) -> Vec<Expr> {
         match self {
             Input::Join {

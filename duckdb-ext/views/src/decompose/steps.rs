@@ -1,4 +1,9 @@
 //! Plans the steps of one view. A step that occurs twice is planned and stored once.
+//!
+//! A *step* is one stored stage of a view, which is maintained from the *delta*, the changed rows,
+//! of its inputs. Each method prints a join as SQL, has the `Planner` plan it, and returns the
+//! step's columns for later clauses to read. `Planner::whole` plans a full recomputation. A step of
+//! `Class::Query` stores nothing, and runs when the view is read.
 
 use std::sync::Arc;
 
@@ -65,7 +70,8 @@ impl<'p> Steps<'p> {
         }
     }
 
-    /// Adds the step with this query unless it exists, and returns a new occurrence of it.
+    /// Adds the step with this query unless it exists, and returns a new occurrence of it. `size`
+    /// bounds its number of rows, and `plan` plans it if it is new.
     fn add(
         &mut self,
         query: Sql,
@@ -139,6 +145,7 @@ impl<'p> Steps<'p> {
             let reason = "it reads no table".to_string();
             Ok(StepPlan {
                 reason,
+                // Without inputs, the step is never recomputed, so it gets the lowest cost.
                 cost: Cost::Change,
                 ..planner.whole(query)?
             })
@@ -169,6 +176,7 @@ impl<'p> Steps<'p> {
 
         let operator = if is_all { " UNION ALL " } else { " UNION " };
         let query = queries.iter().joined(operator);
+        // UNION groups its rows to remove duplicates.
         let size = if is_all { size } else { Size::Groups };
         let source = self.add(query, size, |planner, query| planner.step(query))?;
         Ok(source.rows())
@@ -191,6 +199,7 @@ impl<'p> Steps<'p> {
         let join = self.with_source(join)?;
         let mut columns = [keys, values].concat();
         if columns.is_empty() {
+            // A table needs a column.
             columns.push(Expr::call(Operator::Aggregate, "count(*)", &[]));
         }
         let positions = if keys.is_empty() {
@@ -212,6 +221,7 @@ impl<'p> Steps<'p> {
         let freedom = self.freedom;
         let mut source = self.add(query, size, |planner, query| {
             let plan = planner.step(query)?;
+            // `Class::Whole` means that every change recomputes the step.
             if plan.class == Class::Whole && freedom == Freedom::None {
                 check_recomputable(&join, &plan.reason)?;
             }
@@ -232,8 +242,10 @@ impl<'p> Steps<'p> {
         let join = self.with_source(join)?;
         let mut columns = [keys, values].concat();
         if columns.is_empty() {
+            // A table needs a column.
             columns.push(Expr::literal("true"));
         }
+        // Strings that are equal under a collation would be grouped in some statements only.
         if columns
             .iter()
             .any(|value| value.contains(&|value| value.is(Operator::Collate)))
@@ -299,6 +311,7 @@ impl<'p> Steps<'p> {
         order: &[SortKey],
         count: u64,
     ) -> PlanResult<Rows> {
+        // A table needs a column, so rows without any store a constant.
         let marker = [Expr::literal("true")];
         let join = self.with_source(join)?;
         let columns = if columns.is_empty() { &marker } else { columns };
@@ -422,6 +435,8 @@ let cost = Cost::Data;
                 .iter()
                 .position(|value| *value == Expr::column(*id, index))
         };
+        // Readers of the view can use the last step's key only if the view shows all of its
+        // columns.
         let projection = Projection {
             key: keys.into_iter().map(position).collect(),
             columns: join.print_all(&columns)?,

@@ -5,6 +5,10 @@
 //! with its *domain*, the distinct values of those references, which become the keys (Neumann and
 //! Kemper, "Unnesting Arbitrary Queries", 2015). A step then reduces it to one row for each key,
 //! and the outer query reads that step through a LEFT JOIN.
+//!
+//! A *step* is one stored stage of a view. A *link* is the equality between one of those keys and
+//! an expression of the outer query. A *single group* is an aggregation without GROUP BY, which has
+//! a row even without input. In a call's text, `$0`, `$1`, ... stand for its arguments.
 
 use std::mem::take;
 
@@ -118,6 +122,7 @@ impl Lowering<'_> {
 
     /// Returns the value of the single row of `inner`. It raises an error if there are more rows.
     fn join_scalar(&mut self, join: &mut Join, inner: &Correlated) -> PlanResult<Expr> {
+        // With one row, the minimum is that row's value.
         let aggregates = [count_rows(), aggregate_first_column("min", inner)];
         let values = self.join_aggregates(join, inner, &aggregates)?;
         let checked = "CASE WHEN $0 > 1 THEN error('a scalar subquery has returned more than one row') ELSE $1 END";
@@ -178,6 +183,7 @@ impl Lowering<'_> {
         let has_null = Expr::call(Operator::Other, "$0 > $1", &[&rows, &values]);
         let facts = self.join_aggregates(join, inner, &[has_rows, has_null])?;
 
+        // The result is NULL if there are rows and the operand is NULL, or if one of the values is.
         let result = "CASE WHEN $0 THEN true WHEN $1 AND $2 IS NULL OR $3 THEN NULL ELSE false END";
         Ok(Expr::call(
             Operator::Other,
@@ -285,6 +291,7 @@ impl Lowering<'_> {
         let mut stored = self.aggregate(&inner.rows.join, &keys, aggregates, &[])?;
         let mut values = stored.columns.split_off(keys.len());
         join_step(join, stored, &inner.links);
+        // Without keys, the step has exactly one row, which every outer row gets.
         if keys.is_empty() {
             return Ok(values);
         }
@@ -310,6 +317,7 @@ impl Lowering<'_> {
         // A key that is compared with `=` is not NULL in a matching row, so it can mark a match.
         // Without such a key, the step stores a constant after the keys for that purpose.
         let marker = inner.links.iter().position(|link| !link.is_null_safe);
+        // A source that already has one row for each key needs no step that removes duplicates.
         let is_unique = match &inner.rows.join.sources[..] {
             [only] => {
                 only.unique_columns == Some(keys.len())
@@ -400,6 +408,7 @@ impl Lowering<'_> {
         both: &Join,
         outer_columns: &[ColumnId],
     ) -> PlanResult<Option<Link>> {
+        // A subquery or a collation rules out a link.
         let is_opaque = |value: &Expr| value.is_subquery() || value.is(Operator::Collate);
         let [left, right] = condition.arguments() else {
             return Ok(None);
@@ -459,6 +468,7 @@ impl Lowering<'_> {
         let link = |(column, inner): (&ColumnId, &Expr)| Link {
             inner: inner.clone(),
             outer: Expr::Column(*column),
+            // A NULL needs a match only if the subquery's own filter can accept it.
             is_null_safe: !select
                 .filter
                 .iter()
@@ -490,6 +500,7 @@ impl SingleRow {
                 Expr::all(comparisons.collect())
             }
         };
+        // The conditions are those of HAVING, which may remove the row.
         if self.conditions.is_empty() {
             return value;
         }
@@ -533,6 +544,7 @@ fn join_step(join: &mut Join, step: Rows, links: &[Link]) {
     });
     let on: Vec<Expr> = on.chain(step.join.filter).collect();
     for mut source in step.join.sources {
+        // A step without keys always has its one row, so a cross join is enough.
         source.on = if on.is_empty() {
             None
         } else {

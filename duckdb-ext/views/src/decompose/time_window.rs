@@ -8,6 +8,10 @@
 //!
 //! All timestamps of another day are on the same side of each bound, so its midnight stands for
 //! them. See docs/design/views.md#the-current-time.
+//!
+//! A *step* is one stage of a view, which is either stored or computed *on read*. A *window* is a
+//! condition that compares a timestamp with *bounds* that depend on the current time. A *partial*
+//! aggregate covers one day, and a *total* combines those.
 
 use super::aggregate_call::{AggregateCall, aggregate};
 use super::join::{Join, Rows};
@@ -91,6 +95,7 @@ pub(crate) fn split(
         .chain(&window)
         .all(|value| partials.add_keys(value));
     let totals: Option<Vec<Expr>> = calls.iter().map(|call| partials.total(call)).collect();
+    // Give up if a condition or an aggregate cannot be computed from daily rows.
     let totals = match totals {
         Some(totals) if has_keys => totals,
         _ => return Ok(None),
@@ -154,6 +159,7 @@ fn partial_rows(
     let boundaries = bounds
         .iter()
         .map(|(time, bound)| Expr::call(Operator::Other, ON_BOUNDARY, &[time, bound]));
+    // Without bounds, no day has to be divided.
     let Some(mut on_boundary) =
         boundaries.reduce(|a, b| Expr::call(Operator::Other, "$0 OR $1", &[&a, &b]))
     else {
@@ -174,6 +180,7 @@ fn partial_rows(
 }
 
 impl Partials<'_> {
+    /// Returns `None` if DuckDB cannot bind the expression.
     fn type_of(&self, value: &Expr) -> Option<Sql> {
         self.steps
             .types(self.join, std::slice::from_ref(value))
@@ -219,6 +226,7 @@ impl Partials<'_> {
         let (bounds, others): (Vec<&Expr>, Vec<&Expr>) = arguments
             .iter()
             .partition(|value| value.columns().is_empty());
+        // Exactly one operand may read columns.
         let [time] = others[..] else { return false };
         let is_time = |bound: &&Expr| {
             matches!(
@@ -240,7 +248,8 @@ impl Partials<'_> {
         true
     }
 
-    /// Returns `call` as an expression over partial aggregates, and adds those.
+    /// Returns `call` as an expression over partial aggregates, and adds those. Returns `None` if
+    /// it cannot be combined from them.
     fn total(&mut self, call: &Expr) -> Option<Expr> {
         let data_type = self.type_of(call)?;
         let call = AggregateCall::of(call)?;
@@ -257,6 +266,7 @@ impl Partials<'_> {
             return None;
         }
 
+        // `inner` is the aggregate that is stored for each day, and `outer` combines the days.
         let mut combine = |outer: &str, inner: &str| {
             let partial = aggregate(inner, call.value, stored_filter);
             if !self.aggregates.contains(&partial) {

@@ -1,6 +1,10 @@
 //! Backfills a shadow view in slices, which are key ranges of its first table.
 //!
 //! Between slices, the view is maintained as if its query selected only the completed ranges.
+//!
+//! A *shadow* view is the replacement of another view, and is filled in the background of the
+//! mirror's batches. To *backfill* it is to compute its rows from the existing data, one slice in
+//! each transaction. Each *step*, or stored stage of the view, is backfilled on its own.
 
 use super::table::count;
 use crate::plan::affected_keys::round_trips;
@@ -56,6 +60,7 @@ impl Backfill {
                 let from = target.table(&source.table);
                 let rows = count(session, &from)?;
                 let slice_count = rows.div_ceil(SLICE_ROWS).max(MIN_SLICES);
+                // The bounds are the quantiles that divide the sample into equal slices.
                 let shares = (1..slice_count)
                     .map(|n| sql!("{:?}", n as f64 / slice_count as f64))
                     .joined(", ");

@@ -2,6 +2,9 @@
 //!
 //! DuckDB frees deleted rows only at a checkpoint, and 1.5 does not free them in a table with an
 //! index. A lake's maintenance compacts its own tables.
+//!
+//! A *step* is one stored stage of a view, and its *backing table* has its rows. A *dead* row is a
+//! deleted one that still takes space.
 
 use super::table::single_row;
 use maniac_duckdb_host::Session;
@@ -26,6 +29,8 @@ impl Bloat {
         session: &Session,
         table: impl FnOnce() -> Sql,
     ) -> Result<bool> {
+        // Count the table only if it has never been counted, or if the estimate says that it is
+        // due.
         if self.dead == 0 || (self.live.is_some() && !self.is_excessive()) {
             return Ok(false);
         }

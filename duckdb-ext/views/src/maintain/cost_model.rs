@@ -1,5 +1,8 @@
 //! Decides whether a step applies a delta or is recomputed. The decision depends on row counts
 //! alone, so the same batches always take the same path.
+//!
+//! A *step* is one stored stage of a view. A *delta* has the old rows of a change with the weight
+//! -1, and the new rows with the weight 1. An *optional* input is the right side of a LEFT JOIN.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +73,7 @@ impl CostModel {
             .iter()
             .map(|name| self.rows(connection, name))
             .collect::<Result<Vec<_>>>()?;
+        // With small inputs, the number of statements decides the cost, and not the number of rows.
         if sizes.iter().all(|rows| *rows < MIN_ROWS) {
             return Ok(false);
         }
@@ -86,6 +90,7 @@ impl CostModel {
         if max_removed.saturating_mul(factor) < rows {
             return Ok(false);
         }
+        // The rows with negative weights are those that the change has replaced or deleted.
         let cost = factor * count(&connection.session, &sql!("{delta} WHERE {WEIGHT} < 0"))?;
         if cost < rows.max(1) {
             return Ok(false);
@@ -109,6 +114,7 @@ impl CostModel {
         if self.is_in_memory.is_none() {
             self.is_in_memory = Some(!target.lake && target.file(session)?.is_none());
         }
+        // A new table yields no delta, so a step that others read must compare its rows.
         Ok(self.is_in_memory == Some(true) && !is_read && !plan.is_aggregated())
     }
 

@@ -1,4 +1,10 @@
 //! Creates, drops, describes and replaces materialized views.
+//!
+//! The terms of this file:
+//! - A view consists of *steps*, each of which stores one stage of its query.
+//! - A *shadow* is a view that is built to replace another. Its *backfill* computes its rows in
+//!   *slices*, one in each transaction. The replaced view may be *retained* under another name.
+//! - A *deferred* view is computed only in the background, and a *stopped* one has failed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -135,6 +141,7 @@ impl MaterializedViews {
 
         // DuckDB's threads add the values of a large group in no fixed order, so a sum that DuckDB
         // computes can differ between runs. Such columns are compared only approximately.
+        // `Class::Whole` without keys is a step whose only group DuckDB recomputes for each change.
         let may_round = |step: &StepState| {
             step.plan.has_float_sums()
                 || (step.plan.class == Class::Whole && step.plan.keys().is_empty())
@@ -189,6 +196,7 @@ impl MaterializedViews {
         self.resolver
             .plan_request(&self.list, connection, tables, request)
             .map_err(|error| {
+                // An error that is not final rules out only incremental maintenance.
                 let hint = if error.is_final {
                     ""
                 } else {
@@ -305,6 +313,8 @@ impl MaterializedViews {
                 ..
             }) => Readiness::Stopped(reason.clone()),
             Some(view) if view.state == ViewState::Live && view.is_complete() => {
+                // Each query compares a step's stored rows with a recomputation, by a count and a
+                // checksum.
                 let checks = view.steps.iter().map(|step| {
                     sql!(
                         "({}) = 'true'",
@@ -345,6 +355,7 @@ impl MaterializedViews {
             ..
         }) = view.steps.last().cloned()
         else {
+            // The step gets a new table, and has no precomputed rows.
             return self.list[index].create_steps(writer, None, OwnTable::New);
         };
 
@@ -357,6 +368,7 @@ impl MaterializedViews {
             })?;
         }
 
+        // The slice's rows become the step's pending delta, as if they had just been inserted.
         let rows = slices.next_plan(&plan).rows(&connection.target);
         connection.session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {} AS {rows}",
@@ -410,6 +422,7 @@ impl MaterializedViews {
         let index = self.position(name)?;
         let mut old = self.list.remove(index);
         let name = old.name.clone();
+        // Only a working view is worth retaining.
         if let Some(retain_as) = retain_as
             && old.state == ViewState::Live
             && old.is_intact(writer.connection())
@@ -421,6 +434,7 @@ impl MaterializedViews {
         }
         new.rename(writer, &name)?;
         self.insert(index, new);
+        // The views that read this name now have another input, and must be rebuilt.
         self.table_reloaded(&name);
         self.write(writer)
     }

@@ -1,4 +1,7 @@
 //! The definitions of a mirror's materialized views, from which another mirror can create them.
+//!
+//! A *shadow* is a view that is being built to replace another, and a *retained old version* is the
+//! view that one has replaced. Both are internal.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +28,7 @@ impl ViewDefinitions {
         let views = catalog::read(session, target)?
             .into_iter()
             .filter(|view| !is_shadow_or_old(&view.name));
+        // Keep only the definition. Tables, versions and failures belong to this mirror.
         let views = views
             .map(|view| StoredView {
                 backing_table: String::new(),
@@ -52,6 +56,8 @@ impl ViewDefinitions {
 /// # Errors
 /// Fails if the table of definitions cannot be read.
 pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<String>> {
+    // A refresh interval of 0 marks a plain view, and a view without a backing table is not built
+    // yet.
     let views = catalog::read(session, target)?.into_iter().filter(|view| {
         !is_shadow_or_old(&view.name)
             && view.stopped.is_none()

@@ -1,4 +1,7 @@
 //! Explains how a query would be maintained, for `maniac_view_plan`.
+//!
+//! A *step* is one stored stage of a view, and a *delta* is a set of changed rows. Nothing is
+//! created here: the statements are only printed, for a view that is called `NAME`.
 
 use std::sync::Arc;
 
@@ -92,8 +95,12 @@ impl MaterializedViews {
                 name,
                 plan: step,
             };
+            // The view has no position among the others, so its temporary tables are shown with the
+            // number 0.
             let changes = pending_delta(0, index);
             let mut creation = rows.creation();
+            // In a view of several steps, the SQL view that users read is created after the last
+            // stored one.
             if let Some(output) = plan.output(NAME, target)
                 && plan.graph.is_some()
                 && index + 1 == stored_count
@@ -107,6 +114,8 @@ impl MaterializedViews {
                     table,
                     delta: DELTA,
                 };
+                // The `true` shows the statement that creates the table of changes, as a batch's
+                // first one does.
                 let propagation = rows.propagate(&delta, &changes, true);
                 phases.push((format!("{} changes", label(&table.name)), propagation));
             }

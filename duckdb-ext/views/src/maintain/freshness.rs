@@ -1,4 +1,7 @@
 //! The age and the schedule of a refreshed view.
+//!
+//! A *refreshed* view is recomputed at an interval instead of being updated in each batch. A
+//! *deferred* view is a refreshed one whose first computation runs in the background too.
 
 use std::time::{Duration, Instant};
 

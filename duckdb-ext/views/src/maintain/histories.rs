@@ -1,5 +1,7 @@
 //! Describes history tables so that views can read them. A history table uses the key of its mapped
 //! table, because all versions of a row change together.
+//!
+//! A *history table* keeps the earlier versions of the rows of a table whose mapping asks for that.
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ pub(crate) fn with_histories(connection: &Connection, tables: &Tables) -> Vec<Ar
 }
 
 /// Describes the history table of `table`. The columns are read from the target, because earlier
-/// mappings may have left additional ones.
+/// mappings may have left additional ones. Returns `None` if there is no such table, or if it lacks
+/// a key column.
 pub(crate) fn history_of(connection: &Connection, table: &MirrorTable) -> Option<MirrorTable> {
     let name = table.history()?.name.clone();
     let stored_columns = connection.target.columns(&connection.session, &name)?;

@@ -1,5 +1,7 @@
 //! Indexes a large native aggregate view by its first group key, if that key is selective. Without
 //! the index, each changed group costs the scan of a row group.
+//!
+//! The backing table of such a view has a row for each group, and its first key is the column `k0`.
 
 use crate::plan::step_plan::{Shape, StepPlan};
 use maniac_duckdb_host::Session;

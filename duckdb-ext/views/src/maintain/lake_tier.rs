@@ -1,4 +1,7 @@
 //! The partitioned views of a tiered mirror, which its lake tier maintains as tables of the lake.
+//!
+//! A tiered mirror has two sets of views. The hot tier, in native tables, has the definitions, and
+//! the lake tier *adopts* those with partition keys.
 
 use std::sync::Arc;
 
@@ -47,9 +50,11 @@ impl ViewDefinitions {
                 _ => existing.drop(writer)?,
             }
         }
+        // The list is in dependency order, and a partitioned view reads no unpartitioned one.
         lake.list.splice(..0, partitioned);
         lake.resolver.renames = Arc::new(self.renames.clone());
         lake.needs_replan = true;
+        // `create_catalog` does nothing without views, but the former ones must still be deleted.
         if lake.list.is_empty() {
             lake.write(writer)
         } else {

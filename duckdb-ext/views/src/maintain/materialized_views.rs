@@ -2,6 +2,11 @@
 //!
 //! A failing view must not stop the mirror. Its error aborts the transaction, and the retry
 //! rebuilds the view. If that fails too, the view stops and records the reason.
+//!
+//! A view consists of *steps*, each of which stores one stage of its query in a *backing table*. A
+//! *delta* is a set of changed rows. To *rebuild* a view is to compute it again within the mirror's
+//! transaction. A *refreshed* view is instead recomputed at an interval, and is *stale* if an input
+//! has changed since. A *plain* view stores no rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,6 +117,7 @@ impl MaterializedViews {
                     }
                     _ => view.sql.clone(),
                 };
+                // This interval marks a plain view.
                 query.refresh = Some(ALWAYS);
                 query
             });
@@ -162,6 +168,7 @@ impl MaterializedViews {
                 .iter()
                 .flat_map(|step| [&step.name, &step.table]);
             for name in steps.chain([&view.name, &view.backing_table]) {
+                // `keep` marks the name as taken.
                 tables.names().keep(name);
             }
         }
@@ -202,6 +209,7 @@ impl MaterializedViews {
             .iter_mut()
             .filter(|view| view.state == ViewState::Live)
             .flat_map(|view| &mut view.steps);
+        // A step that is still being backfilled is left alone.
         for step in steps.filter(|step| step.backfill.is_none()) {
             if let Err(error) = step.reclaim(sink) {
                 tracing::warn!(step = step.name, kind = ?error.kind(), "could not compact a materialized view");
@@ -264,6 +272,7 @@ impl MaterializedViews {
 
     /// Records a table rename in memory only. Returns true if it affects a view.
     pub fn add_rename(&mut self, from: &str, to: &str) -> bool {
+        // A view without a plan has no list of inputs, so its text is searched.
         let mentions = |view: &View| {
             view.reads(from)
                 || (view.plan.is_none() && view.sql.to_lowercase().contains(&from.to_lowercase()))
@@ -309,13 +318,16 @@ impl MaterializedViews {
         for index in 0..self.list.len() {
             let name = self.list[index].name.clone();
             self.running = Some(name.clone());
+            // This names the view as the session's current work.
             let _announced = writer.connection().session.announce(&name);
             match self.list[index].state.clone() {
                 ViewState::Live => self.update(writer, index)?,
                 ViewState::NeedsRebuild => {
                     tracing::debug!(view = name, "rebuilding a materialized view");
+                    // A view over stale views is only as new as the oldest of them.
                     let version = self.input_version(&self.list[index]).unwrap_or(version);
                     self.list[index].rebuild(writer, version)?;
+                    // A rebuild yields no delta, so the views that read this one are rebuilt too.
                     self.table_reloaded(&name);
                     changed = true;
                 }
@@ -349,6 +361,8 @@ impl MaterializedViews {
         let view = &mut self.list[index];
         View::drop(view, writer)?;
         view.state = ViewState::Stopped(reason);
+        // No change of the mirror tells when an outside input is repaired, so schedule a restart
+        // now.
         if view.is_volatile() {
             view.invalidate();
         }
@@ -438,6 +452,7 @@ impl MaterializedViews {
             .list
             .iter()
             .find(|view| Some(&view.name) == running.as_ref());
+        // A transient error is not the view's fault, so its state stays as it was.
         let to_blame = match failed_view {
             Some(view) if !view.may_retry(error) => Some((view.name.clone(), view.state.clone())),
             _ => None,
@@ -457,6 +472,7 @@ impl MaterializedViews {
             // The failed transaction had created the view.
             return false;
         };
+        // A failed update is followed by a rebuild, and a failed rebuild stops the view.
         view.state = match state {
             ViewState::Live => ViewState::NeedsRebuild,
             _ => ViewState::Failed(reason),
@@ -500,6 +516,7 @@ impl MaterializedViews {
         if !writer.connection().has_table(VIEWS_TABLE) {
             self.create_catalog(writer)?;
         }
+        // The copied views describe the other mirror's tables, so they are reset too.
         self.clear(writer)?;
         self.write(writer)
     }

@@ -1,4 +1,9 @@
 //! Carries the changes of a batch from the mirror's tables through the steps of its views.
+//!
+//! A *step* is one stored stage of a view. A *delta* has the old rows of a change with the weight
+//! -1, and the new rows with the weight 1. The temporary table `DELTA` holds that of the table or
+//! step that was just written. It is joined into the *pending delta* of each step that reads it,
+//! which is applied at the end of the batch. A *stale* step is recomputed instead.
 
 use super::histories::history_of;
 use super::materialized_views::{MaterializedViews, pending_delta};
@@ -69,6 +74,7 @@ impl MaterializedViews {
         if changes.changes.is_empty() || !self.reads(&table.name) {
             return Ok(());
         }
+        // If rows were removed, `before_write` has created `DELTA`, and the new rows are appended.
         let has_removed = changes.deleted() > 0;
         let keys = changes.keys(|net| !matches!(net, Net::Delete));
         if !keys.is_empty() && self.needs_delta(table, changes) {
@@ -115,6 +121,7 @@ impl MaterializedViews {
         if dependents.is_empty() {
             return change();
         }
+        // Without its table or its key columns, the history has no rows to capture.
         let Some(history) = history_of(connection, table) else {
             return change();
         };
@@ -155,6 +162,9 @@ impl MaterializedViews {
         let steps = &self.list[id.view].steps;
         let name = &steps[id.step].name;
         let later = &steps[id.step + 1..];
+        // Other views, LEFT JOINs and self-joins combine the delta with the unchanged rows, and so
+        // need all old and new rows of each changed key. For other readers, the rows that differ
+        // are enough.
         if later.is_empty() || later.iter().any(|step| step.plan.reads_around_delta(name)) {
             Demand::Keys
         } else {
@@ -181,13 +191,17 @@ impl MaterializedViews {
             if !is_affected(&step.plan, table, changes) {
                 continue;
             }
+            // The fast path writes at once and yields no delta. It suits only a few rows, and a
+            // step that has no pending changes and no readers.
             if changes.changes.len() > MAX_CHANGED || step.has_changes || is_read {
                 remaining.push(id);
                 continue;
             }
 
             self.running = Some(name.clone());
+            // This names the view as the session's current work.
             let _announced = session.announce(&name);
+            // During a backfill, the plan covers only the rows that have been filled in.
             let plan = &step.backfilled_plan();
             let statements = Statements {
                 target,
@@ -226,12 +240,15 @@ impl MaterializedViews {
         let Connection {
             session, target, ..
         } = connection;
+        // The delta of a view or a step has no known size.
         let max_removed = changes.map_or(u64::MAX, |changes| changes.deleted() as u64);
+        // An update is irrelevant to a step if it changes only columns that the step does not read.
         let is_mixed = changes.is_some_and(|changes| may_have_irrelevant_updates(table, changes));
         for &id in steps {
             let is_read = self.is_read(id);
             let View { name, steps, .. } = &mut self.list[id.view];
             let step = &mut steps[id.step];
+            // `running` names the view to blame, and stays set if a statement fails.
             let interrupted = self.running.replace(name.clone());
             let _announced = session.announce(name);
             let all = TableDelta {
@@ -270,6 +287,7 @@ impl MaterializedViews {
                 }
             }
             step.has_changes = true;
+            // A new row on the right of a LEFT JOIN removes a row that was unmatched.
             step.has_removed |= max_removed > 0 || step.plan.is_optional(&table.name);
             self.running = interrupted;
         }
@@ -333,6 +351,7 @@ fn is_affected(plan: &StepPlan, table: &MirrorTable, changes: &NetTable) -> bool
         changes.unchanged.contains(index) || (table.key_is_rowid && table.in_key(*index))
     };
     let mut updated = (0..table.columns.len()).filter(|index| !is_same(index));
+    // Only updates can be ruled out, and not in a mapped table, whose columns are not the source's.
     plan.reads(&table.name)
         && (table.projection.is_some()
             || !changes.changes.iter().all(is_update)
@@ -355,6 +374,7 @@ fn project_delta(connection: &Connection, name: &str, plan: &ViewPlan) -> Result
     };
     session.run(&plan.project_delta(projection))?;
     let mut affected = None;
+    // If the view does not show the step's key, all of its columns serve as the key.
     if projection.key.is_none() {
         let types = plan
             .definition
@@ -371,7 +391,8 @@ fn project_delta(connection: &Connection, name: &str, plan: &ViewPlan) -> Result
     Ok(true)
 }
 
-/// Appends the current rows with the given keys to `DELTA`.
+/// Appends the current rows with the given keys to `DELTA`. `weight` is -1 for old rows and 1 for
+/// new ones. With `is_new`, the table is created first.
 fn capture_rows(
     connection: &Connection,
     table: &MirrorTable,

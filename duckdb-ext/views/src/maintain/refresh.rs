@@ -3,6 +3,10 @@
 //! The query runs on another connection, in a snapshot taken between two batches. It leaves its
 //! difference from the stored rows in an in-memory database, and the mirror's thread applies that
 //! in a short transaction of its own.
+//!
+//! A *refreshed* view is recomputed at an interval, once it is *stale*: an input has changed. A
+//! *deferred* view is also computed that way for the first time. A *volatile* view can change
+//! without the mirror, for example because it reads another table, and so is always stale.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -46,6 +50,8 @@ pub struct Refresh {
 impl Refreshes {
     /// Returns the time until [`Self::start_due`] or [`Self::take_finished`] has work to do.
     pub fn next_due(&self, views: &MaterializedViews) -> Option<Duration> {
+        // A refresh without a position belongs to a view that was dropped or rebuilt, and is
+        // cancelled.
         let is_over = |refresh: &Refresh| {
             refresh.statement.is_finished() || refresh.position(views).is_none()
         };
@@ -80,6 +86,7 @@ impl Refreshes {
             {
                 continue;
             }
+            // A view over stale views is only as new as the oldest of them.
             let version = views.input_version(&views.list[index]).unwrap_or(version);
             let view = &mut views.list[index];
             match Refresh::start(view, connection, version) {
@@ -113,6 +120,7 @@ impl MaterializedViews {
         let Some(view) = self.list.iter_mut().find(|view| view.is_named(name)) else {
             return false;
         };
+        // Incremental and plain views have no refreshes.
         if !view.is_whole() || !view.stores_rows() || view.freshness.is_current() {
             return false;
         }
@@ -154,6 +162,7 @@ fn time_to_refresh(views: &MaterializedViews, view: &View) -> Option<Duration> {
     if !needs_refresh {
         return None;
     }
+    // A deferred input has no rows to read until its own first refresh.
     let lacks_input = views
         .list
         .iter()
@@ -177,6 +186,8 @@ impl Refresh {
             .plan
             .as_ref()
             .ok_or_else(|| Error::input("the view has no plan"))?;
+        // A difference needs stored rows to compare with. `replaces_all` rules it out if it would
+        // lose their order or a collation.
         let is_delta = !plan.replaces_all && !view.is_awaiting_rows();
         let mut query = plan.definition.query(target);
         let mut statements = Vec::new();
@@ -184,6 +195,7 @@ impl Refresh {
             statements.push(check_columns(&query, &plan.definition.columns));
         }
         if is_delta {
+            // Count new rows as 1 and stored rows as -1, and keep those that do not cancel.
             let columns = (0..plan.definition.columns.len())
                 .map(|index| sql!("r{index}"))
                 .joined(", ");
@@ -271,10 +283,12 @@ impl Refresh {
             .refresh
             .unwrap_or(DEFAULT_INTERVAL)
             .max(self.started.elapsed());
+        // An input may have changed again while the query ran.
         let is_stale = view.freshness.is_stale || view.is_volatile();
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
         view.computed_at = Some(self.started);
 
+        // A difference becomes the pending delta of the view's only step.
         if self.is_delta
             && let Some(step) = view.steps.first_mut()
         {
@@ -288,6 +302,7 @@ impl Refresh {
             writer.connection().session.run(&stage)?;
             return Ok(());
         }
+        // Otherwise the table is replaced, and the views that read it are rebuilt.
         view.create(writer, Some(&sql!("FROM {}", self.result)))?;
         views.table_reloaded(&self.view);
         Ok(())
@@ -307,6 +322,7 @@ impl Refresh {
         };
         let failed_plan = views.list[index].plan.clone();
         if views.list[index].is_volatile() {
+            // The columns of an outside table may have changed, which gives the view another plan.
             views.resolver.replan(&mut views.list, connection, tables);
         }
         let view = &mut views.list[index];

@@ -31,6 +31,7 @@ impl Renames {
     /// table.
     pub(crate) fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
         let before = self.clone();
+        // Names from earlier renames follow the table to its new name.
         for current in self
             .0
             .values_mut()
@@ -61,6 +62,7 @@ impl Renames {
             session, target, ..
         } = connection;
         let mut replacements = Vec::new();
+        // A query that cannot be parsed is left to the planner, which reports the error.
         for reference in references(session, sql).ok()? {
             let Some(current) = self.0.get(&reference.table.to_ascii_lowercase()) else {
                 continue;

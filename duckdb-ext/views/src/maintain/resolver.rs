@@ -1,4 +1,7 @@
 //! Plans views against the current tables, views and renames of a mirror.
+//!
+//! A *step* is one stored stage of a view. A *tiered* mirror maintains most views in its *hot tier*
+//! of native tables, and the partitioned ones in its lake.
 
 use std::sync::Arc;
 
@@ -25,7 +28,8 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     /// Plans a view that may read the mirror's tables and the views in `readable`. `prefix` begins
-    /// the names of its steps.
+    /// the names of its steps. A name in `all` that is not readable is refused, because it could
+    /// form a cycle.
     fn plan_of(
         &self,
         connection: &Connection,
@@ -52,6 +56,7 @@ impl Resolver {
         };
         let of_view = |view: &&View| match (&view.plan, &view.state) {
             (Some(plan), ViewState::Live | ViewState::NeedsRebuild) => plan.as_relation(&view.name),
+            // Without a FROM item, the planner refuses the view as one that has stopped.
             _ => Relation {
                 name: view.name.clone(),
                 columns: Vec::new(),
@@ -95,6 +100,8 @@ impl Resolver {
         )?;
 
         if !request.partition_by.is_empty() {
+            // Add the partition keys, and a step that stores the view's own columns if one is
+            // needed.
             plan = partitioned(&planner, plan, request.partition_by, prefix)?;
             let is_in_lake = |name: &str| {
                 tables.iter().any(|table| table.name == name)
@@ -116,6 +123,7 @@ impl Resolver {
             }
         }
 
+        // A plain view stores nothing, so the checks below do not apply.
         if request.mode() == Mode::Query {
             return Ok(plan);
         }
@@ -165,6 +173,7 @@ impl Resolver {
                     if matches!(view.request().mode(), Mode::MayRefresh | Mode::Deferred) {
                         view.restart.schedule();
                     }
+                    // A view that has already stopped for this reason need not be stopped again.
                     if view.state != ViewState::Stopped(reason.clone()) {
                         view.state = ViewState::Failed(reason);
                     }

@@ -1,6 +1,10 @@
 //! The fast path for small deltas of counts and sums: one query, and one UPDATE per group.
 //!
 //! The general path needs two temporary tables and a MERGE, which take longer just to plan.
+//!
+//! A *delta* consists of *joined rows* with the weight `w`, which is 1 for a new row and -1 for an
+//! old one. The view's table has a row for each group, with the keys `k0`, `k1`, ..., the row count
+//! `n`, and other *accumulators*. A *term* is what one joined row adds to an accumulator.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +39,7 @@ impl ViewTable<'_> {
         let Shape::Aggregation(aggregation) = &self.statements.plan.shape else {
             return Ok(false);
         };
+        // This is `None` if the changed table is on the right of a LEFT JOIN.
         let joined = self
             .statements
             .plan
@@ -42,6 +47,8 @@ impl ViewTable<'_> {
             .iter()
             .map(|joined| changed.queries(joined))
             .collect::<Option<Vec<_>>>();
+        // A removed minimum or maximum needs a recomputation, and the keys must survive as
+        // literals.
         let is_eligible = !aggregation.parts.iter().any(Aggregate::is_extreme)
             && aggregation
                 .keys
@@ -71,6 +78,8 @@ impl ViewTable<'_> {
             MAX_JOINED + 1
         ))?;
 
+        // Extreme floating-point values cannot be subtracted exactly, and a literal cannot contain
+        // NUL.
         let is_irreversible = |row: &TextRow| {
             added
                 .iter()
@@ -101,6 +110,7 @@ impl ViewTable<'_> {
             let (state, terms) = added.iter().find(|(state, _)| state.name == name)?;
             total(terms, &state.data_type)
         };
+        // Nothing is written if all changes cancel.
         if added
             .iter()
             .all(|(state, _)| change_of(&state.name).is_none())
@@ -118,6 +128,7 @@ impl ViewTable<'_> {
         let backing_table = self.statements.backing_table();
         let is_group = is_group(&keys, has_index);
 
+        // An accumulator without a term, such as an average, is derived from the others.
         let changing = state
             .iter()
             .filter(|state| state.term.is_none() || change_of(&state.name).is_some());
@@ -164,6 +175,7 @@ fn groups(rows: &[TextRow], key_count: usize) -> BTreeMap<&[Option<String>], Vec
     let mut groups = BTreeMap::new();
     for (weight, row) in rows.iter().filter_map(|row| row.split_last()) {
         let (keys, values) = row.split_at(key_count);
+        // Each row of this delta has the weight 1 or -1.
         let weight = if weight.as_deref() == Some("1") {
             1
         } else {
@@ -190,6 +202,7 @@ fn total(terms: &Terms<'_>, data_type: &Sql) -> Option<Sql> {
     if let Some(sum) = terms.iter().try_fold(0, add) {
         return (sum != 0).then(|| sql!("{sum}"));
     }
+    // Other values, and sums that overflow, are left to DuckDB.
     let term = |(value, times): (&&str, &i64)| {
         let term = sql!(
             " {} {}",

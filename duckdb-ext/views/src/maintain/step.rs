@@ -1,4 +1,8 @@
 //! The state of one step of a view.
+//!
+//! A *step* is one stored stage of a view, and its *backing table* has its rows. Its *pending
+//! delta* collects the changes of its inputs during a batch. A *backfill* computes the first rows
+//! in *slices*, over several transactions. *Dead* rows are deleted ones that still take space.
 
 use std::sync::Arc;
 
@@ -92,6 +96,7 @@ impl StepState {
         };
         let query = statements.sorted(&statements.all_rows());
         let columns = ColumnDefinition::describe(connection, &sql!("FROM ({query})"))?;
+        // The table is emptied and altered instead of replaced, so that its change feed continues.
         clear_table(connection, &self.name, &columns, &statements.lake_layout())?;
         connection
             .session
@@ -117,7 +122,8 @@ impl StepState {
     }
 
     /// Applies the pending delta in `changes`. Returns false if the rows are known to be unchanged.
-    /// With `can_replace`, a recomputation makes a new table.
+    /// With `can_replace`, a recomputation makes a new table. `demand` says what the step's readers
+    /// need to know of the change.
     pub(crate) fn update(
         &mut self,
         writer: &mut dyn RowWriter,
@@ -141,7 +147,8 @@ impl StepState {
         }
         table.most_rows_differ.set(skips_comparison);
 
-        // Write a new table, rewrite all rows in place, or apply the delta.
+        // Write a new table, rewrite all rows in place, or apply the delta. With `Shape::Groups`,
+        // each changed group or partition is recomputed, which may be most of the table.
         let has_partitions = matches!(plan.shape, Shape::Groups { .. }) && self.backfill.is_none();
         let is_replaced = can_replace
             && (self.is_stale || (has_partitions && is_worth_replacing(&table, changes)?));
@@ -184,6 +191,7 @@ impl StepState {
             name: &self.name,
             plan: &self.plan,
         };
+        // A lake's own maintenance compacts its tables.
         if target.lake || !self.bloat.is_due(session, || statements.backing_table())? {
             return Ok(());
         }
@@ -214,6 +222,7 @@ impl StepState {
         for statement in statements.create_table(&new, rows) {
             session.run(&statement)?;
         }
+        // The `true` says that the table's rows are valid, which matters only to forks of it.
         writer.drop_table(&name, true)?;
         writer
             .connection()
@@ -239,6 +248,7 @@ fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
     if rows < MIN_ROWS {
         return Ok(false);
     }
+    // `None` means that no partition has changed.
     let Some(groups) = AffectedKeys::find_changed(*session, changes, statements.key_types())?
     else {
         return Ok(false);

@@ -1,4 +1,10 @@
 //! Runs the statements that change the backing table of a view.
+//!
+//! The *backing table* stores the rows of one *step*, or stage, of a view. A *delta* has rows with
+//! a weight `w`, which is positive for added rows and negative for removed ones. `NET` is a
+//! temporary table with a delta in which equal rows have been summed. `DELTA` is the one through
+//! which the step's *readers*, later steps and other views, learn of its change. An *extreme* is a
+//! minimum or maximum.
 
 use std::cell::Cell;
 
@@ -59,6 +65,8 @@ impl<'v> ViewTable<'v> {
     pub(crate) fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
         let session = self.session;
         let statements = &self.statements;
+        // For ORDER BY with LIMIT, NULL means that no change reaches the kept rows. If one of them
+        // is removed, its successor can come only from the inputs.
         if let Some(top) = statements.top() {
             let Some(is_removed) = session.value(&top.effect(changes))? else {
                 return Ok(false);
@@ -74,10 +82,12 @@ impl<'v> ViewTable<'v> {
             Shape::Aggregation(aggregation) => {
                 self.merge(aggregation, changes, has_removed, has_index)
             }
+            // The groups with changed rows are recomputed.
             Shape::Groups { .. } => match self.affected(changes, statements.key_types())? {
                 Some(groups) => self.rewrite(&statements.group_rows(&groups), Some(&groups)),
                 None => Ok(false),
             },
+            // Without removals or readers, the rows can simply be appended.
             _ if !has_removed && self.demand == Demand::Nothing => {
                 Ok(session.run(&statements.insert_rows(changes))? > 0)
             }
@@ -122,6 +132,8 @@ impl<'v> ViewTable<'v> {
             self.most_rows_differ.set(computed >= MIN_ROWS);
             replace(&sql!("FROM {COMPUTED}"))?;
         } else if different > 0 {
+            // The comparison has noted the rowid of only one stored copy of each row. Deleting by
+            // that is the shortcut for a native table whose delta need not be captured.
             if removed_copies > 1 || self.needs_capture() || statements.target.lake {
                 self.apply_net()?;
             } else {
@@ -165,6 +177,7 @@ impl<'v> ViewTable<'v> {
     fn apply_net(&self) -> Result<bool> {
         let statements = &self.statements;
         let columns = &self.statements.plan.columns;
+        // Rows are looked up by their group keys, or else by all of their columns.
         let (positions, types): (Vec<usize>, Vec<Sql>) = match &statements.plan.shape {
             Shape::Aggregation(aggregation) => {
                 (aggregation.positions.clone(), aggregation.keys.clone())
@@ -206,6 +219,7 @@ impl<'v> ViewTable<'v> {
 
     /// Returns true if the readers need a delta that cannot be derived from `NET`.
     fn needs_capture(&self) -> bool {
+        // The stored rows of an aggregation hold its state, and not the columns that readers see.
         let has_state = matches!(self.statements.plan.shape, Shape::Aggregation(_));
         self.demand == Demand::Keys || (self.demand == Demand::Difference && has_state)
     }
@@ -266,6 +280,7 @@ impl<'v> ViewTable<'v> {
         }
 
         if has_index {
+            // DuckDB uses the index only if no other column has a condition.
             affected = affected.by_first_column();
         }
         let merged = target.change(
@@ -287,6 +302,7 @@ impl<'v> ViewTable<'v> {
         if !has_removed {
             return Ok(());
         }
+        // This is already known if the delta was small enough to be read.
         let has_shrunk = match affected.has_shrunk {
             Some(has_shrunk) => has_shrunk,
             None => !session
@@ -317,6 +333,8 @@ impl<'v> ViewTable<'v> {
         if self.demand == Demand::Nothing {
             return change();
         }
+        // The old rows start a new `DELTA` with the weight -1, and the new ones are appended with
+        // 1.
         self.session.run(&append_delta(output, -1, true))?;
         change()?;
         self.session.run(&append_delta(output, 1, false))?;

@@ -1,4 +1,11 @@
 //! The state of one materialized view: its query, its plan and its steps.
+//!
+//! The terms of this file:
+//! - A *step* stores one stage of the query. A complex view has *hidden* steps, and a SQL view that
+//!   *projects* the last one to the user's columns.
+//! - A *shadow* is built to replace another view, and is *backfilled* in slices.
+//! - A *refreshed* view is recomputed at an interval. A *deferred* one is computed only in the
+//!   background, and a *plain* one stores no rows.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -149,6 +156,7 @@ impl View {
             refresh,
             is_deferred: stored.is_deferred,
             partition_by: stored.partition_by,
+            // The inputs may have changed since the last refresh, so the rows count as stale.
             freshness: Freshness::new(stored.version, true, delay),
             ..View::new(&stored.name)
         }
@@ -205,6 +213,7 @@ impl View {
     pub(crate) fn invalidate(&mut self) {
         self.freshness.is_stale = true;
         if matches!(self.state, ViewState::Stopped(_)) {
+            // The new rows may no longer cause the failure.
             self.restart.schedule();
         }
     }
@@ -255,11 +264,14 @@ impl View {
 
     /// Replaces the plan. The view must be rebuilt unless its tables are those of the new plan.
     pub(crate) fn set_plan(&mut self, plan: ViewPlan, target: &Target) {
+        // A view that was just read from the catalog has no earlier plan, so only its tables
+        // decide.
         let is_same = self.plan.as_deref().is_none_or(|before| *before == plan)
             && (self.is_awaiting_rows() || self.has_tables_of(&plan, target));
         match self.state {
             // A view that has just failed would fail again, so do not rebuild it.
             ViewState::Failed(_) => {}
+            // Such a view has its tables, and needs only the state of its steps.
             ViewState::Live if is_same && self.steps.is_empty() => {
                 self.steps = plan
                     .steps(&self.name)
@@ -286,6 +298,7 @@ impl View {
         let Connection {
             session, target, ..
         } = connection;
+        // If the rows are in another table, the view's own name must still be a SQL view.
         self.tables()
             .iter()
             .all(|table| connection.has_table(table))
@@ -300,6 +313,7 @@ impl View {
         self.drop_tables(writer, OwnTable::New)
     }
 
+    /// With `OwnTable::Reused`, keeps the table that has the view's name.
     fn drop_tables(&mut self, writer: &mut dyn RowWriter, own_table: OwnTable) -> Result<()> {
         self.steps.clear();
         if self.backing_table.is_empty() {
@@ -313,6 +327,8 @@ impl View {
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
             let is_kept = own_table == OwnTable::Reused && *table == self.name;
             if !is_kept && writer.connection().has_table(table) {
+                // The `true` says that the table's rows are valid, which matters only to forks of
+                // it.
                 writer.drop_table(table, true)?;
             }
             let connection = writer.connection();
@@ -335,6 +351,7 @@ impl View {
         if self.is_deferred {
             self.steps.clear();
             self.state = ViewState::Live;
+            // Stale rows without a version make a refresh due at once.
             self.freshness = Freshness::new(None, true, Duration::ZERO);
             return Ok(());
         }
@@ -394,6 +411,8 @@ impl View {
         };
         let planned = plan.steps(&self.name);
         for (name, plan) in &planned[self.steps.len()..] {
+            // A step that is always recomputed in full, or stores nothing, cannot be filled in
+            // slices.
             let is_sliced =
                 self.name.starts_with(SHADOW) && !matches!(plan.class, Class::Whole | Class::Query);
             let step = StepState {
@@ -442,6 +461,7 @@ impl View {
         {
             step.name = name.to_string();
             if stores_rows {
+                // DuckDB cannot rename a table that has an index.
                 step.index
                     .remove(writer.connection(), &self.backing_table)?;
                 session.run(&sql!(
@@ -474,6 +494,7 @@ impl View {
             .iter()
             .map(|step| step.table.clone())
             .collect();
+        // A partitioned view also stores its result under its own name.
         if self.backing_table == self.name {
             tables.push(self.backing_table.clone());
         }

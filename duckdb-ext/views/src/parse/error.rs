@@ -1,4 +1,7 @@
 //! The error of parsing and planning.
+//!
+//! A *step* is one stored stage of a view. A query that is too complex for one is *decomposed* into
+//! several.
 
 use serde_json::Value as Json;
 
@@ -62,6 +65,7 @@ impl PlanError {
         let Some(offset) = self.offset else {
             return self.reason.clone();
         };
+        // The offset may be outside the text, or within a character.
         let rest = sql.get(offset..).unwrap_or_default();
         if rest.is_empty() {
             return self.reason.clone();

@@ -1,4 +1,6 @@
 //! The tables in a view's FROM clause.
+//!
+//! Each is a *source* of the join. In a plan's SQL, a numbered *placeholder* stands for its table.
 
 use serde_json::Value as Json;
 
@@ -73,6 +75,7 @@ impl FromItem {
 
 impl OuterJoin {
     /// Keeps the equalities with one left source, preferably one that is not itself outer-joined.
+    /// Maintenance uses them to find the left rows that a changed right row affects.
     pub fn new(
         parser: &Parser<'_>,
         mut keys: Vec<Equality>,

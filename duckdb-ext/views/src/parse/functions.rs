@@ -1,4 +1,7 @@
 //! Classifies DuckDB's functions as scalar, aggregate, volatile or macro.
+//!
+//! An incremental view must give the same result for the same rows, so it may call no volatile
+//! function. Macros are refused too, unless they are among the known built-in ones.
 
 use std::collections::HashMap;
 
@@ -110,6 +113,7 @@ impl Functions {
     }
 
     pub(crate) fn lambda_index(&self, name: &str) -> Option<usize> {
+        // The number of arguments matters only for `age`.
         match self.kind(name, 0)? {
             FunctionKind::WithLambda(index) => Some(index),
             _ => None,
@@ -198,6 +202,7 @@ pub(crate) fn lateral_columns(node: &Json) -> Option<Vec<String>> {
 
     let call = &node["function"];
     let aliases = items(node, "column_name_alias");
+    // Aliases rename the first columns, and the others keep their names.
     let unaliased: &[&str] = match text(call, "function_name") {
         "json_each" | "json_tree" => JSON_COLUMNS.get(aliases.len()..)?,
         "unnest" if arguments(call).len() == 1 && aliases.len() == 1 => &[],

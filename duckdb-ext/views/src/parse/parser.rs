@@ -1,4 +1,7 @@
 //! Calls DuckDB's parser and printer through an [`Executor`].
+//!
+//! The trees are the JSON of DuckDB's own parser. The printer accepts only whole queries, so a
+//! fragment is put into one, and cut out of the text again.
 
 use serde_json::Value as Json;
 
@@ -30,6 +33,7 @@ impl<'s> Parser<'s> {
     /// Parses one query into a tree that keeps its meaning when printed.
     pub fn read(&self, sql: &str) -> PlanResult<Json> {
         let mut statement = self.parse(sql)?;
+        // The statement itself is not within a join.
         self.replace_cross_joins(&mut statement, false)?;
         self.cast_numbers(&mut statement)?;
         Ok(statement)
@@ -57,6 +61,7 @@ impl<'s> Parser<'s> {
     fn parse(&self, sql: &str) -> PlanResult<Json> {
         const NOT_A_QUERY: &str =
             "the query must be one SELECT statement, and a PIVOT must list its values with IN";
+        // The outer error is that of running the parser, and the inner one that of the user's text.
         let mut statements = parse_queries(self.executor, sql)?.map_err(|error| {
             let reason = if error.is_not_a_query {
                 NOT_A_QUERY

@@ -89,6 +89,7 @@ pub fn replace(sql: &str, mut sources: Vec<(Reference, Sql)>) -> Result<Sql> {
 fn before_source(text: &str) -> String {
     let words = text.trim_end();
     let (front, last) = words.split_at(words.trim_end_matches(is_letter).len());
+    // A keyword at the end of a line comment is not part of the statement.
     let is_comment = front
         .rsplit('\n')
         .next()
@@ -141,6 +142,8 @@ impl Finder {
         self.local.truncate(in_scope);
     }
 
+    /// Returns the table that a node names, or `None` for another node or a common table
+    /// expression.
     fn reference(&self, node: &Json) -> Option<Reference> {
         let text = |name: &str| text(node, name).to_string();
         let catalog = text("catalog_name");

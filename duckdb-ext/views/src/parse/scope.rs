@@ -1,4 +1,8 @@
 //! Resolves the column names and aliases in a SELECT.
+//!
+//! It works on DuckDB's JSON syntax tree, for a query that may be a single *step*: one join with
+//! one grouping. The *sources* are the items of its FROM clause. The error `needs_steps` hands the
+//! query to the *decomposition*, which splits it into several steps.
 
 use std::collections::HashMap;
 
@@ -103,7 +107,8 @@ impl<'f> Scope<'f> {
         reached.len() == self.sources.len()
     }
 
-    /// Returns the pairs of sources between which a condition requires an equality.
+    /// Returns the pairs of sources between which a condition requires an equality. An OR requires
+    /// only the equalities that all of its branches have.
     fn equated_sources(&self, condition: &Json) -> Vec<(usize, usize)> {
         let parts = items(condition, "children")
             .iter()
@@ -124,6 +129,7 @@ impl<'f> Scope<'f> {
         }
     }
 
+    /// Returns the index of the source with this alias.
     fn named(&self, alias: &str) -> Option<usize> {
         self.sources
             .iter()
@@ -150,6 +156,7 @@ impl<'f> Scope<'f> {
             "qualified_exclude_list",
             "rename_list",
         ];
+        // `COLUMNS(...)`, and a star with modifiers, are left to the decomposition.
         if tree["columns"] == Json::Bool(true)
             || modifier_lists
                 .iter()
@@ -304,7 +311,8 @@ impl<'f> Scope<'f> {
     }
 
     /// Qualifies a column reference with the alias of its source. `rowid` is not resolved, because
-    /// changed rows are read from the delta table, where it would differ.
+    /// changed rows are read from the delta table, where it would differ. Returns `None` if no
+    /// source has the column. Sources from `first` on are searched first.
     fn qualified(&self, names: &[String], first: usize) -> Option<Vec<String>> {
         let of_source = |index: usize, names: &[String]| {
             let (name, fields) = names.split_first()?;

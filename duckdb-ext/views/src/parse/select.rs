@@ -3,6 +3,10 @@
 //!
 //! Inner joins and LEFT JOINs are incremental. A LEFT JOIN needs an equality condition, by which
 //! maintenance finds the left rows that gain their first match or lose their last.
+//!
+//! A *step* is one stored stage of a view: a join with at most one grouping. The error
+//! `needs_steps` hands the query to that decomposition. The *sources* are the items of the FROM
+//! clause, and the trees are the JSON of DuckDB's parser.
 
 use serde_json::Value as Json;
 
@@ -110,12 +114,15 @@ pub(crate) fn read(
     }
 
     let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter).collect();
+    // A product of single rows is harmless.
     let is_cross_join = !reader.scope.is_connected(&conditions)
         && reader
             .scope
             .tables
             .iter()
             .any(|table| table.size != Size::OneRow);
+    // With more than two tables, DuckDB chooses an order of joins, and must do so by the
+    // equalities.
     if !is_cross_join && reader.scope.sources.len() > 2 {
         for tree in filter.iter_mut().chain([&mut from]) {
             reader.hide_inequalities(parser, tree)?;
@@ -152,6 +159,7 @@ fn join_conditions(from: &Json) -> Vec<&Json> {
     }
 }
 
+/// Returns true for GROUP BY ALL.
 pub(crate) fn groups_by_all(node: &Json) -> bool {
     text(node, "aggregate_handling") == "FORCE_AGGREGATES"
 }
@@ -176,6 +184,7 @@ impl Reader<'_> {
                 .all(|field| node[field].is_null())
             && items(node, "group_sets").len() <= 1;
         if is_plain {
+            // The only modifier that a plain query can have is DISTINCT.
             Ok(!modifiers.is_empty())
         } else {
             Err(PlanError::needs_steps())
@@ -203,6 +212,7 @@ impl Reader<'_> {
         let first_left = self.scope.sources.len();
         self.join(parser, &mut node["left"])?;
         let first_right = self.scope.sources.len();
+        // The changes of a LEFT JOIN can be computed only if its right side is one table.
         if is_left_join && text(&node["right"], "type") != "BASE_TABLE" {
             return Err(PlanError::needs_steps());
         }
@@ -244,6 +254,7 @@ impl Reader<'_> {
         let columns = lateral_columns(node).ok_or_else(PlanError::needs_steps)?;
         self.scope.check(&mut node["function"])?;
         let alias = text(node, "alias").to_string();
+        // A function of constants alone becomes a step of its own.
         if alias.is_empty() || self.scope.sources_of(&node["function"]).is_empty() {
             return Err(PlanError::needs_steps());
         }
@@ -278,6 +289,7 @@ impl Reader<'_> {
         };
         let placeholder = format!("{PLACEHOLDER}{}", self.scope.sources.len());
         node["alias"] = Json::from(alias.as_str());
+        // The node is a single table, which is renamed whatever its name is.
         rename_tables(node, &mut |_, _, _| Ok(Some(placeholder.clone())))?;
         self.scope.sources.push(FromItem {
             table: relation.name.clone(),
@@ -295,6 +307,8 @@ impl Reader<'_> {
         let table = |side: &str| self.scope.only_source(&tree[side]);
         match text(tree, "type") {
             "JOIN" => {
+                // The condition of an outer join also decides which rows are unmatched, and stays
+                // as it is.
                 let parts: &[&str] = if text(tree, "join_type") == "INNER" {
                     &["left", "right", "condition"]
                 } else {
@@ -315,6 +329,7 @@ impl Reader<'_> {
                     .zip(table("right"))
                     .is_some_and(|(left, right)| left != right) =>
             {
+                // Parse a call as a pattern, and put the comparison in place of its NULL.
                 let mut hidden =
                     parser.read("SELECT coalesce(NULL, false)")?["node"]["select_list"][0].take();
                 hidden["children"][0] = tree.take();
@@ -422,6 +437,7 @@ impl Reader<'_> {
 pub(crate) fn ordinal(expression: &Json) -> Option<usize> {
     let value = &expression["value"];
     let literal = &expression["literal"];
+    // Versions of DuckDB store a constant as either `value` or `literal`.
     match text(expression, "class") {
         "CONSTANT" if value["type"]["id"] == "INTEGER" => {
             usize::try_from(value["value"].as_u64()?).ok()

@@ -38,6 +38,7 @@ pub(crate) fn children_mut(tree: &mut Json) -> Box<dyn Iterator<Item = &mut Json
 
 /// Returns the arguments of a function call.
 pub(crate) fn arguments(node: &Json) -> Vec<&Json> {
+    // DuckDB 1.5 lists them as `children`, and 2.0 as `arguments`, each with a name.
     match node.get("children").and_then(Json::as_array) {
         Some(children) => children.iter().collect(),
         None => items(node, "arguments")
@@ -77,6 +78,7 @@ fn rewrite_method_call(call: &mut Json) {
             .iter()
             .any(|schema| schema.eq_ignore_ascii_case(name))
     };
+    // Without a qualifier, or with a schema of functions, this is an ordinary call.
     if names.iter().all(is_function_schema) {
         return;
     }

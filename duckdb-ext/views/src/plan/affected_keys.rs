@@ -1,5 +1,8 @@
 //! Turns the keys that a delta affects into conditions with literals. DuckDB skips row groups for
 //! such a condition, but not for a join.
+//!
+//! A *delta* is a set of changed rows. Its columns are `r0`, `r1`, ..., of which the first are the
+//! keys, and its *weight* `w` is positive for an added row and negative for a removed one.
 
 use std::collections::HashMap;
 
@@ -135,6 +138,8 @@ impl AffectedKeys {
         }))
     }
 
+    /// Collects the keys in `rows`, as lists if all have exact literals. Returns `None` without
+    /// rows.
     fn of(relation: &Sql, types: Vec<Sql>, rows: &[TextRow]) -> Option<AffectedKeys> {
         if rows.is_empty() {
             return None;
@@ -219,6 +224,7 @@ impl AffectedKeys {
     }
 
     /// Returns a condition that matches at least these keys, and the same keys in every relation.
+    /// `texts` are the expressions of the key columns.
     pub fn condition(&self, texts: &[Sql]) -> Sql {
         if self.lists.is_some() {
             return self.by_columns(texts, &list);
@@ -266,6 +272,7 @@ fn texts(types: &[Sql]) -> Sql {
         .map(|index| sql!("CAST(r{index} AS VARCHAR)"))
         .collect::<Vec<_>>();
     if texts.is_empty() {
+        // A select list cannot be empty, so a query without keys selects a constant.
         Sql::new("'all'")
     } else {
         texts.iter().joined(", ")

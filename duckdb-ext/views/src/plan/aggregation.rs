@@ -9,6 +9,11 @@
 //!   h3, s3, l3  the parts of a sum of floating-point numbers, and in o3 its outliers
 //!   m2          a minimum or maximum, recomputed when its row is removed
 //! ```
+//!
+//! These are the columns of the view's *backing table*, and the numbers are indexes of aggregates.
+//! A *delta* consists of *joined rows*, whose columns `r0`, `r1`, ... are the keys and then the
+//! arguments. Their weight `w` is 1 for an added row and -1 for a removed one. An *outlier* is a
+//! floating-point value that the integer parts cannot hold exactly.
 
 use super::affected_keys::{AffectedKeys, same};
 use super::average::average_expression;
@@ -84,6 +89,7 @@ struct ExtremeSql {
 impl Aggregate {
     /// Returns the argument with its FILTER applied.
     fn value(&self) -> Sql {
+        // `count(*)` has no argument, and counts a constant.
         let value = self.value.map_or(Sql::new("1"), |index| sql!("r{index}"));
         match self.filter {
             Some(filter) => sql!("CASE WHEN r{filter} THEN {value} END"),
@@ -168,6 +174,7 @@ impl Aggregation {
         target: &Target,
         change_of: &dyn Fn(&Sql) -> Sql,
     ) -> Vec<Accumulator> {
+        // Describes an accumulator to which changes are added: a count or a sum.
         let added = |name: Sql, term: Sql, total: Sql, data_type: &Sql| Accumulator {
             term: Some(term),
             is_reversible: true,
@@ -234,6 +241,8 @@ impl Aggregation {
                     ..added(sql!("o{index}"), outlier, total, &Sql::new("DOUBLE"))
                 });
             } else if let (AggregateKind::Average, [.., count, sum]) = (part.kind, &state[..]) {
+                // The average is derived from the count and the sum that were just added to
+                // `state`.
                 state.push(Accumulator {
                     name: sql!("q{index}"),
                     data_type: Sql::new("DOUBLE"),
@@ -296,6 +305,7 @@ impl Aggregation {
         )
     }
 
+    /// Returns a query that groups `rows` by the keys, and selects those and `columns`.
     fn select(&self, rows: &Sql, columns: impl Iterator<Item = Sql>) -> Sql {
         let keys: Vec<Sql> = (0..self.keys.len()).map(|index| sql!("r{index}")).collect();
         let listed = keys
@@ -376,12 +386,14 @@ impl Aggregation {
     ) -> Sql {
         let keys = self.key_names();
         let stored_keys = self.keys_of("v");
+        // The condition on the affected keys only lets DuckDB skip row groups.
         let same = sql!(
             "{} AND {}",
             same(&stored_keys, &self.keys_of("d")),
             affected.pruning(&stored_keys)
         );
         let state = self.accumulators(target);
+        // A group whose changes cancel is not written.
         let idle = state
             .iter()
             .map(|state| &state.is_unchanged)
@@ -433,6 +445,8 @@ impl Aggregation {
                     aggregate, reaches, ..
                 } = part.extreme();
                 let value = part.value();
+                // `m` is the extreme of the added rows, and `g` that of the removed ones. The
+                // stored extreme is lost if `g` reaches it, and `m` does not reach `g`.
                 columns.push(sql!(
                     "{aggregate}({value}) FILTER (WHERE w > 0) AS m{index}"
                 ));
@@ -461,6 +475,7 @@ impl Aggregation {
             .enumerate()
             .map(|(index, key)| sql!("{key} AS r{index}"))
             .collect::<Vec<_>>();
+        // Without keys, a constant stands for the only group.
         let listed = if listed.is_empty() {
             Sql::new("1")
         } else {

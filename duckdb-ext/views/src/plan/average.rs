@@ -54,6 +54,7 @@ pub(crate) fn average_expression(data_type: &Sql, sum: &Sql, count: &Sql) -> Sql
 
 /// Divides a decimal number by `count`. Returns `None`, which is NULL, unless that is positive.
 fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static str> {
+    // The sum is read as an integer, and `unit` is the power of ten that restores its scale.
     let (whole, fraction) = sum.split_once('.').unwrap_or((sum, ""));
     const INVALID_SUM: &str = "_maniac_average is an internal function";
     let sum: i128 = format!("{whole}{fraction}")
@@ -66,6 +67,7 @@ fn average(sum: &str, count: i64) -> std::result::Result<Option<f64>, &'static s
         return Ok(None);
     }
 
+    // `convert` reports through its argument whether precision was lost, which is ignored.
     let unit: LongDouble = of_hugeint::<Double>(unit).convert(&mut false).value;
     let divisor = (LongDouble::from_i128(count.into()).value * unit).value;
     let quotient: Double = (of_hugeint::<LongDouble>(sum) / divisor)
@@ -82,6 +84,7 @@ fn of_hugeint<F: Float>(number: i128) -> F {
     let of = |number| F::from_i128(number).value;
     let max = i128::from(u64::MAX);
     match upper {
+        // For a small negative number, adding the two halves would lose its digits.
         -1 => (-of(max - lower) - of(1)).value,
         _ => (of(lower) + (of(upper) * of(max + 1)).value).value,
     }

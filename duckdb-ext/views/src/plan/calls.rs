@@ -1,4 +1,8 @@
 //! Extracts the aggregate calls from a view's select list and HAVING clause.
+//!
+//! An aggregate is *additive* if its stored value can be updated from the changed rows. A *joined
+//! row* is a row of the view's input, reduced to the group keys and the aggregates' arguments. A
+//! *normalized* tree has no alias or source offsets, so that equal expressions compare equal.
 
 use serde_json::{Value as Json, json};
 
@@ -46,6 +50,7 @@ impl<'f> Calls<'f> {
     /// reason if the expression cannot be maintained additively.
     pub(crate) fn take(&mut self, tree: &Json) -> Result<Json, String> {
         let class = text(tree, "class");
+        // Only expressions have a class. Other parts of the tree are merely searched.
         if !class.is_empty() {
             let plain = normalized(tree);
             // The alias is kept because, inside a struct, it names a field.
@@ -74,7 +79,7 @@ impl<'f> Calls<'f> {
         Ok(taken)
     }
 
-    /// Records an aggregate call and returns its index.
+    /// Records an aggregate call and returns its index. `plain` is its normalized tree.
     fn call(&mut self, tree: &Json, plain: Json) -> Result<usize, String> {
         if let Some(index) = self
             .distinct_calls
@@ -86,6 +91,7 @@ impl<'f> Calls<'f> {
 
         let name = text(tree, "function_name").to_lowercase();
         let values = arguments(tree);
+        // DISTINCT does not change a minimum or maximum.
         if tree["distinct"] == json!(true) && !matches!(name.as_str(), "min" | "max") {
             return Err(format!("{name}(DISTINCT ...) is not additive"));
         }
@@ -150,6 +156,7 @@ impl<'f> Calls<'f> {
         }
         Ok(Aggregation {
             keys,
+            // The caller fills in `positions` and `is_split`.
             positions: Vec::new(),
             parts,
             output,

@@ -6,6 +6,10 @@
 //! A delta has the old rows of the changed keys with weight -1, and the new rows with weight 1. An
 //! inner join reads the delta instead of the table. For the right side of a LEFT JOIN, the result
 //! is the new join minus the old join, restricted to the join keys in the delta.
+//!
+//! The *joined rows* are the result of the view's FROM and WHERE clauses, and the *sources* are the
+//! items of that FROM. The *neighbors* of a change are the rows of its table with the same LEFT
+//! JOIN keys.
 
 use super::affected_keys::all;
 use super::step_plan::{JoinedRows, StepPlan};
@@ -54,6 +58,7 @@ impl TableDelta<'_> {
         let compared = keys
             .chain(self.columns_where(|name| plan.reads_column(&self.table.name, name)))
             .joined(", ");
+        // If the old and the new row agree in these columns, their weights add up to 0.
         sql!(
             "(SELECT * FROM {} QUALIFY sum({WEIGHT}) OVER (PARTITION BY {compared}) <> 0)",
             self.delta
@@ -62,6 +67,7 @@ impl TableDelta<'_> {
 
     /// Returns the condition that the row with the alias `row` is not in the delta.
     fn is_unchanged(&self, row: impl AsSql) -> Sql {
+        // SQLite allows NULL in every key except a rowid.
         let equals = if self.table.key_is_rowid {
             "="
         } else {
@@ -168,6 +174,8 @@ impl TableDelta<'_> {
             filters_after_join.then(|| sql!("EXISTS (SELECT 1 FROM {join_keys} WHERE {matches})"));
 
         // The unchanged neighbors have weight 0, so they belong to both the new and the old rows.
+        // `sign` selects the neighbors of the new or the old table, and `weight` is that of the
+        // result.
         let part = |sign: &'static str, weight: &'static str| {
             let table = |index| {
                 if index == position {

@@ -1,4 +1,7 @@
 //! The steps of a composed view, and the projection that users read.
+//!
+//! A *composed* view is split into *steps*, each of which computes one stage of its query. They are
+//! *hidden* from users, who read a SQL view over the last one.
 
 use std::sync::Arc;
 
@@ -40,6 +43,7 @@ impl Graph {
         let Some(last) = self.on_read.last() else {
             return Some(ident(&self.steps.last()?.name));
         };
+        // Steps that run on read become WITH queries, and all other inputs are stored relations.
         let table = |name: &str| {
             if self.on_read.iter().any(|step| step.name == name) {
                 ident(name)

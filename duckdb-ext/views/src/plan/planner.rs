@@ -1,4 +1,9 @@
 //! Plans a query as a single step.
+//!
+//! A *step* is one stored stage of a view. Its *joined rows* are the result of FROM and WHERE, and
+//! its `Shape` says how they become its rows: as they are, added to the state of *additive*
+//! aggregates, or by recomputing their groups. The *delta rules* maintain it from the changed rows
+//! of its inputs. The error `needs_steps` means that the query must be split into several steps.
 
 use serde_json::Value as Json;
 
@@ -81,6 +86,7 @@ impl Planner<'_> {
             reads,
             foreign,
         } = self.resolve_tables(statement)?;
+        // Such a query may read files, so it is described on another connection.
         let described = if foreign.is_some() || has_table_function(statement) {
             self.describe_separately(&query, &reads)
         } else {
@@ -167,6 +173,7 @@ impl Planner<'_> {
         })
     }
 
+    /// Chooses the joined rows and the shape for a SELECT or a union with these result columns.
     fn strategy(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
         if text(node, "type") != "SELECT_NODE" {
             return self.union(node, columns);
@@ -227,6 +234,7 @@ impl Planner<'_> {
         strategy(&reason, vec![joined_of(&select, row)], shape)
     }
 
+    /// Plans a union of ungrouped SELECTs, each of which contributes its own joined rows.
     fn union(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
         let mut parts = Vec::new();
         let mut joined = Vec::new();
@@ -238,6 +246,7 @@ impl Planner<'_> {
                 return Err(PlanError::needs_steps());
             }
             let row = self.expressions(select.items.iter().map(|item| &item.tree))?;
+            // Each part must produce the types of the whole union.
             let row = row
                 .iter()
                 .zip(columns)
@@ -288,6 +297,7 @@ impl Planner<'_> {
             .flat_map(|(outer, inner)| [outer, inner])
             .cloned();
         let joined = joined_of(&select, sides.collect());
+        // Without a LEFT JOIN, there are no keys to cast.
         if joined.row.is_empty() {
             return Ok(select);
         }
@@ -430,6 +440,7 @@ impl Planner<'_> {
         trees.map(|tree| self.parser.expression(tree)).collect()
     }
 
+    /// Returns the columns of the joined rows. They end with the weight, for which 1 stands in.
     fn describe_joined(&self, joined: &JoinedRows) -> Result<Vec<Column>, Error> {
         self.describe(&joined.select(
             &joined.columns("1"),
@@ -485,6 +496,8 @@ impl Planner<'_> {
             Err(reason) => return Ok(Err(reason)),
         };
 
+        // A final LEFT JOIN may be split into its left side and an inner join, which is cheaper to
+        // maintain.
         let parts = split(self.parser, select, &joined, &aggregation, &row, &types)?;
         let aggregation = Aggregation {
             positions: keys.to_vec(),

@@ -2,6 +2,9 @@
 //!
 //! The planner has expanded every star and refused references to whole rows, so each column that is
 //! read appears by name. A literal or a function of the same name only causes needless work.
+//!
+//! A *step* is one stored stage of a view. It can ignore an update of columns that it does not
+//! read.
 
 use super::step_plan::{JoinedRows, Shape, StepPlan};
 
@@ -9,6 +12,7 @@ impl StepPlan {
     /// Returns false if the step's rows cannot depend on this column.
     pub(crate) fn reads_column(&self, table: &str, column: &str) -> bool {
         let computed = match &self.shape {
+            // A step that runs in full has no list of expressions, so it may read any column.
             Shape::Whole => return self.reads(table),
             Shape::Groups {
                 columns, clauses, ..
@@ -37,6 +41,7 @@ impl JoinedRows {
 
     /// Returns false if no condition in the FROM clause depends on this column.
     pub(crate) fn matches_by(&self, table: &str, column: &str) -> bool {
+        // A NATURAL join compares columns without naming them.
         self.from.contains("NATURAL ") || self.names(&self.from, table, column)
     }
 
@@ -54,6 +59,7 @@ fn names(text: &str, alias: &str, column: &str) -> bool {
     let alias = normalize(alias);
     let column = normalize(column);
     if column.is_empty() {
+        // An empty name cannot be searched for, so it counts as read.
         return true;
     }
 

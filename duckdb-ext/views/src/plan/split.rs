@@ -6,6 +6,9 @@
 //! ```
 //!
 //! A changed item then needs no lookup of the other items of its order, which have no index.
+//!
+//! The *joined row* has the group keys and then the aggregates' arguments, and the *sources* are
+//! the items of the FROM clause.
 
 use serde_json::Value as Json;
 
@@ -51,6 +54,7 @@ pub(crate) fn split(
         return Ok(None);
     }
 
+    // The first part has every left row. Its NULL arguments add nothing but the row's group.
     let mut outer = JoinedRows {
         sources: others.to_vec(),
         from: parser.tables(&select.from_tree["left"])?,
@@ -60,6 +64,7 @@ pub(crate) fn split(
         *value = sql!("CAST(NULL AS {data_type})");
     }
 
+    // The second part has the matches.
     let mut from = select.from_tree.clone();
     from["join_type"] = "INNER".into();
     let mut sources = others.to_vec();

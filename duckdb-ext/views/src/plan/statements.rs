@@ -1,4 +1,9 @@
 //! Builds the statements that create and update the backing table of one view.
+//!
+//! The *backing table* stores the rows of one *step*, or stage, of a view. Changes arrive as
+//! *joined rows* with the columns `r0`, `r1`, ... and a *weight* `w`: the number of copies that are
+//! added, or removed if it is negative. A *pending delta* is a table of such rows. `DELTA` passes
+//! the step's own change on to its readers.
 
 use super::affected_keys::{AffectedKeys, same};
 use super::column::{Column, stored_type};
@@ -37,6 +42,7 @@ impl Statements<'_> {
     /// Returns the statements that create and fill the view.
     pub(crate) fn creation(&self) -> Vec<Sql> {
         let mut statements = match self.plan.class {
+            // A plain view stores no rows.
             Class::Query => Vec::new(),
             _ => self.create_table(&self.backing_table(), &self.sorted(&self.all_rows())),
         };
@@ -123,6 +129,7 @@ impl Statements<'_> {
     ) -> Vec<Sql> {
         let mut statements = Vec::new();
         for joined in &self.plan.joined {
+            // Only the first statement creates the table, and the others append to it.
             let is_new = is_new && statements.is_empty();
             statements.extend(changed.statements(joined, changes, is_new));
         }
@@ -355,6 +362,7 @@ impl Statements<'_> {
         )]
     }
 
+    /// Returns the list `r0, r1, ...` of a joined row's columns.
     fn joined_columns(&self) -> Sql {
         let columns = self
             .plan
@@ -416,6 +424,7 @@ const EXACT: [&str; 5] = ["count(", "count_star(", "sum(", "min(", "max("];
 /// the deterministic columns.
 pub(crate) fn verification_query(target: &Target, name: &str, plan: &StepPlan) -> Sql {
     if plan.shape == Shape::Whole {
+        // Such a step is the result of running its query, so there is nothing to compare.
         return "SELECT 'true'".into();
     }
     let is_exact = |index: usize, data_type: &str| match &plan.shape {

@@ -9,6 +9,10 @@
 //!   aggregation   k0 = r0, n, c1, s1                the backing table
 //!   output        k0, n, CASE WHEN c1 > 0 THEN s1   the DuckDB view that users read
 //! ```
+//!
+//! A *delta* is a set of changed rows with a *weight* `w`, which is 1 for an added row and -1 for a
+//! removed one. The *backing table* stores the step. An aggregate is *additive* if a delta can be
+//! added to its stored state.
 
 use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
@@ -156,7 +160,8 @@ impl JoinedRows {
         sql!("{}{weight} AS w", columns.collect::<Sql>())
     }
 
-    /// Returns a SELECT from the join, with an optional additional condition.
+    /// Returns a SELECT from the join, with an optional additional condition. `table` returns the
+    /// FROM item for the source with an index.
     pub fn select(&self, list: &Sql, table: &dyn Fn(usize) -> Sql, condition: Option<&Sql>) -> Sql {
         let filter = self.filter.iter().chain(condition).joined(" AND ");
         let filter = if filter.is_empty() {
@@ -210,6 +215,7 @@ impl StepPlan {
 
     /// Returns true if the step reads the unchanged rows of a table beside its delta.
     pub(crate) fn reads_around_delta(&self, table: &str) -> bool {
+        // That happens on the right of a LEFT JOIN, and in a self-join.
         self.is_optional(table) || self.reads.iter().filter(|read| *read == table).count() > 1
     }
 
@@ -256,6 +262,7 @@ impl StepPlan {
     pub(crate) fn is_aggregated(&self) -> bool {
         match &self.shape {
             Shape::Aggregation(_) | Shape::Top { .. } => true,
+            // The same shape serves window functions, which keep a row for each input row.
             Shape::Groups { clauses, .. } => clauses.starts_with(" GROUP BY"),
             Shape::Rows | Shape::Whole => false,
         }
@@ -286,6 +293,7 @@ impl StepPlan {
 
     /// Returns the reason why the target cannot store one of the column types, if any.
     pub fn unsupported_type(&self, target: &Target) -> Option<&'static str> {
+        // Only a lake restricts the types, and a partitioned view ends up in one.
         if !target.lake && self.partitions.is_none() {
             return None;
         }
@@ -360,6 +368,8 @@ impl StepPlan {
     /// Plans whose state has a different layout or meaning get different names, so that a table
     /// of another plan is rebuilt.
     fn hidden_table_name(&self, name: &str) -> String {
+        // A split aggregation has replaced its LEFT JOIN with two parts, and counts the rows of
+        // both.
         let is_split =
             matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.is_split);
         let floats = if self.has_float_sums() { "float_" } else { "" };

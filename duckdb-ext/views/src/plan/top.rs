@@ -1,5 +1,8 @@
 //! Maintains `ORDER BY ... LIMIT n`. The order is total, so the stored rows decide whether a
 //! changed row belongs to the result.
+//!
+//! The changes are rows with the columns `r0`, `r1`, ... and a *weight* `w`: the number of copies
+//! that are added, or removed if it is negative.
 
 use super::step_plan::StepPlan;
 use maniac_model::sql::{Sql, sql};
@@ -40,6 +43,7 @@ impl Top<'_> {
 
     /// Returns a query that merges the added rows with the result.
     pub(crate) fn merged(&self, changes: &Sql) -> Sql {
+        // A stored row has the weight 0 and counts once, and an added row once for each copy.
         self.first(&sql!(
             "SELECT *, unnest(range(greatest(w, 1))) FROM {} WHERE w >= 0",
             self.candidates(changes)

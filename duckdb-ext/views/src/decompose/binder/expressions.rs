@@ -1,5 +1,9 @@
 //! Binds expressions. A call keeps its own SQL text as a template, so that only names, subqueries
 //! and a few operators have to be understood.
+//!
+//! To *bind* is to turn DuckDB's JSON syntax tree into an `Expr`, in which each name is a column of
+//! a numbered relation. A template has a numbered placeholder for each argument. After an error
+//! `not_incremental`, the view can still be recomputed at an interval; after `invalid`, it cannot.
 
 use serde_json::Value as Json;
 
@@ -58,6 +62,7 @@ impl<'p> Binder<'p> {
                 .any(|name| first.eq_ignore_ascii_case(name))
         });
         if is_parameter {
+            // A parameter is no column of a relation, so its name stays in the text.
             return Ok(Expr::Call {
                 operator: Operator::Other,
                 template: self.template(tree, &[])?,
@@ -65,6 +70,7 @@ impl<'p> Binder<'p> {
             });
         }
 
+        // Depth 0 is the innermost query.
         for (depth, scope) in self.scopes.iter().rev().enumerate() {
             let mut alias = lookup(&scope.aliases, names[0]);
             if names.len() > 1 {
@@ -88,12 +94,15 @@ impl<'p> Binder<'p> {
             }
             let is_computed = |value: &Expr| value.is(Operator::Aggregate) || value.is_window();
             match alias {
+                // An outer query's alias for an aggregate or a window function is not resolved in a
+                // subquery.
                 Some(value) if depth > 0 && value.contains(&is_computed) => break,
                 Some(value) => return Ok(value.clone()),
                 None => {}
             }
         }
 
+        // A keyword such as `current_date` is parsed as a column name.
         if self.allows_clock && is_clock(tree) {
             return self.call(tree, context.clone());
         }
@@ -103,6 +112,7 @@ impl<'p> Binder<'p> {
         ))
     }
 
+    /// Binds a scalar subquery, an EXISTS, or an ANY, which is also the form of IN.
     fn expression_subquery(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
         let (select, _) = self.query(&tree["subquery"]["node"])?;
         let comparison = COMPARISONS
@@ -113,6 +123,8 @@ impl<'p> Binder<'p> {
             ("EXISTS", _) => (SubqueryKind::Exists, Vec::new()),
             ("ANY", Some((_, operator))) => {
                 let child = &tree["child"];
+                // `(a, b) IN (...)` has a call of `row` on its left, whose arguments are the
+                // operands.
                 let is_row = select.columns.len() > 1 && text(child, "function_name") == "row";
                 let operands = if is_row {
                     arguments(child)
@@ -138,6 +150,7 @@ impl<'p> Binder<'p> {
         })))
     }
 
+    /// Binds any other expression as a template with bound arguments.
     fn call(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
         let operator = self.operator(tree);
         if operator == Operator::Aggregate {
@@ -168,6 +181,8 @@ impl<'p> Binder<'p> {
             template: self.template(tree, &children)?,
             arguments: bound,
         };
+        // Relations are numbered in order, so those before `first_relation` belong to enclosing
+        // queries. SQL evaluates an aggregate of only their columns in the enclosing query.
         let is_outer_aggregate = operator == Operator::Aggregate && {
             let last_relation = call.columns().iter().map(|column| column.relation).max();
             last_relation.is_some_and(|last| last < self.first_relation)
@@ -181,6 +196,7 @@ impl<'p> Binder<'p> {
         Ok(call)
     }
 
+    /// Binds the body of a lambda, in which the names on its left side are parameters.
     fn lambda(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
         let names = |parameter: &'p Json| {
             items(parameter, "column_names")
@@ -201,6 +217,7 @@ impl<'p> Binder<'p> {
         })
     }
 
+    /// Classifies an expression. `Strict` means that it is NULL if one of its arguments is.
     fn operator(&self, tree: &Json) -> Operator {
         let name = text(tree, "function_name");
         match (text(tree, "class"), text(tree, "type")) {
@@ -226,6 +243,7 @@ impl<'p> Binder<'p> {
     /// Prints `tree` with a numbered placeholder for each of `children`.
     pub(super) fn template(&mut self, tree: &Json, children: &[&Json]) -> PlanResult<Sql> {
         let shape = with_placeholders(tree, children);
+        // Printing takes a query to DuckDB, so equal trees share the result.
         let key = normalized(&shape).to_string();
         if let Some(template) = self.templates.get(&key) {
             return Ok(template.clone());

@@ -1,4 +1,7 @@
 //! Binds FROM clauses.
+//!
+//! To *bind* is to turn DuckDB's JSON syntax tree into an `Input`. Each table, subquery or function
+//! becomes a numbered relation `id`, and a `Namespace` has the names that it makes visible.
 
 use serde_json::{Value as Json, json};
 
@@ -33,6 +36,8 @@ impl<'p> Binder<'p> {
             "SUBQUERY" => self.subquery(&node["subquery"]["node"], id)?,
             "TABLE_FUNCTION" | "EXPRESSION_LIST" => {
                 let query = sql!("SELECT * {}", self.planner.parser.tables(node)?);
+                // An item that reads nothing else is a constant. Otherwise it must be one of the
+                // few functions that can be joined to each row.
                 match self.constant(node, query, id) {
                     Some(constant) => constant,
                     None => self.function(node, id)?,
@@ -82,6 +87,7 @@ impl<'p> Binder<'p> {
         if !tables_in(node).is_empty() || has_collation(node) {
             return None;
         }
+        // A query that reads an outer column cannot be described on its own.
         let columns = self.planner.describe(&query).ok()?;
         let names = columns.into_iter().map(|column| column.name).collect();
         Some((Input::Constant { id, query }, names))
@@ -122,10 +128,12 @@ impl<'p> Binder<'p> {
         let (entry, depth) = self.with_queries[index];
         let definition = &entry["value"];
         let aliases = items(&entry["value"], "aliases");
+        // Versions of DuckDB put the body into different fields.
         let body = definition
             .get("query_node")
             .unwrap_or(&definition["query"]["node"]);
         if text(body, "type") == "RECURSIVE_CTE_NODE" {
+            // Recursion has no incremental plan, so it is accepted only as a constant.
             let columns = aliases
                 .iter()
                 .filter_map(Json::as_str)
@@ -157,6 +165,7 @@ impl<'p> Binder<'p> {
         Ok((input, names))
     }
 
+    /// Binds a join. A RIGHT JOIN becomes a LEFT JOIN with its sides swapped.
     fn join(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
         let style = text(node, "ref_type");
         let join_type = text(node, "join_type");
@@ -191,6 +200,7 @@ impl<'p> Binder<'p> {
         let mut on = Vec::new();
         let mut merged = Named::new();
         for name in using {
+            // NATURAL tries all of the left side's names, of which the right side may lack some.
             let Some((left, right)) =
                 lookup(&left_names.columns, name).zip(lookup(&right_names.columns, name))
             else {
@@ -205,6 +215,7 @@ impl<'p> Binder<'p> {
             merged.push((name.to_string(), value));
         }
         let names = left_names.clone().joined(right_names, &merged);
+        // The ON clause sees both sides.
         *self.scope() = names.clone();
         on.extend(self.conditions(&node["condition"], &Context::default())?);
         self.scopes.pop();

@@ -1,5 +1,9 @@
 //! Binds the syntax tree of a query. DuckDB has already accepted the query, so a name that is not
 //! resolved here makes the query non-incremental, and not invalid.
+//!
+//! To *bind* is to turn DuckDB's JSON tree into a `Select`, in which each name is a column of a
+//! numbered *relation*: a table, a subquery, or the keys of a GROUP BY. A non-incremental query can
+//! still be a view that is recomputed at an interval.
 
 mod expressions;
 mod inputs;
@@ -105,6 +109,7 @@ impl<'p> Binder<'p> {
             }
         };
         self.modifiers(node, &mut select, &names)?;
+        // After GROUP BY, an expression that equals a key reads that key instead of the input rows.
         if let Some(Grouping { id, keys, .. }) = select.grouping.clone() {
             for result in select.results_mut() {
                 refer_to_keys(result, id, &keys);
@@ -135,6 +140,7 @@ impl<'p> Binder<'p> {
             listed.extend(self.item(item)?);
         }
         let (names, columns) = listed.into_iter().unzip();
+        // The conditions of inner joins are treated as part of WHERE.
         let mut filter = input.take_conditions();
         filter.extend(self.conditions(&node["where_clause"], &Context::default())?);
         let mut select = Select {
@@ -176,6 +182,7 @@ impl<'p> Binder<'p> {
             return self.star(item);
         }
         let value = self.expression(item, &Context::default())?;
+        // A column is named by its alias, or else by the column that it reads, or else by its text.
         let name = match (text(item, "alias"), items(item, "column_names").last()) {
             ("", Some(Json::String(name))) => name.clone(),
             ("", _) => self.planner.parser.expression(item)?.into(),
@@ -191,6 +198,7 @@ impl<'p> Binder<'p> {
 
     /// Expands `*` or `table.*`, and applies its EXCLUDE and REPLACE lists.
     fn star(&mut self, star: &'p Json) -> PlanResult<Named> {
+        // The field `columns` is true for `COLUMNS(...)`.
         let is_plain = items(star, "qualified_exclude_list").is_empty()
             && items(star, "rename_list").is_empty()
             && star["columns"] != true;
@@ -228,6 +236,7 @@ impl<'p> Binder<'p> {
             .expect("a SELECT pushes its namespace before it binds its clauses")
     }
 
+    /// Binds an optional clause, and splits it at its ANDs.
     fn conditions(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Vec<Expr>> {
         if tree.is_null() {
             Ok(Vec::new())
@@ -243,6 +252,8 @@ impl<'p> Binder<'p> {
         columns: &[Expr],
     ) -> PlanResult<(Vec<Expr>, Vec<Vec<usize>>)> {
         if groups_by_all(node) {
+            // The keys are the selected values that read columns, and have no aggregate or window
+            // function.
             let is_computed = |value: &Expr| value.is(Operator::Aggregate) || value.is_window();
             let keys = columns
                 .iter()
@@ -375,6 +386,7 @@ impl<'p> Binder<'p> {
             }
         }
 
+        // Without GROUP BY, all rows form one group, which is one grouping set without keys.
         if select.grouping.is_none()
             && !select
                 .find(&|value| value.is(Operator::Aggregate))
@@ -407,6 +419,7 @@ impl<'p> Binder<'p> {
         }
     }
 
+    /// Binds one entry of ORDER BY, which is several keys for `ORDER BY ALL`.
     fn sort_keys(
         &mut self,
         order: &'p Json,
@@ -426,6 +439,8 @@ impl<'p> Binder<'p> {
         let mut tree = &order["expression"];
         let mut options = sql!("{direction}{nulls}");
         if text(tree, "class") == "COLLATE" {
+            // The collation belongs to the key's options, so that the key itself can be a position
+            // or an alias.
             let template = self.template(tree, &[&tree["child"]])?;
             let collation = template
                 .split_once(" COLLATE ")
