@@ -1,5 +1,9 @@
 //! Encodes manifests and manifest lists (Iceberg specification, "Manifests", "Manifest Lists" and
 //! appendix A).
+//!
+//! A *manifest* is an Avro file with an entry for each of some data or delete files. A snapshot's
+//! *manifest list* names its manifests. Tables are published without partitions, so the partition
+//! fields are empty.
 
 use std::sync::LazyLock;
 
@@ -19,6 +23,7 @@ const DELETED: i32 = 2;
 
 /// The schema of a manifest's entries. The numbers are the specification's field ids.
 static ENTRY: LazyLock<AvroSchema> = LazyLock::new(|| {
+    // Iceberg stores a map with integer keys as an array of key-value records.
     let map = |name, id, key_id: i32, value: &str| {
         let pair = [
             field("key", key_id, "int"),
@@ -158,6 +163,8 @@ pub(crate) fn manifest(
             EXISTING
         }
     };
+    // A live entry names the snapshot that added it, and a removed one the snapshot that removes
+    // it.
     let live = live
         .iter()
         .map(|entry| entry_record(storage, entry, status(entry), entry.added.id));
@@ -182,6 +189,7 @@ pub(crate) fn manifest(
 fn entry_record(storage: &Storage, entry: &Entry, status: i32, snapshot_id: i64) -> Value {
     let metrics = &entry.metrics;
     let sizes = metric_map(metrics, |column| column.bytes.map(Value::Long));
+    // Metrics exist only for top-level primitive columns, which have one value in each row.
     let value_counts = metric_map(metrics, |_| Some(entry.rows.into()));
     let null_counts = metric_map(metrics, |column| column.nulls.map(Value::Long));
     let lower_bounds = metric_map(metrics, |column| column.lower.clone().map(Value::Bytes));
@@ -235,6 +243,7 @@ pub(crate) fn manifest_list(
             .partition(|entry| entry.added == manifest.added);
         let rows = |entries: &[&Entry]| entries.iter().map(|entry| entry.rows).sum::<i64>();
         let (removed_files, removed_rows) = manifest.removed;
+        // A manifest with only removed entries has no minimum, and uses its own sequence number.
         let oldest = manifest
             .entries
             .iter()

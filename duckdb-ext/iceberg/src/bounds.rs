@@ -1,5 +1,7 @@
 //! Combines the statistics of row groups, and serializes them as a file's bounds (Iceberg
 //! specification, appendix D).
+//!
+//! The *bounds* are a column's minimum and maximum, by which readers skip files.
 
 use crate::schema::Type;
 
@@ -27,6 +29,8 @@ impl Bound {
             Type::Int | Type::Long | Type::Date | Type::Timestamp | Type::Timestamptz => {
                 text.parse().ok().map(Bound::Integer)
             }
+            // DuckDB prints a decimal with all digits of its scale, so removing the point gives the
+            // unscaled value.
             Type::Decimal(..) => text.replace('.', "").parse().ok().map(Bound::Integer),
             Type::Float => text
                 .parse::<f32>()
@@ -50,6 +54,7 @@ impl Bound {
     pub(crate) fn lower(&self, kind: &Type) -> Vec<u8> {
         match self {
             Bound::Float(value) if *value == 0.0 => Bound::Float(-0.0).bytes(kind),
+            // A prefix of a string is still a lower bound.
             Bound::Text(text) => text
                 .chars()
                 .take(MAX_CHARACTERS)
@@ -77,6 +82,8 @@ impl Bound {
         }
     }
 
+    /// Serializes a value exactly. Numbers other than decimals are little-endian, in the type's
+    /// width.
     fn bytes(&self, kind: &Type) -> Vec<u8> {
         match (self, kind) {
             (Bound::Integer(value), Type::Boolean) => value.to_le_bytes()[..1].to_vec(),

@@ -1,5 +1,9 @@
 //! Writes the metadata files for a table's next state. No reader sees them until `records` has
 //! committed that state.
+//!
+//! A *snapshot* is one published state of a table. Its *manifest list* names *manifests*, whose
+//! *entries* describe its data and delete files. The *version hint* is a file with the number of
+//! the current metadata file, for readers that use no catalog.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -80,7 +84,8 @@ impl Commit {
         } = contents;
 
         // Continue the published table if Iceberg allows it. Otherwise start a new one, to which
-        // every file is new.
+        // every file is new. `continues_at` is false if the lake has moved or the publisher's
+        // format has changed. `evolved` is `None` if a field id would get another meaning.
         let evolved = match &self.state.history.table {
             Some(table) if table.continues_at(&storage.location()) => {
                 table.clone().evolved(lake_table, &fields)
@@ -98,7 +103,8 @@ impl Commit {
             }
         };
 
-        // Compare the files with those of the current snapshot.
+        // Compare the files with those of the current snapshot. A reused entry still has the key of
+        // the snapshot that first added it.
         let (kept, added): (Vec<Entry>, _) =
             entries.into_iter().partition(|entry| entry.added != key);
         let kept: HashSet<&FileLocation> = kept.iter().map(|entry| &entry.file).collect();
@@ -114,6 +120,7 @@ impl Commit {
         if added.is_empty() && removed.is_empty() && old.is_some_and(is_same_table) {
             return Ok(());
         }
+        // The first snapshot of a new table has no parent.
         let parent = match old {
             Some(_) => self.state.history.snapshots.last().map(|last| last.key.id),
             None => None,
@@ -154,6 +161,7 @@ impl Commit {
         let manifest_list = storage.uri(&list);
         let history = &mut self.state.history;
         if let Some(last) = history.snapshots.last_mut() {
+            // If the table was dropped, its last snapshot keeps that earlier time.
             last.superseded_ms.get_or_insert(time_ms);
         }
         history.snapshots.push(Snapshot {
@@ -194,6 +202,7 @@ impl Commit {
         let removed_files: HashSet<&FileLocation> =
             removed.iter().map(|entry| &entry.file).collect();
         let is_live = |entry: &&Entry| !removed_files.contains(&entry.file);
+        // A manifest is reused only if it is full and loses no entry.
         let stale = self.state.manifests.extract_if(.., |manifest| {
             manifest.content == content
                 && manifest.entries.iter().filter(is_live).count() < MAX_ENTRIES
@@ -238,6 +247,7 @@ impl Commit {
             return Ok(None);
         }
         history.expire(cutoff_ms);
+        // A dropped table has no metadata file.
         if let Some(json) = history.metadata_json() {
             let file = storage.write_metadata(
                 &format!("{:05}", history.last_sequence),

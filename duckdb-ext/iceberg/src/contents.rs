@@ -1,5 +1,9 @@
 //! Determines the files that a table's next snapshot consists of. Entries of the previous snapshot
 //! are reused, so only new files are read or written.
+//!
+//! An *entry* describes one data or delete file in an Iceberg snapshot. Its *source* is a text that
+//! identifies what the file was derived from, such as the path of the lake's file. A *delete file*
+//! lists the positions of deleted rows. The *hot tier* is the native tables of a tiered mirror.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -57,6 +61,7 @@ impl Builder<'_> {
     /// Describes a lake table by its own files. The table must have no inlined rows or deletions.
     pub(crate) fn in_place(&self, table: &LakeTable, version: Version) -> Result<Contents> {
         let fields = table.fields()?;
+        // An earlier entry may no longer fit after a column was added or renamed.
         let reusable_entry = |file: &LakeFile| {
             self.previous
                 .get(&*file.path)
@@ -75,6 +80,8 @@ impl Builder<'_> {
             let data = match (reusable_entry(file), footers.get(&file.path)) {
                 (Some(&entry), _) => entry.clone(),
                 (None, Some(footer)) => self.data_file(table, &fields, file, footer)?,
+                // `footer::read` leaves out a file without field ids, by which Iceberg finds
+                // columns.
                 (None, None) => {
                     return Err(Error::input(format!("{} has no field ids", file.path)));
                 }
@@ -101,6 +108,7 @@ impl Builder<'_> {
         footer: &Footer,
     ) -> Result<Entry> {
         let columns = footer.columns(fields);
+        // A column that the file lacks has no stored form to misread. `fits` checks its default.
         let is_readable =
             |field: &Field| footer.name_of(field).is_none() || footer.is_readable(field);
         if fits(&columns, table, fields) && fields.iter().all(is_readable) {
@@ -185,6 +193,8 @@ impl Builder<'_> {
             Rows::Lake(version) => (target.table(&relation.name), *version),
             Rows::Hot(hot) => (
                 hot.table(&relation.name),
+                // The hot tier keeps advancing, so its version is read in the same transaction as
+                // its rows.
                 state::read(session, hot)?.version,
             ),
         };
@@ -221,6 +231,7 @@ impl Builder<'_> {
         })
     }
 
+    /// Writes the result of `rows` to a new data file, and returns its entry.
     fn write_data(&self, source: &str, rows: &Sql, fields: &[Field]) -> Result<Entry> {
         let written = self.storage.write_rows("rows", rows, fields)?;
         let footers = footer::read(

@@ -1,5 +1,8 @@
 //! Reads the footers of Parquet files, to learn whether Iceberg readers can use them, and their
 //! column statistics.
+//!
+//! A *chunk* is one column's part of a row group. A *field id* identifies a column in the file,
+//! whatever its name is now.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -50,7 +53,8 @@ struct Chunk {
 }
 
 impl StoredField {
-    /// Parses one bound of each chunk that has values. Returns `None` if any of them is unknown.
+    /// Parses one bound of each chunk that has values. Returns `None` if any of them is unknown. A
+    /// chunk with only NULLs has no bounds, and needs none.
     fn bounds(&self, kind: &Type, bound_of: fn(&Chunk) -> Option<&str>) -> Option<Vec<Bound>> {
         self.chunks
             .iter()
@@ -66,6 +70,7 @@ pub(crate) fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, 
     if paths.is_empty() {
         return Ok(footers);
     }
+    // Iceberg's bounds of dates and times are numbers since 1970, so those are converted.
     let bound = |column: &'static str| -> Sql {
         sql!(
             "CASE duckdb_type WHEN 'DATE' THEN (TRY_CAST({column} AS DATE) - DATE '1970-01-01')::VARCHAR \
@@ -156,6 +161,7 @@ impl Footer {
             .collect()
     }
 
+    /// Returns `None` if the file lacks the column, or if that is nested.
     fn metrics_of(&self, column: &Field) -> Option<ColumnMetrics> {
         let stored = self
             .fields
@@ -174,6 +180,7 @@ impl Footer {
         Some(ColumnMetrics {
             id: column.id,
             bytes: Some(stored.chunks.iter().map(|chunk| chunk.bytes).sum()),
+            // The sum is `None` if one chunk has no count of NULLs.
             nulls: stored.chunks.iter().map(|chunk| chunk.nulls).sum(),
             lower: min.map(|min| min.lower(&column.kind)),
             upper: max.and_then(|max| max.upper(&column.kind)),

@@ -1,4 +1,7 @@
 //! Reads a schema's columns and files from the lake's catalog (DuckLake specification, "Tables").
+//!
+//! The publisher describes those files to Iceberg readers. A catalog row is current while its
+//! `end_snapshot` is NULL.
 
 use std::collections::HashMap;
 
@@ -74,6 +77,8 @@ pub fn prepare_lake(
 }
 
 impl Lake {
+    /// Reads the mirror's schema from the catalog. Fails if it is missing, or the lake is
+    /// encrypted.
     pub(crate) fn find(session: &Session, target: &Target) -> Result<Lake> {
         let name = &target.catalog;
         let catalog = target.metadata();
@@ -154,6 +159,7 @@ impl Lake {
         );
         for mut row in session.rows(&files)? {
             let table = tables.entry(row.get()?).or_default();
+            // A table's path may be relative to its schema's, and a file's to its table's.
             let directory = read_path(&mut row, &self.schema_path)?;
             let path = read_path(&mut row, &directory)?;
             let rows = row.get()?;
@@ -177,6 +183,7 @@ impl Lake {
 impl LakeTable {
     /// Returns the columns with their Iceberg types. Their ids are DuckLake's.
     pub(crate) fn fields(&self) -> Result<Vec<Field>> {
+        // The top-level columns have no parent.
         self.children(None, None)
     }
 
@@ -191,6 +198,7 @@ impl LakeTable {
                 "list" => Type::List(Box::new(children()?.pop().ok_or_else(malformed)?)),
                 "map" => Type::Map(children()?.try_into().map_err(|_| malformed())?),
                 "struct" => Type::Struct(children()?),
+                // `holding` chooses an Iceberg type that can hold all values of DuckLake's.
                 primitive => Type::holding(primitive, top)?,
             };
             Ok(Field {
@@ -235,6 +243,7 @@ fn resolve(directory: &str, path: &str, is_relative: bool) -> Result<String> {
 fn absolute(path: &str) -> Result<String> {
     let local = match path.strip_prefix("file://").or(path.strip_prefix("file:")) {
         Some(local) => local,
+        // The URL of a remote store needs no resolving.
         None if path.contains("://") => return Ok(path.to_string()),
         None => path,
     };
@@ -245,6 +254,7 @@ fn absolute(path: &str) -> Result<String> {
     let mut resolved = std::path::absolute(in_home.as_deref().unwrap_or(local.as_ref()))
         .map_err(cannot_resolve)?;
 
+    // Only the part up to the last `..` is canonicalized, so the rest need not exist.
     if let Some(parent) = resolved
         .ancestors()
         .find(|ancestor| ancestor.ends_with(".."))

@@ -1,4 +1,6 @@
 //! Shares the result of a mirror's last publication with other threads.
+//!
+//! A *publication* writes Iceberg metadata for the current state of the mirror's tables.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

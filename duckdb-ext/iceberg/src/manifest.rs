@@ -1,4 +1,6 @@
 //! The entries of manifests, as the publisher keeps them.
+//!
+//! In Iceberg, a *manifest* is a file that lists some of a snapshot's data or delete files.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,14 @@
 //!
 //! A publication writes new files under unique names, and then commits them in the lake's catalog.
 //! The files of an interrupted publication are found and discarded when the state is next read.
+//!
+//! The terms of this file:
+//! - A *publication* writes Iceberg metadata for the current state of the mirror's tables.
+//! - An *own* file is one that the publisher wrote, as opposed to a data file of the lake.
+//! - A *pin* is a row in the catalog that keeps a published file from being deleted.
+//! - A *version hint* is a file with the number of a table's current metadata file, for readers
+//!   that use no catalog. It is written after the commit.
+//! - The *head* is the version and the time of the last publication.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -62,6 +70,7 @@ impl Publisher {
         let Connection {
             session, target, ..
         } = connection;
+        // A lake without a table of pins has never been published.
         let was_published = match Pins::find(session, target) {
             Some(catalog) => is_published(session, &catalog, &target.schema)?,
             None => false,
@@ -79,6 +88,8 @@ impl Publisher {
             } else {
                 let (_, tables) = in_transaction(connection, || records.read())?;
                 in_transaction(connection, || records.remove())?;
+                // Without a history, the hint is made to name no file, so that readers get no stale
+                // rows.
                 for name in current(&tables) {
                     write_hint(&Storage::new(session, &lake, name), None)?;
                 }
@@ -118,6 +129,7 @@ impl Publisher {
             session: &connection.session,
             catalog: &state.lake.catalog,
         };
+        // Postpone the scheduled deletions of the files that are pinned now.
         pins.hold()?;
         state.write_hints(connection)?;
 
@@ -148,6 +160,7 @@ let Err(error) = &outcome else {
 status.error = None;
 return;
 };
+// Only the first of consecutive failures is logged as an error.
 if status.error.is_none() {
 tracing::error!(kind = ?error.kind(), "publishing to Iceberg has stopped; see maniac_status()");
 }
@@ -224,6 +237,7 @@ impl Published {
     ) -> Result<Vec<Error>> {
         let Connection { session, .. } = connection;
         let lake_tables = self.lake.tables(session)?;
+        // The time must rise with each publication, because it also detects a concurrent one.
         let time_ms = now_ms().max(self.head.time_ms + 1);
         let run = PublicationRun {
             connection,
@@ -257,10 +271,12 @@ impl Published {
                         error.kind(),
                         format!("table {name}: {}", error.summary()),
                     ));
+                    // The files that a failed table has begun belong to no snapshot.
                     garbage.extend(storage.into_written());
                 }
             }
         }
+        // The version advances only if all tables have reached it.
         let version = if failures.is_empty() {
             Some(publication.version)
         } else {
@@ -294,12 +310,14 @@ impl Published {
         // Adopt the committed state.
         self.head = head;
         for (name, _, commit) in commits {
+            // A dropped table's hint must be rewritten too.
             let has_hint = |state: &TableState| state.history.metadata.is_some();
             if has_hint(&commit.state) || self.tables.get(&name).is_some_and(has_hint) {
                 self.stale_hints.insert(name.clone());
             }
             self.tables.insert(name, commit.state);
         }
+        // A dropped table is forgotten once its last snapshot has expired.
         self.tables
             .retain(|_, table| !table.history.snapshots.is_empty());
         Ok(failures)
@@ -310,6 +328,7 @@ impl Published {
         let listed = listing.status().unwrap_or_default().tables;
         let mut tables = BTreeMap::new();
         for (name, table) in &self.tables {
+            // A dropped table has no metadata file.
             let Some(file) = &table.history.metadata else {
                 continue;
             };
@@ -339,6 +358,7 @@ impl Published {
         });
     }
 
+    /// Rewrites the outdated hints. After a failure, the remaining ones stay due.
     fn write_hints(&mut self, connection: &Connection) -> Result<()> {
         while let Some(name) = self.stale_hints.first() {
             let history = self.tables.get(name).map(|table| &table.history);
@@ -410,6 +430,7 @@ impl PublicationRun<'_> {
         relation: &Relation,
     ) -> Result<()> {
         let mut previous = HashMap::new();
+        // The earlier entries can be reused unless the lake has moved or the format has changed.
         if let Some(table) = &before.history.table
             && table.continues_at(&storage.location())
         {
@@ -422,6 +443,8 @@ impl PublicationRun<'_> {
             snapshot,
         };
 
+        // A view, a relation in the hot tier, and a table with files that the mirror has not
+        // written must be copied. That is skipped while the mirror is unchanged.
         let contents = if let Rows::Lake(version) = relation.rows
             && let Some(table) = self.lake_tables.get(&relation.name)
             && !table.has_foreign_files

@@ -1,5 +1,10 @@
 //! Keeps the publisher's state in three tables beside DuckLake's own, in the lake's catalog. One
 //! transaction therefore publishes all tables and pins their files. docs/format.md describes them.
+//!
+//! A *publication* writes Iceberg metadata for a mirror's tables. A *pin* is a row that keeps a
+//! file from being deleted. Its `last_sequence` is that of the last snapshot that needs the file,
+//! or NULL while later ones may share it. The pin of a current manifest also stores its contents.
+//! An *own* file is one that the publisher wrote, as opposed to a data file of the lake.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -75,6 +80,7 @@ impl Records<'_> {
                 self.pins().is_dropped()
             ))?;
         }
+        // Nothing has been published yet, so there is no version, and the time is 0.
         self.run(sql!(
             "INSERT INTO {catalog}.{SCHEMAS} VALUES ({schema_id}, {FORMAT}, NULL, 0)"
         ))?;
@@ -94,6 +100,7 @@ impl Records<'_> {
         self.pins().release(&sql!("schema_id = {schema_id}"))
     }
 
+    /// Reads the schema's row, and the history and the current manifests of each table.
     pub(crate) fn read(&self) -> Result<(Head, BTreeMap<String, TableState>)> {
         let Lake {
             catalog,
@@ -231,6 +238,7 @@ impl Records<'_> {
             ))?;
         }
 
+        // Snapshots have expired, so release the files that only they needed.
         if after.history.oldest_sequence() != before.history.oldest_sequence() {
             self.pins().release(&sql!(
                 "{of_table} AND last_sequence < {}",
@@ -239,6 +247,7 @@ impl Records<'_> {
         }
 
         self.run(sql!("DELETE FROM {catalog}.{TABLES} WHERE {of_table}"))?;
+        // A dropped table needs no row once all of its snapshots have expired.
         if !after.history.snapshots.is_empty() {
             self.run(sql!(
                 "INSERT INTO {catalog}.{TABLES} VALUES ({schema_id}, {name}, {})",
@@ -270,7 +279,8 @@ impl Records<'_> {
     }
 }
 
-/// Returns the pins of the files that the current snapshot may share with later ones.
+/// Returns the pins of the files that the current snapshot may share with later ones. Each is a
+/// path and whether the file is an own one. The value is set for a manifest.
 fn current_files<'s>(
     state: &'s TableState,
     hint: &'s FileLocation,

@@ -72,6 +72,7 @@ fn load_table(mirrors: &[(String, Status)], namespace: &str, table: &str) -> Res
         let message = format!("no attached mirror {namespace} has published a table {table}");
         return not_found("NoSuchTableException", message);
     };
+    // The metadata is JSON text already, so it is inserted without being parsed.
     let location = Value::from(&*published.metadata_location);
     let metadata = &published.metadata;
     let body = format!(r#"{{"metadata-location":{location},"metadata":{metadata},"config":{{}}}}"#);

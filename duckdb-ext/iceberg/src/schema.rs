@@ -1,4 +1,6 @@
 //! Iceberg's types, and their forms in JSON and in DuckDB's SQL.
+//!
+//! "Format 1" is an earlier format of the publisher's own records, and not a version of Iceberg.
 
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -142,6 +144,7 @@ impl Type {
                 })
             }
             Type::Struct(fields) => struct_json(fields),
+            // The names of these variants are Iceberg's names of the types.
             primitive => format!("{primitive:?}").to_lowercase().into(),
         }
     }

@@ -1,4 +1,7 @@
 //! Parses the type names that DuckDB's `DESCRIBE` prints, and numbers their fields.
+//!
+//! Iceberg needs an id for each column, and for each part of a nested one. A relation that is
+//! published as a copy has none from the lake.
 
 use maniac_model::error::Result;
 
@@ -25,7 +28,9 @@ impl Parser<'_> {
     }
 
     fn kind(&mut self, text: &str) -> Result<Type> {
+        // Returns the arguments of a type such as `MAP(a, b)`, or `None` if it has another prefix.
         let arguments = |prefix| Some(split(text.strip_prefix(prefix)?.strip_suffix(')')?, ','));
+        // Both `T[]` and the fixed-size `T[3]` become lists.
         if let Some((element, _)) = text
             .strip_suffix(']')
             .and_then(|text| text.rsplit_once('['))
@@ -43,6 +48,7 @@ impl Parser<'_> {
             }
             Ok(Type::Struct(fields))
         } else {
+            // Choose the Iceberg type that can hold all values of this primitive one.
             Type::holding(text, self.column)
         }
     }

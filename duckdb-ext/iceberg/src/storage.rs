@@ -8,6 +8,9 @@
 //! ```
 //!
 //! No name ends in `.parquet`, because `ducklake_delete_orphaned_files` would delete such a file.
+//!
+//! A *publication* writes Iceberg metadata for a mirror's tables, and *pins* the files that it
+//! refers to, so that DuckLake's cleanup spares them.
 
 use std::cell::RefCell;
 use std::fmt::Write;
@@ -126,7 +129,8 @@ impl<'s> Storage<'s> {
         Ok(paths.filter_map(number).max())
     }
 
-    /// Returns an unused name that begins with `prefix`, which includes a subdirectory.
+    /// Returns an unused name that begins with `prefix`, which includes a subdirectory. The name
+    /// includes the schema's tag, by which `list_own_files` recognizes the file.
     fn new_file(&self, prefix: &str, suffix: &str) -> FileLocation {
         let path = format!(
             "{}/{prefix}-{}{}.{suffix}",
@@ -200,6 +204,7 @@ impl<'s> Storage<'s> {
     /// Creates a local file's directory, and returns its path as a literal.
     fn prepare(&self, file: &FileLocation) -> Result<Sql> {
         let path = self.path(file);
+        // A local path is absolute here, and a URL is not. Object storage needs no directories.
         if let Some(directory) = Path::new(&path).parent()
             && directory.is_absolute()
         {

@@ -1,5 +1,8 @@
 //! The snapshots and schemas of a published table, and its metadata file (Iceberg specification,
 //! "Table Metadata").
+//!
+//! A table is *published* when Iceberg metadata describes it. "Format 1" is an earlier format of
+//! the publisher's own records, and not a version of Iceberg.
 
 use std::collections::BTreeMap;
 
@@ -94,6 +97,7 @@ impl Table {
     /// Returns the table with these columns, or `None` if that would give a field id a new meaning.
     /// DuckLake numbers the columns of a reloaded table from 1 again.
     pub(crate) fn evolved(mut self, lake_table: Option<i64>, fields: &[Field]) -> Option<Table> {
+        // Only within one table of the lake does an id with another name mean a renamed column.
         let may_rename = lake_table.is_some() && lake_table == self.lake_table;
         if !self.schema.evolves_to(fields, self.last_column, may_rename) {
             return None;
@@ -138,6 +142,8 @@ impl History {
     pub(crate) fn expire(&mut self, cutoff_ms: i64) {
         self.snapshots.drain(..self.count_expired(cutoff_ms));
         if let Some(table) = &mut self.table {
+            // Schema ids only rise, so those before the schema of the table's oldest snapshot are
+            // unused.
             let oldest_snapshot = self
                 .snapshots
                 .iter()
