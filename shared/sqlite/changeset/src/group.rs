@@ -8,6 +8,9 @@
 //! | UPDATE | DELETE | DELETE |
 //! | DELETE | INSERT | UPDATE, or nothing if the row is as it was |
 //! | any other | | invalid; the second is dropped, as SQLite does |
+//!
+//! A change is "indirect" if a trigger or a foreign key made it. The records of an UPDATE leave the
+//! columns that it did not change "undefined".
 
 use std::collections::HashMap;
 
@@ -25,6 +28,7 @@ struct Entry {
 
 struct TableGroup {
     name: String,
+    /// One byte per column: its 1-based position in the primary key, or 0.
     key: Vec<u8>,
     /// One entry per row, in order of first appearance; `None` if the row's changes cancelled out.
     entries: Vec<Option<Entry>>,
@@ -55,6 +59,7 @@ impl Group {
             match item? {
                 Item::Table(header) => table = Some((self.table(&header)?, header)),
                 Item::Change(change) => {
+                    // The reader yields a header before any change, so `table` is always set here.
                     if let Some((table, header)) = &table {
                         self.tables[*table].add(header, &change);
                     }
@@ -111,6 +116,7 @@ impl Group {
 }
 
 impl TableGroup {
+    /// Combines a change with the earlier changes of the same row.
     fn add(&mut self, header: &TableHeader<'_>, change: &Change<'_>) {
         let bytes = |record: Option<Record<'_>>| {
             record.map_or_else(Vec::new, |record| record.bytes().to_vec())
@@ -129,6 +135,7 @@ impl TableGroup {
             }
             Some(&index) => {
                 self.entries[index] = match self.entries[index].take() {
+                    // The row's earlier changes have cancelled out, so this one starts again.
                     None => Some(next),
                     Some(previous) => previous.followed_by(next, header),
                 }
@@ -139,7 +146,9 @@ impl TableGroup {
 
 impl Entry {
     /// Combines two changes of a row, by the table in the module's documentation.
+    /// Returns `None` if they cancel out.
     fn followed_by(self, next: Entry, header: &TableHeader<'_>) -> Option<Entry> {
+        // The result is direct if either change was.
         let indirect = self.indirect && next.indirect;
         let columns = header.columns();
         match (self.op, next.op) {
@@ -154,6 +163,7 @@ impl Entry {
             }
             (Op::Insert, Op::Delete) => None,
             (Op::Update, Op::Delete) => {
+                // The deleted row needs the values that it had before the first update.
                 let old = overlay(columns, &next.old, &self.old);
                 Some(Entry {
                     op: Op::Delete,
@@ -163,6 +173,7 @@ impl Entry {
                 })
             }
             (Op::Update, Op::Update) => {
+                // Keep the oldest old value and the newest new value of each column.
                 let old = overlay(columns, &next.old, &self.old);
                 let new = overlay(columns, &self.new, &next.new);
                 update(header, indirect, &old, &new)
@@ -173,6 +184,7 @@ impl Entry {
     }
 }
 
+/// Iterates over the fields of an encoded record, which the reader has already validated.
 fn fields(columns: usize, bytes: &[u8]) -> impl Iterator<Item = Field<'_>> {
     Record::parse(bytes, columns)
         .unwrap_or(Record::EMPTY)
@@ -200,6 +212,8 @@ fn update(header: &TableHeader<'_>, indirect: bool, old: &[u8], new: &[u8]) -> O
         let differs = old != new;
         let is_key = header.is_key(i);
         changed |= differs && !is_key;
+        // The old record has the key and the changed columns, and the new one only the changed
+        // columns.
         let old = if differs || is_key {
             old
         } else {

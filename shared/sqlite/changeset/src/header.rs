@@ -72,6 +72,7 @@ impl TableHeader<'_> {
         write_varint(out, self.key.len() as u64);
         out.extend_from_slice(self.key);
         out.extend_from_slice(self.name.as_bytes());
+        // A NUL ends the name.
         out.push(0);
     }
 }

@@ -22,6 +22,7 @@ pub fn invert(changeset: &[u8]) -> Result<Vec<u8>, ChangesetError> {
                 let (old, new) = swap(&header, old.fields(), new.fields());
                 writer.raw(Op::Update, change.indirect, &[&old, &new]);
             }
+            // An insert or a delete keeps its one record, and only its operation changes.
             (op, old, new, _) => {
                 let records = [old, new]
                     .into_iter()

@@ -1,4 +1,8 @@
 //! Parses a changeset sequentially.
+//!
+//! A changeset is a sequence of table headers, each followed by that table's changes. A change is
+//! an operation byte, an "indirect" byte and one or two records. A record has one field per column,
+//! which is "undefined" if an UPDATE did not change that column.
 
 use maniac_base::read_varint;
 
@@ -99,6 +103,7 @@ impl<'c> Reader<'c> {
         Err(ChangesetError::Malformed { offset, what })
     }
 
+    /// Reads the next item, or returns `None` at the end of the changeset.
     fn read(&mut self) -> Result<Option<Item<'c>>, ChangesetError> {
         let start = self.at;
         let Some(&first) = self.bytes.get(start) else {
@@ -125,6 +130,7 @@ impl<'c> Reader<'c> {
             Some(_) => return self.error(start + 1, "the indirect flag is neither 0 nor 1"),
             None => return self.error(start, "a change is truncated"),
         };
+        // The records follow the operation byte and the indirect byte.
         self.at = start + 2;
         let old = if op == Op::Insert {
             None
@@ -149,6 +155,8 @@ impl<'c> Reader<'c> {
         })))
     }
 
+    /// Reads a table header: the marker, the number of columns as a varint, one key byte per
+    /// column, and the name, which ends with a NUL.
     fn header(&mut self) -> Result<TableHeader<'c>, ChangesetError> {
         let start = self.at;
         let bytes = self.bytes;
@@ -170,6 +178,7 @@ impl<'c> Reader<'c> {
             return self.error(name_start, "a table's name is not UTF-8");
         };
         let key = &bytes[key_start..name_start];
+        // A key byte is the column's position in the primary key, or 0 outside the key.
         if key.iter().all(|&position| position == 0) {
             return self.error(key_start, "a table without a key");
         }
@@ -177,6 +186,7 @@ impl<'c> Reader<'c> {
         Ok(TableHeader { name, key })
     }
 
+    /// Reads one record. Only those of an UPDATE may have undefined fields.
     fn record(&mut self, table: &TableHeader<'_>, op: Op) -> Result<Record<'c>, ChangesetError> {
         let start = self.at;
         let record = match Record::parse(&self.bytes[start..], table.columns()) {
@@ -209,6 +219,7 @@ impl<'c> Iterator for Reader<'c> {
     fn next(&mut self) -> Option<Self::Item> {
         let item = self.read();
         if item.is_err() {
+            // The next item cannot be located after an error, so skip to the end.
             self.at = self.bytes.len();
         }
         item.transpose()

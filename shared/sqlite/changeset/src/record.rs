@@ -68,6 +68,7 @@ impl<'c> Field<'c> {
 
     /// Returns the value, or `None` if the field is undefined.
     pub fn value(&self) -> Option<Value<'c>> {
+        // The field was validated when its record was parsed, so the fallbacks here are never used.
         let word = || <[u8; 8]>::try_from(&self.0[1..]).unwrap_or_default();
         let tail = || {
             let start = read_varint(&self.0[1..]).map_or(0, |(_, varint_bytes)| varint_bytes);
@@ -137,6 +138,7 @@ impl<'c> Record<'c> {
     pub fn fields(&self) -> impl Iterator<Item = Field<'c>> + use<'c> {
         let mut rest = self.bytes;
         std::iter::from_fn(move || {
+            // The record is valid, so this fails only at its end.
             let len = field_len(rest).ok()?;
             let (field, tail) = rest.split_at(len);
             rest = tail;

@@ -1,4 +1,7 @@
 //! Writes a changeset.
+//!
+//! Each change starts with its operation and an "indirect" flag, which SQLite sets for the changes
+//! of triggers and foreign keys. Only copied changes can have that flag here.
 
 use maniac_base::Value;
 
@@ -37,6 +40,7 @@ impl Writer {
         header.write(&mut self.out);
     }
 
+    /// Appends the two bytes that precede a change's records.
     fn start(&mut self, op: Op, indirect: bool) {
         self.out.extend([op as u8, u8::from(indirect)]);
     }
