@@ -1,4 +1,9 @@
 //! Replaces the pages of a branch without a host: fast-forwards, resets and fetched commits.
+//!
+//! The host is the SQLite library that normally writes the pages. Page 1 starts with SQLite's
+//! header, whose change counter and schema cookie tell a connection that its cached pages or its
+//! cached schema are outdated. These commits log no changeset: `derived` in their payload makes
+//! readers compute it from the pages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +46,7 @@ impl BranchWriter {
         stop: &dyn Fn() -> bool,
     ) -> Result<BranchWriter, ConnectionError> {
         let target = Target {
+            // `at: None` opens the head of the branch instead of a fixed version.
             branch,
             at: None,
             read_only: false,
@@ -122,6 +128,7 @@ impl BranchWriter {
         self.commit_with(transaction, &payload, durability)
     }
 
+    /// Updates page 1 for this branch, and commits all changed pages.
     fn commit_with(
         self,
         mut transaction: Transaction,
@@ -137,6 +144,7 @@ impl BranchWriter {
     fn first_page(&self, content: &dyn PageSource) -> Result<Vec<u8>, ConnectionError> {
         let mut first = page_one::editable(content)?;
         let mut cookie = page_one::cookie_of(&first);
+        // An empty branch has no counters to continue, so it takes those of `content`.
         if self.head.page_count() > 0 {
             page_one::copy_counters(&self.head.page(FIRST)?, &mut first);
             // A merge takes a step of one as proof that a single statement has changed the schema,
@@ -149,11 +157,13 @@ impl BranchWriter {
             let branch_cookie = page_one::cookie_of(&first);
             cookie = cookie.max(branch_cookie.wrapping_add(step));
         }
+        // This increments the change counter, and sets the page count and the cookie.
         page_one::stamp(&mut first, content.page_count(), cookie);
         file_attributes::set_label(&mut first, self.label);
         Ok(first)
     }
 
+    /// Appends the transaction to the store's log, and returns its version.
     fn append(
         &self,
         transaction: &Transaction,
@@ -162,11 +172,13 @@ impl BranchWriter {
         durability: Durability,
     ) -> Result<Version, ConnectionError> {
         let store = self.head.store();
+        // The database has taken the write lock in `lock` and has not written, so it still has it.
         let lock = self
             .database
             .state
             .reserved_lock()
             .ok_or(ConnectionError::Broken)?;
+        // In a cluster, a lower durability would acknowledge a commit that may yet be lost.
         let durability = if store.is_replica() {
             Durability::Full
         } else {
@@ -178,6 +190,7 @@ impl BranchWriter {
             changed,
             payload,
         };
+        // The callback would receive the version before it is durable, which is not needed here.
         let versions = store.commit(&[commit], durability, &mut |_, _| ())?;
         Ok(versions[0])
     }
@@ -212,6 +225,7 @@ pub fn has_same_pages(one: &Snapshot, other: &Snapshot) -> Result<bool, Connecti
         let page = one.page(no)?;
         let mut other_page = other.page(no)?;
         if no == FIRST {
+            // Make the counters and the label equal, so that only the rest of the page counts.
             page_one::copy_counters(&page, other_page.to_mut());
             other_page.to_mut()[file_attributes::BYTES]
                 .copy_from_slice(&page[file_attributes::BYTES]);

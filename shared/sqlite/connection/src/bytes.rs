@@ -17,6 +17,7 @@ pub fn read(pages: &dyn PageSource, out: &mut [u8], offset: u64) -> Result<bool,
     let mut done = 0;
     while done < out.len() {
         let at = offset + done as u64;
+        // An empty database has no page size, so every offset is beyond its end.
         let page = if size == 0 {
             u64::MAX
         } else {

@@ -1,4 +1,9 @@
 //! Derives a transaction's row changes from its page changes.
+//!
+//! The result is logged with the commit. A "tracker" knows the schema of one version and the b-tree
+//! of each page, which the derivation needs. A "capture" keeps a branch's tracker from one commit
+//! to the next. An entry that is marked as `derived` has no changeset, so its readers compute one
+//! from the pages, or from its row references, which are the positions of the changed rows.
 
 use std::sync::Arc;
 
@@ -89,6 +94,7 @@ fn derived_payload() -> Payload {
 
 impl Capture {
     /// Computes the changeset, or marks the entry so that its readers derive it.
+    /// `hints` are the pages that SQLite has accessed, and `warn` writes to the host's log.
     pub(crate) fn decode(
         &self,
         transaction: &Transaction,
@@ -97,12 +103,14 @@ impl Capture {
         warn: fn(&str),
     ) -> Result<Captured, ConnectionError> {
         let base = transaction.base();
+        // The tracker is useless if its version has since been truncated from the log.
         let cached = self
             .0
             .lock()
             .take()
             .filter(|cached| !base.store().is_lost(cached.version, cached.truncations));
         if Transaction::is_large(changed) {
+            // Holding the rows of a bulk load in memory once more would slow it down.
             return Ok(Captured::derived());
         }
 
@@ -124,6 +132,8 @@ impl Capture {
         };
 
         let payload = match references {
+            // Some rows have overflow pages, so log their positions instead of repeating their
+            // values.
             Some(references) if references.row_bytes() <= MAX_CHANGES as u64 => Payload {
                 changeset: references.into_bytes(),
                 derived: true,
@@ -134,6 +144,7 @@ impl Capture {
                 changeset: captured.changeset,
                 ..Payload::default()
             },
+            // The changes are too large to log.
             _ => derived_payload(),
         };
         Ok(Captured {

@@ -1,4 +1,9 @@
 //! The two phases of a commit, as SQLite signals them to a file.
+//!
+//! In the first phase (`commit`), SQLite syncs each database that it has written, and the version
+//! is normally made then. The second (`finish_commit`) follows when all are synced. A "member" is
+//! one database's prepared part of a transaction, and a "group" collects the members that share one
+//! of SQLite's super-journals.
 
 use std::time::Duration;
 
@@ -28,6 +33,7 @@ impl Database {
         self.transition(|state, database| match state {
             ConnectionState::Writing(writing) => database.propose(writing, group),
             ConnectionState::Broken => (ConnectionState::Broken, Err(ConnectionError::Broken)),
+            // Nothing has been written, or the transaction is already prepared.
             other => (other, Ok(())),
         })
     }
@@ -47,6 +53,7 @@ impl Database {
             }
         });
         if let Some(write_state) = self.state.write_state() {
+            // No rollback can follow now, so the pages that the commit has cut off are not needed.
             write_state.shortened = None;
         }
         outcome
@@ -57,12 +64,14 @@ impl Database {
         // The comparison with the base version is valid only under the write lock.
         if let Err(error) = writing.hold_lock() {
             return match writing.transaction.is_undone() {
+                // The pages equal the base again. This is a rollback, which needs no lock.
                 Ok(true) => (writing.undone(), Ok(())),
                 _ => (ConnectionState::Writing(writing), Err(error)),
             };
         }
         let (changed, captured) = match self.prepare(&mut writing) {
             Ok(Some(ready)) => ready,
+            // SQLite has rolled the transaction back, so there is nothing to commit.
             Ok(None) => return (writing.undone(), Ok(())),
             Err(error) => return (ConnectionState::Writing(writing), Err(error)),
         };
@@ -107,6 +116,7 @@ impl Database {
             Joining::Alone(mut member) => match commit_together(&mut [&mut member]) {
                 Ok(()) => finish(member, write_state, &mut self.view),
                 Err(error) => {
+                    // Keep the transaction, which SQLite will roll back or commit again.
                     let writing = Writing {
                         transaction: member.transaction,
                         lock: member.lock,
@@ -119,6 +129,7 @@ impl Database {
                 ConnectionState::Joined(Joined::new(member, snapshot, write_state)),
                 Ok(()),
             ),
+            // This database was the last to sync, so it commits those that have waited too.
             Joining::Last(member, members) => {
                 let outcome = match &write_state.registration {
                     Some(registration) => registration.commit(&members),
@@ -137,11 +148,13 @@ impl Database {
         let member = match group {
             Some(name) => match self.process.groups.join(name, member) {
                 Ok(shared) => return Joining::Waits(shared),
+                // No such group is open in this process, so the member is handed back.
                 Err(member) => *member,
             },
             None => member,
         };
         match &write_state.registration {
+            // A name without a group means that another VFS owns the super-journal.
             Some(registration) => registration.join(member, group.is_some()),
             None => Joining::Alone(member),
         }
@@ -167,9 +180,13 @@ impl Database {
             }
         }
 
+        // In exclusive locking mode, SQLite increments the change counter only for the first commit
+        // under a lock, but other readers depend on it.
         if write_state.committed && !transaction.changed()?.is_empty() {
             page_one::count_change(transaction)?;
         }
+        // Cut off the pages beyond the count in the header, which SQLite does only after the
+        // commit.
         page_one::fit_to_header(transaction)?;
 
         // Every commit modifies page 1, so a transaction that leaves it unchanged is a rollback.
@@ -199,6 +216,7 @@ fn changes_nothing(member: &Member) -> bool {
         merged,
         ..
     } = &member.captured.payload;
+    // A `derived` payload has no changeset, so it does not show whether rows have changed.
     schema.is_empty()
         && changeset.is_empty()
         && !derived

@@ -6,6 +6,11 @@
 //!   lock(Exclusive)  precedes the commit              finish_commit   after it
 //!   stop_writing, unlock: release the locks
 //! ```
+//!
+//! The host is the SQLite library that makes these calls. To "pin" is to choose the snapshot that
+//! all reads see until the lock is released. A "node" is a store that belongs to a cluster. There,
+//! a change of leader can truncate uncommitted versions from the log, and their numbers are then
+//! reused.
 
 use std::mem;
 use std::sync::Arc;
@@ -35,7 +40,9 @@ pub struct Database {
     pub(crate) process: Arc<Process>,
     pub(crate) committer: Arc<dyn Committer>,
     pub(crate) view: View,
+    /// Derives the row changes of commits. The process's connections to a branch share it.
     pub(crate) capture: Arc<Capture>,
+    /// The pages that SQLite has accessed, which spare `capture` a search of the database.
     pub(crate) hints: PageHints,
     read_only: bool,
     pub(crate) durability: Durability,
@@ -43,6 +50,8 @@ pub struct Database {
     pub(crate) merged: Option<(BranchId, Version)>,
     /// The version from which the next commit restores rows, if it is an undo.
     pub(crate) restored: Option<Version>,
+    /// True while SQLite has a journal open for this database, which means that it has changed
+    /// pages.
     journalled: Journalled,
     /// True if the host's page cache may be stale.
     must_reread: bool,
@@ -74,6 +83,7 @@ impl Database {
             read_only,
         } = target;
         Database {
+            // An attachment is a cache that the store keeps for a higher layer.
             capture: store.attachment::<Captures>().of(branch),
             read_only: read_only || at.is_some() || !store.is_writable(),
             view: View::new(store, branch, at),
@@ -147,6 +157,7 @@ impl Database {
         self.state.await_published(Duration::MAX)?;
         match self.state.snapshot() {
             Some(snapshot) => Ok(snapshot.version()),
+            // No snapshot is pinned, so answer with the one that a new transaction would get.
             None => {
                 self.view.catch_up()?;
                 Ok(self.view.newest()?.version())
@@ -178,6 +189,7 @@ impl Database {
         connection: Option<ConnectionId>,
         purpose: &dyn Fn() -> LockPurpose,
     ) -> Result<(), ConnectionError> {
+        // This fails in a forked child of the process that opened the store.
         self.store().check_process()?;
         if level >= Level::Shared && self.level() == Level::Unlocked {
             self.must_reread |= self.view.was_truncated();
@@ -186,6 +198,7 @@ impl Database {
             self.must_reread |= self.view.was_truncated();
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
+            // A branch that follows a plain SQLite file is written only by that file's capture.
             self.view.check_not_followed()?;
             self.transition(|state, database| state.reserve(&mut database.view, purpose))?;
         }
@@ -196,6 +209,7 @@ impl Database {
         }
         if let Some(write_state) = self.state.write_state() {
             write_state.level = write_state.level.max(level);
+            // Register as one of the connection's writers, so that they can commit together.
             if level == Level::Exclusive
                 && write_state.registration.is_none()
                 && let Some(connection) = connection
@@ -233,10 +247,12 @@ impl Database {
     ) -> Result<(), ConnectionError> {
         let mut time_left = timeout;
         loop {
+            // Without a connection id, this database commits by itself.
             let refusal = match self.lock(Level::Reserved, None) {
                 Err(error) if error.is_busy() => error,
                 outcome => return outcome,
             };
+            // Without a ticket there is no place in the queue on which to wait.
             let Some(ticket) = self.unlock() else {
                 return Err(refusal);
             };
@@ -255,6 +271,7 @@ impl Database {
     pub fn size(&mut self) -> Result<u64, ConnectionError> {
         match self.state.pages()? {
             Some(pages) => Ok(bytes::length(pages)),
+            // SQLite may ask before it has taken a lock, when no snapshot is pinned.
             None => Ok(bytes::length(&self.view.newest()?)),
         }
     }
@@ -267,12 +284,15 @@ impl Database {
     pub fn read(&mut self, out: &mut [u8], offset: u64) -> Result<bool, ConnectionError> {
         let outcome = match self.state.pages()? {
             Some(pages) => bytes::read(pages, out, offset),
+            // SQLite reads the header before it has taken a lock, when no snapshot is pinned.
             None => bytes::read(&self.view.newest()?, out, offset),
         };
         let is_complete = match outcome {
             Ok(is_complete) => is_complete,
             Err(error) => {
                 let error = ConnectionError::from(error);
+                // This records any corruption, and makes the next transaction reopen the store's
+                // files.
                 self.view.note_failure(&error);
                 return Err(error);
             }
@@ -287,6 +307,8 @@ impl Database {
             let no = PageNo((offset / page_size as u64 + 1) as u32);
             // SQLite may read only the start of an overflow page, so a part of a page counts too.
             self.hints.record_read(no, out);
+            // The store has verified this page for the read, and need not do so again for the
+            // commit.
             if out.len() == page_size
                 && let Some(verified) = self.state.verified_pages()
             {
@@ -318,6 +340,7 @@ impl Database {
             .map_err(|_| ConnectionError::TooManyPages)?;
         if page == 1 {
             page_one::check_page_size(bytes)?;
+            // A copied database may declare WAL mode, which is cleared because a store has no WAL.
             if let Some(bytes) = page_one::without_wal(bytes) {
                 // The stored page differs from the one in SQLite's cache.
                 self.must_reread = true;
@@ -339,6 +362,7 @@ impl Database {
         }
         let transaction = self.transaction()?;
         let page_size = transaction.page_size() as u64;
+        // An empty database has no page size yet, and nothing to truncate.
         if page_size != 0 {
             transaction.truncate(size.div_ceil(page_size) as u32);
         }
@@ -357,6 +381,7 @@ impl Database {
         match &mut self.state {
             ConnectionState::Writing(writing) => Ok(&mut writing.transaction),
             ConnectionState::Broken => Err(ConnectionError::Broken),
+            // The write lock is not held.
             _ => Err(ConnectionError::ReadOnly),
         }
     }

@@ -1,4 +1,7 @@
 //! Writes a snapshot to a plain SQLite file, page by page, without reading its schema.
+//!
+//! A "followed file" is a plain SQLite file whose commits the store's main branch records. Its
+//! owner, mode and journal mode are kept in reserved bytes of page 1, and the export restores them.
 
 use std::path::Path;
 
@@ -42,6 +45,7 @@ pub fn export(
         snapshot.read(PageNo(no), 0, page)?;
 
         // Turn the store's header into that of a plain file.
+        // An encrypted or damaged header is copied as it is.
         if no == 1 && page_one::is_plain(page) {
             has_checksums = page_checksum::length(page) > 0;
             if file_attributes::has_wal(page) {
@@ -50,6 +54,8 @@ pub fn export(
             page[file_attributes::BYTES].fill(0);
         }
         if has_checksums {
+            // The file uses SQLite's cksumvfs, and the checksums in the store's pages may be
+            // outdated.
             page_checksum::update(page);
         }
 
@@ -80,8 +86,10 @@ fn access_for(snapshot: &Snapshot, path: &Path) -> Result<Access, ConnectionErro
     let store = snapshot.store();
     let (_, main) = store.newest_snapshot(BranchId::MAIN)?;
     let Some(RecordedAccess { access, blocked }) = recorded_access(&main) else {
+        // No followed file has recorded its access, so only the store's owner may read the export.
         return Ok(store.permissions().access()?.private());
     };
+    // The file still exists, so its current directories show who can reach it.
     if let Some(file) = store.followed_file().path()?
         && store.disk().stat(&file).is_ok()
     {

@@ -8,6 +8,10 @@
 //! | 80 | 2, 2 | the bits of the mode that the file's directories block, and the mode |
 //! | 84 | 4 | the change counter for which they are valid |
 //! | 88 | 1 | flags: 1 bytes 72 to 87 are these fields and not a label, 2 the file has a WAL |
+//!
+//! A "followed file" is a plain SQLite file whose commits a capture process records in a store.
+//! Other branches can use the same bytes for a "label", which `BranchWriter` commits with the
+//! pages.
 
 use std::ops::Range;
 
@@ -33,6 +37,8 @@ pub(crate) struct RecordedAccess {
 pub(crate) fn access(page: &[u8]) -> Option<RecordedAccess> {
     let [user, group, mode, counter] =
         [0, 4, 8, 12].map(|offset| u32_at(page, LABEL.start + offset));
+    // SQLite increments the change counter but leaves these bytes alone, so they no longer match
+    // after it has committed.
     let is_valid = page[FLAGS] & HAS_ACCESS != 0 && counter == u32_at(page, CHANGE_COUNTER);
     if !is_valid {
         return None;
@@ -61,6 +67,7 @@ pub(crate) fn set_access(page: &mut [u8], recorded: RecordedAccess) {
     page[FLAGS] |= HAS_ACCESS;
 }
 
+/// Returns true if the followed file is in WAL mode.
 pub(crate) fn has_wal(page: &[u8]) -> bool {
     page[FLAGS] & HAS_WAL != 0
 }
@@ -82,6 +89,7 @@ pub(crate) fn label(page: &[u8]) -> [u8; 16] {
     }
 }
 
+/// Stores a label in place of the file's access.
 pub(crate) fn set_label(page: &mut [u8], label: [u8; 16]) {
     page[LABEL].copy_from_slice(&label);
     page[FLAGS] &= !HAS_ACCESS;

@@ -8,6 +8,10 @@
 //!   a statement that writes    waits once, and then is busy; its retries do not wait again
 //!   the load of the schema     waits once, and then continues: the statement may start the node
 //! ```
+//!
+//! A node is "current" if it has recently confirmed with the leader that it is not behind. The
+//! error `NotCurrent` means that a wait for this has failed, and `is_final` that a retry is
+//! pointless. `NoLeader` reaches SQLite as a busy database, so its busy handler retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +60,7 @@ pub enum LockPurpose {
 
 /// The last failed attempt of a statement that writes.
 struct Refusal {
+    /// The hash of the statement's text.
     statement: u64,
     at: Duration,
     /// The reason why the node could not catch up, or `None` if the write lock was refused.
@@ -93,6 +98,7 @@ impl Freshness {
         let is_satisfied = match self.level {
             ReadLevel::Local => true,
             ReadLevel::Bounded => store.cluster_node().is_current(),
+            // Only a store outside any cluster satisfies this level without asking the leader.
             ReadLevel::Within(_) => !store.is_replica(),
         };
         if is_satisfied {
@@ -102,6 +108,8 @@ impl Freshness {
         }
         match purpose() {
             LockPurpose::Schema if self.level == ReadLevel::Bounded => {
+                // Waiting is pointless if the last wait has failed, or if no node runs or is about
+                // to start.
                 if !self.has_failed && store.cluster_node().is_expected() {
                     // Ignore a failure here. The statement reports it, if it reads the database.
                     drop(self.catch_up(store));
@@ -133,6 +141,7 @@ impl Freshness {
                 self.is_deferred |= !is_woken;
                 return Ok(());
             }
+            // The last attempt has already waited in vain, and the node is still behind.
             Some(Refusal {
                 not_current: Some(reason),
                 ..

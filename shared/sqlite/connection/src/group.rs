@@ -22,8 +22,11 @@ use crate::error::ConnectionError;
 pub(crate) struct Member {
     pub transaction: Transaction,
     pub lock: WriteLock,
+    /// The pages that differ from the base version.
     pub changed: Vec<PageNo>,
+    /// The row changes for the log entry.
     pub captured: Captured,
+    /// Keeps the branch's tracker, which maps pages to b-trees for the next commit.
     pub capture: Arc<Capture>,
     pub durability: Durability,
     pub committer: Arc<dyn Committer>,
@@ -39,6 +42,7 @@ pub(crate) type SharedMember = Arc<Mutex<Option<Member>>>;
 pub(crate) struct Groups(Mutex<HashMap<Vec<u8>, Vec<SharedMember>>>);
 
 impl Groups {
+    /// Creates an empty group when SQLite creates its super-journal.
     pub(crate) fn open(&self, name: &[u8]) {
         self.0.lock().insert(name.to_vec(), Vec::new());
     }
@@ -55,10 +59,12 @@ impl Groups {
         }
     }
 
+    /// Discards a group without committing it.
     pub(crate) fn close(&self, name: &[u8]) {
         self.0.lock().remove(name);
     }
 
+    /// Commits and removes a group. A name that has no group is ignored.
     pub(crate) fn commit(&self, name: &[u8]) -> Result<(), ConnectionError> {
         let members = self.0.lock().remove(name);
         match members {
@@ -82,6 +88,7 @@ pub(crate) fn commit_all(members: &[SharedMember]) -> Result<(), ConnectionError
     let mut committed_store = None;
     while let Some(first) = remaining.first() {
         let store = first.transaction.base().store().clone();
+        // Commit all members of the first remaining store together.
         let (mut of_store, others): (Vec<_>, Vec<_>) = remaining
             .into_iter()
             .partition(|member| Arc::ptr_eq(member.transaction.base().store(), &store));
@@ -108,6 +115,7 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
     let Some(committer) = members.first().map(|member| member.committer.clone()) else {
         return Ok(());
     };
+    // Take the trackers' updates out first, because `commits` borrows the members.
     let mut trackers: SmallVec<[_; 1]> = members
         .iter_mut()
         .map(|member| {
@@ -139,6 +147,7 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
             capture.advance(tracker.take(), *version, truncations);
         }
     })?;
+    // End the borrow of the members.
     drop(commits);
     for (member, version) in members.iter_mut().zip(versions) {
         member.version = Some(version);
@@ -146,6 +155,7 @@ pub(crate) fn commit_together(members: &mut [&mut Member]) -> Result<(), Connect
     Ok(())
 }
 
+/// Returns the higher durability, in the order `Off`, `Normal`, `Full`.
 fn stricter(one: Durability, other: Durability) -> Durability {
     if one == Durability::Full || other == Durability::Off {
         one

@@ -9,6 +9,9 @@
 //! | 44 | 28 | settings, such as the encoding, the user version and the application id |
 //! | 72 | 16 | reserved by SQLite; the label of a tracking branch, or `file_attributes` |
 //! | 92 | 4 | the change counter for which the page count is valid |
+//!
+//! A "tracking branch" follows a branch of a remote store. VFS is SQLite's interface to files, at
+//! which a store receives the pages.
 
 use std::ops::Range;
 
@@ -85,8 +88,10 @@ fn read_field<const LENGTH: usize>(pages: &dyn PageSource, offset: usize) -> Opt
 /// API change the page size in this way: they write new pages in units of the old size.
 pub(crate) fn check_page_size(page: &[u8]) -> Result<(), StoreError> {
     let asked = match page.strip_prefix(b"SQLite format 3\0") {
+        // The two bytes after the magic string hold the page size, where 1 stands for 65,536.
         Some([0, 1, ..]) => 1 << 16,
         Some([high, low, ..]) => u32::from(u16::from_be_bytes([*high, *low])),
+        // The header is encrypted or damaged, so it declares no size.
         _ => return Ok(()),
     };
     let store = page.len() as u32;
@@ -104,9 +109,11 @@ pub(crate) fn fit_to_header(transaction: &mut Transaction) -> Result<(), Connect
         return Ok(());
     }
     let page = transaction.page(PageNo(1))?;
+    // SQLite trusts the count only if the header says that it is valid for this change counter.
     let is_count_valid = u32_at(&page, CHANGE_COUNTER) == u32_at(&page, VALID_FOR);
     let page_count = u32_at(&page, PAGE_COUNT);
     drop(page);
+    // In an encrypted header, these fields would be arbitrary bytes.
     if is_count_valid
         && (1..transaction.page_count()).contains(&page_count)
         && is_plain(&transaction.page(PageNo(1))?)

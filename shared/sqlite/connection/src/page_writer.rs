@@ -3,6 +3,10 @@
 //! A store's readers validate their caches by the change counter and the schema cookie. A file in
 //! WAL mode does not maintain the counter, and a file that was replaced may repeat a cookie with
 //! another schema. The branch therefore has its own values for both.
+//!
+//! The "source" is that file, and the host is the SQLite library that normally writes a branch. A
+//! "resync" is a version that was found by comparing all pages, because some of the source's
+//! transactions may have been missed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +27,7 @@ use crate::{file_attributes, page_checksum, page_one};
 /// After an error, the pending pages are undefined, and the writer must be dropped.
 pub struct PageWriter {
     lock: WriteLock,
+    /// Derives the row changes of each commit from its pages.
     capture: Arc<Capture>,
     transaction: Transaction,
     /// The schema cookie of the newest page 1 that was written.
@@ -45,6 +50,7 @@ impl PageWriter {
     pub fn new(store: &Arc<Store>) -> Result<PageWriter, ConnectionError> {
         let mut lock = store.write_lock(BranchId::MAIN)?;
         lock.acquire()?;
+        // No application waits for these commits, so the transaction may trade speed for memory.
         let transaction =
             Transaction::in_background(store.appender().snapshot_to_write(BranchId::MAIN)?);
         let capture = store.attachment::<Captures>().of(BranchId::MAIN);
@@ -83,6 +89,7 @@ impl PageWriter {
             .permissions()
             .restrict_to(file, access)?;
         if self.is_committed {
+            // `false` means that the version is no resync.
             self.commit_marked(false)?;
         }
         Ok(())
@@ -94,11 +101,13 @@ impl PageWriter {
     /// `Store` if the page has another size than the store's pages, or cannot be spilled to disk.
     pub fn write(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
         self.is_committed = false;
+        // Only a readable header is edited.
         if no != PageNo(1) || !page_one::is_plain(page) {
             return Ok(self.transaction.write(no, page)?);
         }
         self.source_cookie = page_one::cookie_of(page);
         self.checksum_bytes = page_checksum::length(page);
+        // A store has no WAL, so the mode is cleared in the header and recorded as an attribute.
         let without_wal = page_one::without_wal(page);
         let has_wal = without_wal.is_some();
         let mut page = without_wal.unwrap_or_else(|| page.to_vec());
@@ -126,6 +135,7 @@ impl PageWriter {
     /// As for `write`, and `Page` if the current page cannot be read.
     pub fn write_if_changed(&mut self, no: PageNo, page: &[u8]) -> Result<(), ConnectionError> {
         let content = &page[..page.len() - self.checksum_bytes];
+        // Page 1 is always written, because `write` takes the source's cookie from it.
         let is_same = no.0 > 1
             && no.0 <= self.transaction.page_count()
             && self.transaction.page(no)?.starts_with(content);
@@ -159,6 +169,7 @@ impl PageWriter {
         self.transaction.truncate(page_count);
         let base = self.transaction.base();
         let Some(cookie) = page_one::schema_cookie(base).map(u32::from_be_bytes) else {
+            // The branch is empty, so it takes the source's cookie as it is.
             return self.commit_marked(false);
         };
         // Map the source's cookie to the branch's, plus one if the schema has changed.
@@ -167,6 +178,7 @@ impl PageWriter {
         self.cookie_offset = cookie
             .wrapping_add(u32::from(!is_same))
             .saturating_sub(self.source_cookie);
+        // The comparison has read every page, so drop the store's mapped pages from memory.
         base.release();
         self.commit_marked(is_resync)
     }
@@ -193,6 +205,7 @@ impl PageWriter {
         let cookie = self.source_cookie.wrapping_add(self.cookie_offset);
         let mut first = page_one::editable(transaction)?;
         self.is_committed = true;
+        // Make no version if the cookie, the file's access and all pages are as in the base.
         if page_one::cookie_of(&first) == cookie
             && file_attributes::access(&first) == self.access
             && transaction.is_undone()?
@@ -214,6 +227,7 @@ impl PageWriter {
             .decode(transaction, &changed, &mut PageHints::default(), warn)?;
         payload.is_resync = is_resync;
 
+        // Claim the disk space for the commit, which must not fill the application's disk.
         let _claim = transaction
             .base()
             .store()
@@ -233,6 +247,7 @@ impl PageWriter {
                     .advance(tracker_update.take(), versions[0], truncations);
             },
         )?;
+        // The pages are committed now, so this only begins a new transaction on the new head.
         self.rollback()
     }
 }

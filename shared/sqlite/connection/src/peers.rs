@@ -8,6 +8,9 @@
 //!   lock(EXCLUSIVE) a, b     commit a         commit b              finish_commit a, b
 //!   known as writers         a waits for b    both are committed    both advance
 //! ```
+//!
+//! A "member" is one database's prepared part of the transaction. A super-journal is the file by
+//! which SQLite commits several databases atomically.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,6 +79,7 @@ impl WriterRegistration {
     }
 
     /// Adds a synced member, and decides whether it must wait for the connection's other writers.
+    /// `has_foreign_super_journal` is true if the transaction has a super-journal in another VFS.
     pub(crate) fn join(&self, member: Member, has_foreign_super_journal: bool) -> Joining {
         let mut connections = self.writers.0.lock();
         let Some(writers) = connections.get_mut(&self.connection) else {
@@ -90,6 +94,7 @@ impl WriterRegistration {
         let must_wait = others().any(|writer| {
             writer.member.is_none() && (waits_for_all || writer.journalled.load(Ordering::Relaxed))
         });
+        // No other writer is expected or waiting.
         if !must_wait && others().all(|writer| writer.member.is_none()) {
             return Joining::Alone(member);
         }
@@ -114,6 +119,7 @@ impl WriterRegistration {
         self.commit(&ready)
     }
 
+    /// Commits the given members, atomically within each store.
     pub(crate) fn commit(&self, members: &[SharedMember]) -> Result<(), ConnectionError> {
         let outcome = commit_all(members);
         // A later commit must not include the members of a failed one.
@@ -142,6 +148,7 @@ impl WriterRegistration {
     }
 }
 
+/// Returns the members of the writers that are synced and wait for the commit.
 fn synced(writers: &[Writer]) -> Vec<SharedMember> {
     writers
         .iter()

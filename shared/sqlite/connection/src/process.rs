@@ -1,4 +1,7 @@
 //! State that all open databases of a process share.
+//!
+//! A "commit group" collects the databases of a transaction that spans several of them. SQLite
+//! names it by its super-journal, the file whose deletion commits them all.
 
 use std::sync::Arc;
 
@@ -49,6 +52,8 @@ impl Process {
 
     /// Returns true if a database of this process has the store open.
     pub fn has_open(&self, store: &Arc<Store>) -> bool {
+        // Each open database refers to the capture of its branch, which the store keeps in this
+        // cache.
         store.attachment::<Captures>().is_in_use()
     }
 }

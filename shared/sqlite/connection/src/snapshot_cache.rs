@@ -15,6 +15,7 @@ pub(crate) struct SnapshotCache {
 }
 
 impl SnapshotHolder for SnapshotCache {
+    /// Drops the snapshots that still read from the files of an earlier checkpoint.
     fn release_outdated(&self) {
         let recent = self
             .recent

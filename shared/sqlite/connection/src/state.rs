@@ -10,6 +10,12 @@
 //! ```
 //!
 //! A transition consumes a state and returns the next one. A failed transition keeps the state.
+//!
+//! To "pin" is to choose the snapshot that all reads see until the lock is released. A version is
+//! "published" once it is visible to all readers. Until then it can be "lost", that is, truncated
+//! from the log after a failed sync or a change of leader. On a node of a cluster, a writer needs
+//! the branch's cluster-wide "lease" in addition to the local write lock. A "member" is one
+//! database's prepared part of a commit.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -164,6 +170,8 @@ impl ConnectionState {
     /// Waits until the pinned version is visible to all readers. A writer may build on a version
     /// that is not yet synced or replicated, but must not report results from it.
     pub(crate) fn await_published(&self, timeout: Duration) -> Result<(), ConnectionError> {
+        // A snapshot has a truncation count only if it includes commits that were not yet
+        // published.
         if let Some(snapshot) = self.snapshot()
             && let Some(truncations) = snapshot.truncations()
         {
@@ -248,6 +256,8 @@ impl ConnectionState {
             Err(error) => {
                 let refused = error.is_busy();
                 if refused {
+                    // Remember the statement, so that its retry does not wait for the cluster
+                    // again.
                     view.freshness.record_refusal(snapshot.store(), purpose);
                 }
                 let reading = Reading {
@@ -269,6 +279,7 @@ impl ConnectionState {
                 lock,
                 mut write_state,
             }) => {
+                // The pages that were already read need not be verified again by the commit.
                 let transaction =
                     Transaction::after_reading(snapshot, std::mem::take(&mut write_state.verified));
                 ConnectionState::Writing(Writing {
@@ -344,6 +355,7 @@ fn pin(
     view: &mut View,
     purpose: &dyn Fn() -> LockPurpose,
 ) -> Result<Snapshot, ConnectionError> {
+    // This is `Some` only if the connection has just waited in the writer queue.
     let remaining_wait = lock
         .as_ref()
         .and_then(|lock| lock.ticket().remaining_wait());
@@ -371,12 +383,14 @@ fn pin(
         }
         lock.release();
     }
+    // Read the newest published version, without the write lock.
     view.pin()
 }
 
 /// Waits until the snapshot's schema is committed, and returns true if it is. SQLite caches a
 /// schema by its cookie, and another schema could reuse the cookie of a lost one.
 fn has_committed_schema(snapshot: &Snapshot, view: &mut View, timeout: Duration) -> bool {
+    // Without a truncation count, everything in the snapshot is already published.
     let Some(truncations) = snapshot.truncations() else {
         return true;
     };
@@ -423,6 +437,7 @@ fn lock_head(
 ) -> Result<(), ConnectionError> {
     let store = snapshot.store();
     let precedes_snapshot = lock.is_held();
+    // The lock is already held if `pin` has taken it at the front of the queue.
     if !precedes_snapshot {
         let is_taken =
             lock.try_acquire()? && lock.extend_to_cluster(LeaseAttempt::AfterSnapshot(waited))?;
@@ -433,14 +448,17 @@ fn lock_head(
         }
     }
 
+    // On a node, catching up may have been postponed until now, and may bring newer commits.
     let has_caught_up = view.freshness.after_write_lock(store)?;
     if precedes_snapshot && !has_caught_up {
         // The snapshot was taken under the lock, so it is still the head.
         return Ok(());
     }
+    // `None` means that the snapshot is still the newest version of the branch.
     let Some(head) = store.appender().conflicting_head(snapshot)? else {
         return Ok(());
     };
+    // This counts as a refusal, so the connection keeps its claim to a slot in the queue.
     lock.release_stale();
     Err(ConnectionError::Stale {
         base: snapshot.version(),
@@ -457,6 +475,7 @@ impl Writing {
         }
         self.lock.acquire()?;
         let base = self.transaction.base();
+        // Another writer has committed while the lock was away.
         if let Some(head) = base.store().appender().conflicting_head(base)? {
             let base = base.version();
             self.lock.release();
@@ -518,6 +537,7 @@ impl Joined {
         }
     }
 
+    /// Leaves the commit, and returns to RESERVED on the base version.
     fn withdraw(self) -> ConnectionState {
         let snapshot = self.snapshot.clone();
         match self.leave() {
@@ -545,6 +565,7 @@ pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut Vie
             write_state.committed = true;
             let has_shrunk = transaction.page_count() < base.page_count();
             write_state.shortened = has_shrunk.then(|| base.clone());
+            // A cluster's node may have acknowledged the commit before a quorum has it.
             let committed = match lock.take_unconfirmed() {
                 Some(pending) => view.acknowledged_early(version, pending, &lock),
                 None => view.committed(version, &lock),

@@ -1,5 +1,9 @@
 //! Chooses the snapshot that a connection reads: the head of its branch, or the fixed version at
 //! which it was opened.
+//!
+//! A "node" is a store that belongs to a cluster, and its "read level" says how far behind a read
+//! may be. A commit is "pending", or "acknowledged early", if it was reported as successful before
+//! a quorum had it. A change of leader can still truncate it from the log.
 
 use std::mem;
 use std::sync::Arc;
@@ -63,6 +67,8 @@ impl View {
             self.store.replication_target().reload_checkpoints()?;
         }
         let head = self.store.head();
+        // Reuse the snapshot if nothing has been committed and no checkpoint has replaced its
+        // files.
         if let Some((made_at, snapshot)) = &*self.cache.recent.lock()
             && ((*made_at == head && snapshot.is_in_current_epoch()) || self.fixed.is_some())
         {
@@ -100,6 +106,7 @@ impl View {
     /// Returns the snapshot for a new read transaction, including commits that a crashed writer
     /// logged but did not publish.
     pub(crate) fn pin(&mut self) -> Result<Snapshot, ConnectionError> {
+        // This fails on a copy of a node that may lack some acknowledged commits.
         self.store.cluster_node().check_confirmed()?;
         if self.fixed.is_none() {
             self.store.appender().publish_abandoned(self.branch)?;
@@ -127,6 +134,7 @@ impl View {
     /// Fails if the branch follows a plain file. A capture begins with a commit, so the setting is
     /// not read again while this connection has made the newest one.
     pub(crate) fn check_not_followed(&self) -> Result<(), ConnectionError> {
+        // Only the main branch of a standalone store can follow a file.
         if self.branch != BranchId::MAIN
             || self.last_commit == Some(self.store.head())
             || self.store.is_replica()
@@ -153,6 +161,7 @@ impl View {
     ) -> Result<Snapshot, ConnectionError> {
         *self.cache.recent.lock() = None;
         self.last_commit = Some(version);
+        // The lock has a "handover" snapshot of the commit if it passed early to the next writer.
         let snapshot = match (
             self.store.local_snapshot(self.branch, version),
             lock.take_handover_snapshot(),
@@ -173,6 +182,7 @@ impl View {
         pending: PendingCommit,
         lock: &WriteLock,
     ) -> Result<Snapshot, ConnectionError> {
+        // If the version is not visible yet, use a snapshot that includes unpublished commits.
         let snapshot = if self.store.head() >= version {
             self.committed(version, lock)
         } else if let Some(snapshot) = lock.take_handover_snapshot() {
@@ -190,7 +200,10 @@ impl View {
                 .in_doubt("another node leads the cluster now")
                 .into());
         }
+        // The commit is in the log, so an error from here on leaves its outcome unknown.
         let snapshot = snapshot.map_err(|error| pending.id.in_doubt(&error.to_string()))?;
+        // Mark the snapshot, so that this connection does not wait for its own commit to be
+        // published.
         snapshot.acknowledge();
         Ok(self.cache.pending.lock().insert(snapshot).clone())
     }
