@@ -1,4 +1,11 @@
 //! Captures the changeset of one transaction from its dirty pages.
+//!
+//! A page is "dirty" if the transaction may have written it, and "touched" if it is dirty or an
+//! ancestor of a dirty page. A `Tracker` describes the old snapshot: its schema, its "page map"
+//! with the parent of each b-tree page, and its "overflow map" with the b-tree page that owns each
+//! overflow page. A table is "tracked" if its rows appear in changesets. To "explain" a dirty page
+//! outside all b-trees is to find out which row it belongs to, if any. `DiffError::BeyondPart`
+//! means that the tracker does not cover the pages or tables that this needs.
 
 use std::sync::Arc;
 
@@ -37,7 +44,9 @@ struct Tree {
     rows: Option<TrackedTable>,
     /// True if the overflow map covers this b-tree.
     tracked: bool,
+    /// The runs of cells that may differ.
     diff: TreeDiff,
+    /// The changes to the page map.
     delta: MapDelta,
 }
 
@@ -49,16 +58,21 @@ struct Capture<'a, 's> {
     /// The schema of the new snapshot, if the caller already has it.
     newer: Option<Arc<TrackedSchema>>,
     touched: Touched,
+    /// The pages that the writer has accessed, among which the owner of an overflow page usually
+    /// is.
     hints: Option<&'a mut PageHints>,
+    /// Decides which overflow chains may have changed.
     chains: Chains,
 }
 
 /// The optional inputs and outputs of a capture.
 #[derive(Default)]
 pub(crate) struct Options<'a> {
+    /// Is called for each changed table, and returns true if its rows belong in the changeset.
     pub filter: Option<TableVisitor<'a>>,
     /// A tracker of the new snapshot, which supplies its schema.
     pub newer: Option<&'a Tracker>,
+    /// Receives the positions of the changed rows.
     pub references: Option<&'a mut RowReferences>,
     pub hints: Option<&'a mut PageHints>,
 }
@@ -129,6 +143,7 @@ impl Tracker {
             if is_wanted {
                 rows.add(pages)?;
             }
+            // The rows are listed, so leave them out of the changeset.
             Ok(false)
         };
         let captured = self.capture_for(old, new, dirty, Options::visiting(visitor))?;
@@ -155,6 +170,7 @@ impl Tracker {
             } else {
                 counts.push((pages.table.name.clone(), pages.estimate()?));
             }
+            // Only the counts are wanted, and no changeset.
             Ok(false)
         };
         // Finding the owners of unmapped pages would read every changed leaf, so leave those out.
@@ -191,7 +207,9 @@ impl Tracker {
             });
         }
 
+        // `None` stands for an empty database, here and in `new_db`.
         let old_db = self.header.map(|header| Database::known(old, header));
+        // The fast path for changes within leaves cannot call a filter.
         if filter.is_none()
             && let Some(old_db) = &old_db
             && let Some(captured) =
@@ -262,6 +280,7 @@ pub(crate) fn same_geometry(old: &Database<'_>, new: &Database<'_>) -> bool {
 /// Returns the rowids of the inserted, updated and deleted rows in a changeset of `sqlite_schema`.
 pub fn changed_rows(schema: &[u8]) -> Vec<i64> {
     let rowid = |item| match item {
+        // The first column of this changeset is the rowid.
         Ok(Item::Change(change)) => change.keyed().values().next()??.as_integer(),
         _ => None,
     };
@@ -274,12 +293,14 @@ pub(crate) fn same_schema_page(old: &Database<'_>, new: &Database<'_>) -> Result
     if new.source().changed_bytes(first).end <= HEADER_LEN {
         return Ok(true);
     }
+    // The last two arguments only give the location that an error reports.
     let old = old.page(first, first, 0).map_err(DiffError::Old)?;
     let new = new.page(first, first, 0).map_err(DiffError::New)?;
     Ok(old[HEADER_LEN..] == new[HEADER_LEN..])
 }
 
 impl Capture<'_, '_> {
+    /// Compares the schema, the b-trees and then the rows. Also collects the tracker's update.
     fn run(
         mut self,
         filter: Option<TableVisitor<'_>>,
@@ -289,6 +310,7 @@ impl Capture<'_, '_> {
         let mut unknown = self.unknown_pages();
         self.chains.untouched = unknown.is_empty();
         let (schema, schema_delta, schema_tree) = self.schema_change(&unknown)?;
+        // A page that has joined the b-tree of `sqlite_schema` is no overflow page.
         for (page, _) in &schema_delta.set {
             unknown.remove(page);
         }
@@ -313,6 +335,7 @@ impl Capture<'_, '_> {
             trees = self.trees(&step.changes)?;
         }
         let schema_chains = self.chains_of([&schema_tree])?;
+        // The overflow map of the tables is maintained only after some capture has needed it.
         let chains = if old_chains.is_some() || self.tracker.overflow.is_some() {
             self.chains_of(
                 trees
@@ -390,6 +413,7 @@ impl Capture<'_, '_> {
 
     /// Returns the dirty pages that belonged to no b-tree and may have been overflow pages.
     fn unknown_pages(&self) -> FxHashSet<PageNo> {
+        // The pointer maps and the page with SQLite's lock bytes never hold content.
         let may_be_overflow = |page: &PageNo| {
             page.0 > 1
                 && page.0 <= self.old.page_count().min(self.new.page_count())
@@ -406,6 +430,7 @@ impl Capture<'_, '_> {
         &mut self,
         unknown: &FxHashSet<PageNo>,
     ) -> Result<(Vec<u8>, MapDelta, TreeDiff), DiffError> {
+        // If a long definition was overwritten in place, its leaf is clean but must be compared.
         let owners: Vec<PageNo> = unknown
             .iter()
             .filter_map(|&page| self.tracker.schema_chains.owner(page))
@@ -415,6 +440,7 @@ impl Capture<'_, '_> {
         }
         let mut delta = MapDelta::default();
         let root = Some(PageNo(1));
+        // `false` limits the comparison to the touched pages.
         let tree = self.differ(false).run(root, root, &mut delta)?;
         // Page 1 is always dirty because of its header, but the rest of it rarely changes. Skip the
         // rows if it has not.
@@ -443,6 +469,7 @@ impl Capture<'_, '_> {
         Ok((schema, delta, tree))
     }
 
+    /// Returns a comparer of b-trees. With `all`, it treats every page as dirty.
     fn differ(&self, all: bool) -> TreeDiffer<'_, '_> {
         TreeDiffer {
             map: &self.tracker.map,
@@ -479,6 +506,8 @@ impl Capture<'_, '_> {
             delta: MapDelta::default(),
         };
         let pairs = match_changes(&changes.tables);
+        // Collect the old and the new roots of the changed objects. Views, triggers and virtual
+        // tables have root 0.
         let roots_of = |row: fn(&Changed<SchemaRow>) -> &Option<Arc<SchemaRow>>,
                         table: fn(&TableMatch) -> &Option<Arc<Table>>| {
             let rows = changes
@@ -495,6 +524,7 @@ impl Capture<'_, '_> {
         let mut new_roots = roots_of(|row| &row.new, |pair| &pair.new);
 
         // A touched b-tree whose definition is unchanged has the same root in both snapshots.
+        // Root 1 belongs to `sqlite_schema`, which has already been compared.
         let touched = self
             .touched
             .roots()
@@ -591,6 +621,7 @@ impl Capture<'_, '_> {
                     .map_err(DiffError::Old)?
             {
                 owners.push(owner);
+                // Marking the chain's first page as dirty makes the comparison read this row.
                 chains.dirty.insert(chain[0]);
                 for page in &chain {
                     unknown.remove(page);
@@ -609,6 +640,7 @@ impl Capture<'_, '_> {
         self.chains.unexplained = unexplained;
 
         // Look up the owners of the rest in the pointer maps, or else in the overflow map.
+        // With an incomplete page map, such a page may also be an unmapped b-tree page.
         if !unknown.is_empty() && !self.tracker.map.is_complete() {
             return Err(DiffError::BeyondPart);
         }
@@ -619,6 +651,7 @@ impl Capture<'_, '_> {
                 continue;
             }
             if self.tracker.is_partial {
+                // A partial tracker does not know all tables, one of which may own the page.
                 return Err(DiffError::BeyondPart);
             }
             if self.tracker.overflow.is_none() && old_chains.is_none() {

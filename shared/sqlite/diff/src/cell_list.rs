@@ -1,4 +1,6 @@
 //! Remembers cells by their positions, and reads them again.
+//!
+//! A cell is SQLite's stored form of one row on a b-tree page.
 
 use std::collections::VecDeque;
 
@@ -71,6 +73,7 @@ impl CellList {
 
 /// Reads cells by position, and caches the last page.
 pub(crate) struct CellReader<'a, 's> {
+    /// `None` if the database is empty.
     db: Option<&'a Database<'s>>,
     page: Option<TreePage<'s>>,
 }
@@ -84,6 +87,7 @@ impl<'a, 's> CellReader<'a, 's> {
         self.page(PageNo(id.page))?.cell(id.index.into())
     }
 
+    /// Reads the cell at a page and a byte offset. Returns `None` if no position is given.
     pub(crate) fn cell_at(
         &mut self,
         position: Option<(PageNo, usize)>,
@@ -94,9 +98,11 @@ impl<'a, 's> CellReader<'a, 's> {
         self.page(no)?.cell_at(offset).map(Some)
     }
 
+    /// Returns a b-tree page, which is parsed only if it is not the cached one.
     fn page(&mut self, no: PageNo) -> Result<&TreePage<'s>, FormatError> {
         let page = match self.page.take().filter(|page| page.no() == no) {
             Some(page) => page,
+            // The last two arguments of `tree_page` only give the location that an error reports.
             None => self
                 .db
                 .ok_or_else(|| FormatError::malformed(no, 0, "the database is empty"))?

@@ -1,4 +1,9 @@
 //! Captures commits at a cost that does not depend on the size of the database.
+//!
+//! To capture a commit is to derive its row changes from its "dirty" pages, those that it may have
+//! written. That needs the "page map", which has the parent of each b-tree page. A page is
+//! "expanded" once its children are in the map. `DiffError::BeyondPart` means that the map lacks a
+//! page that the capture needs.
 
 use maniac_base::{PageNo, PageSource};
 use maniac_sqlite_format::{Database, FormatError, PageKind, Selection};
@@ -24,6 +29,8 @@ impl CommitTracker {
     /// # Errors
     /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn new(source: &dyn PageSource) -> Result<CommitTracker, DiffError> {
+        // `Selection::Changeset` selects the columns of SQLite's changesets: all but generated
+        // ones.
         Tracker::with_map(source, Selection::Changeset, PageMap::of_roots).map(CommitTracker)
     }
 
@@ -40,6 +47,7 @@ impl CommitTracker {
         dirty: &[PageNo],
         hints: &mut PageHints,
     ) -> Result<(Captured, Option<RowReferences>), DiffError> {
+        // The header is `None` while the database is empty.
         let db = self.0.header.map(|header| Database::known(old, header));
         if let Some(db) = &db {
             self.map_dirty_pages(db, dirty, hints)
@@ -91,6 +99,8 @@ impl CommitTracker {
         hints.expand(map, db)?;
         let mut unexplained = FxHashSet::default();
         for &page in dirty {
+            // Pointer maps and the lock page hold no content. Of the other pages, only those whose
+            // first byte is a b-tree page type can belong to a b-tree.
             let may_have_content =
                 is_unmapped(map, page) && !db.is_ptrmap(page) && page != db.lock_page();
             if may_have_content && PageKind::from_byte(db.page(page, page, 0)?[0]).is_some() {
@@ -129,6 +139,8 @@ impl CommitTracker {
         dirty: &[PageNo],
     ) -> Result<(), DiffError> {
         let tracker = &mut self.0;
+        // Page 1 is always dirty because of its header, so `same_schema_page` compares the rest of
+        // it.
         let is_in_schema = |page: &PageNo| {
             page.0 > 1
                 && (tracker.map.root_of(*page) == Some(PageNo(1))
@@ -141,6 +153,7 @@ impl CommitTracker {
             && same_schema_page(&old, &new)?
         {
             tracker.header = Some(*new.header());
+            // The other writers' overflow chains are unknown, so their map is rebuilt when needed.
             tracker.overflow = None;
             return tracker
                 .map

@@ -1,4 +1,7 @@
 //! Transcodes SQLite records directly into changeset records.
+//!
+//! A record is SQLite's stored form of a row. Its header has a "serial type" for each field, which
+//! gives the field's type and length.
 
 use maniac_base::{Value, write_varint};
 use maniac_changeset::push_value;
@@ -37,6 +40,7 @@ impl<'a> RowEncoder<'a> {
             push_value(out, &Value::Integer(rowid));
         }
         let mut fields = FieldReader::new(payload)?;
+        // This is the index of the field that `fields` yields next.
         let mut next = 0;
         for source in &self.layout.sources {
             match source {
@@ -61,10 +65,13 @@ impl<'a> RowEncoder<'a> {
                         Some((serial, bytes)) => {
                             push_field(out, serial, bytes, self.layout.encoding, *real)
                         }
+                        // The record is older than an ALTER TABLE ADD COLUMN, so the column has its
+                        // default.
                         None => push_value(out, default),
                     }
                     next += 1;
                 }
+                // The column does not exist in this snapshot's table.
                 FieldSource::Constant(value) => push_value(out, value),
             }
         }
@@ -73,6 +80,7 @@ impl<'a> RowEncoder<'a> {
 }
 
 /// Appends a field of a record. Text and blobs are copied directly, without building a `Value`.
+/// `real` is true for a column whose integers SQLite reads as reals.
 #[inline]
 fn push_field(out: &mut Vec<u8>, serial: Serial, bytes: &[u8], encoding: Encoding, real: bool) {
     if serial.0 < FIRST_VARIABLE_SERIAL {

@@ -55,8 +55,10 @@ impl DiffError {
     }
 }
 
+/// Returns true if an error comes from the database's content, and not from fetching a page.
 pub(crate) fn is_invalid_content(error: &FormatError) -> bool {
     match error {
+        // A page beyond the end can only have been named by a corrupt pointer.
         FormatError::Page(PageError { kind, .. }) => *kind == PageErrorKind::OutOfRange,
         FormatError::Malformed { .. } | FormatError::Schema { .. } => true,
     }

@@ -3,6 +3,10 @@
 //!
 //! A sampled row is looked up by rowid in the other snapshot, so a row that only moved counts as
 //! unchanged. A row of a WITHOUT ROWID table is only looked for on the same page.
+//!
+//! The input is a table's "segments" that may differ between two snapshots. A segment is all cells
+//! of a leaf, or one cell of an interior page of a WITHOUT ROWID table. A cell's "local" payload is
+//! the part of its row that is not on overflow pages.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, FormatError};
@@ -29,18 +33,24 @@ const CELLS: usize = 8;
 /// Statistics of the sample from one snapshot.
 #[derive(Clone, Copy, Default)]
 struct Sample {
+    /// The number of sampled segments.
     segments: u64,
+    /// The number of rows in those segments.
     rows: u64,
+    /// The number of those rows that were looked up.
     sampled: u64,
     /// The number of sampled rows that are absent from the other snapshot.
     missing: u64,
+    /// The number of sampled rows that have other content in the other snapshot.
     differing: u64,
+    /// The total size of the sampled rows.
     bytes: u64,
 }
 
 impl Sample {
     /// Scales a count of sampled rows up to all rows in `segments` segments.
     fn extrapolate(self, segments: usize, share: u64) -> u64 {
+        // This is the rows per segment, times `segments`, times the fraction `share / sampled`.
         let scaled = u128::from(self.rows) * segments as u128 * u128::from(share);
         u64::try_from(scaled / u128::from((self.segments * self.sampled).max(1)))
             .unwrap_or(u64::MAX)
@@ -89,6 +99,7 @@ impl TablePages<'_, '_> {
         };
         let from = leaves(&diff.old);
         let to = leaves(&diff.new);
+        // `usize::MAX` samples every cell of the chosen leaves.
         let before =
             take_sample(old, new, (&from, &to), by_rowid, usize::MAX).map_err(DiffError::Old)?;
         let after =
@@ -136,6 +147,7 @@ fn take_sample(
     max_cells: usize,
 ) -> Result<Sample, FormatError> {
     let mut sample = Sample::default();
+    // An empty database has no rows to sample.
     let Some(db) = side.db else { return Ok(sample) };
     // A freed page may keep its content, so only pages of the other tree are searched.
     let other_pages: FxHashSet<PageNo> = if by_rowid {
@@ -146,6 +158,7 @@ fn take_sample(
     let count = segments.len().min(SEGMENTS);
     for n in 0..count {
         let segment = segments[n * segments.len() / count];
+        // The last two arguments only give the location that an error reports.
         let page = db.tree_page(segment.page, segment.page, 0)?;
         let cells = segment.cells(page.cell_count());
         sample.segments += 1;

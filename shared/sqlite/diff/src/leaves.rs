@@ -2,6 +2,10 @@
 //!
 //! If every dirty page was a leaf and still is one, and page 1 differs only in its counters, then
 //! no b-tree changed shape and no overflow page was written. Only those leaves need comparing.
+//!
+//! To capture a transaction is to derive its row changes from its "dirty" pages, those that it may
+//! have written. The tracker knows the b-tree of each page of the old snapshot. A table is
+//! "tracked" if its rows appear in changesets.
 
 use std::ops::Range;
 
@@ -23,6 +27,7 @@ struct Leaf<'t, 's> {
 }
 
 /// Returns the changes, or `None` if the transaction needs the general path.
+/// `references` receives the positions of the changed rows.
 pub(crate) fn capture(
     tracker: &Tracker,
     old: &Database<'_>,
@@ -34,6 +39,7 @@ pub(crate) fn capture(
     if old.page_count() != new.page_count() || tracker.overflow.is_some() {
         return Ok(None);
     }
+    // Leave out page 1, which every commit writes, if only its counters have changed.
     let pages = match dirty {
         [PageNo(1), pages @ ..] if same_first_page(old, new)? => pages,
         [PageNo(1), ..] => return Ok(None),
@@ -64,6 +70,7 @@ pub(crate) fn capture(
     Ok(Some(Captured {
         changeset,
         schema: Vec::new(),
+        // No b-tree has changed shape, so the tracker stays as it is.
         update: TrackerUpdate(Update::InPlace),
     }))
 }
@@ -75,6 +82,7 @@ const COUNTERS: [Range<usize>; 2] = [24..28, 92..100];
 fn same_first_page(old: &Database<'_>, new: &dyn PageSource) -> Result<bool, DiffError> {
     let first = PageNo(1);
     let [change_counter, version_valid_for] = COUNTERS;
+    // The rest of the page is known to be unchanged from this offset on.
     let end = new.changed_bytes(first).end;
     let before = old.page(first, first, 0).map_err(DiffError::Old)?;
     let after = new
@@ -97,12 +105,14 @@ enum DirtyPage<'t, 's> {
     Unsupported,
 }
 
+/// Decides how the fast path handles a dirty page.
 fn classify<'t, 's>(
     tracker: &'t Tracker,
     old: &Database<'s>,
     new: &Database<'s>,
     page: PageNo,
 ) -> DirtyPage<'t, 's> {
+    // The general path handles unmapped pages, and those of `sqlite_schema`, whose root is page 1.
     let Some(root) = tracker.map.root_of(page).filter(|root| root.0 != 1) else {
         return DirtyPage::Unsupported;
     };
@@ -177,6 +187,7 @@ fn compare(
     changeset: &mut Vec<u8>,
     references: Option<&mut RowReferences>,
 ) -> Result<(), DiffError> {
+    // No overflow page is dirty, so equal cells mean equal rows.
     let chains = Chains {
         untouched: true,
         ..Chains::default()

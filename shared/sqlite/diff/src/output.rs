@@ -18,12 +18,14 @@ const INITIAL_CAPACITY: usize = 512;
 /// only if there are both. A bulk insert is therefore copied only once.
 pub(crate) struct Output<'a> {
     name: Cow<'a, str>,
+    /// One byte per column: its 1-based position in the primary key, or 0.
     key: Cow<'a, [u8]>,
     deletes: Vec<u8>,
     /// Starts with the table header, so that it is a complete changeset if there are only inserts.
     inserts: Vec<u8>,
     header_len: usize,
     updates: Writer,
+    /// The deletes and the inserts that may still turn out to be the two halves of an update.
     unpaired_old: Vec<Span>,
     unpaired_new: Vec<Span>,
 }
@@ -56,6 +58,7 @@ impl<'a> Output<'a> {
             &mut self.inserts
         };
         let start = buffer.len();
+        // The 0 is the indirect flag, which is never set in these changesets.
         buffer.extend([op as u8, 0]);
         (buffer, start)
     }
@@ -154,6 +157,7 @@ impl<'a> Output<'a> {
         self.inserts = inserts;
     }
 
+    /// Returns the concatenated key fields of a buffered change.
     fn key_of(&self, row: &[u8]) -> Vec<u8> {
         let mut key = Vec::new();
         if let Ok(record) = Record::parse(&row[PREFIX..], self.key.len()) {

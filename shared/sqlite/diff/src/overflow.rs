@@ -11,6 +11,10 @@
 //! The last case requires finding the owner. A commit finds it among the `PageHints`, and an
 //! auto-vacuum database records it in its pointer maps. Otherwise all tables are scanned when the
 //! case first occurs, and the resulting `OverflowMap` is maintained from then on.
+//!
+//! A row that does not fit in its cell continues in a "chain" of overflow pages. A page is "dirty"
+//! if the transaction may have written it, and "clean" otherwise. To "explain" a dirty page is to
+//! find out which of the cases above applies.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, Database, FormatError, PtrmapKind, chain};
@@ -35,10 +39,12 @@ pub(crate) struct OverflowMap {
 }
 
 impl OverflowMap {
+    /// Returns the b-tree page whose cell has `page` in its chain.
     pub(crate) fn owner(&self, page: PageNo) -> Option<PageNo> {
         self.owners.get(self.heads.get(&page)?).copied()
     }
 
+    /// Records the chain of a cell, if it has one.
     pub(crate) fn add(&mut self, db: &Database<'_>, cell: &Cell<'_>) -> Result<(), FormatError> {
         let Some(head) = cell.overflow else {
             return Ok(());
@@ -73,6 +79,7 @@ impl OverflowMap {
 pub(crate) struct Chains {
     /// Every chain counts as changed.
     pub all: bool,
+    /// The pages that the transaction may have written.
     pub dirty: FxHashSet<PageNo>,
     /// Dirty pages that may be in the chain of a cell whose first overflow page isn't dirty.
     pub unexplained: FxHashSet<PageNo>,
@@ -145,6 +152,7 @@ pub(crate) fn explain_by_freelist(
     // The page and the offset that refer to `next`, for error messages.
     let mut from = (PageNo(1), FREELIST_TRUNK_OFFSET);
     let mut trunks = 0;
+    // Page number 0 ends the list.
     while next.0 != 0 && !left.is_empty() && is_wanted(next) {
         trunks += 1;
         if trunks > header.freelist_count {
@@ -165,6 +173,7 @@ pub(crate) fn explain_by_freelist(
         };
         left.remove(&next);
         let count = word(1) as usize;
+        // The first two words of a trunk are the link and the count.
         if count > header.usable / 4 - 2 {
             return Err(FormatError::malformed(
                 next,
@@ -182,11 +191,13 @@ pub(crate) fn explain_by_freelist(
 }
 
 /// Follows the pointer maps to the b-tree page that owns an overflow page.
+/// Returns `None` if the page is no overflow page.
 pub(crate) fn owner_by_ptrmap(
     db: &Database<'_>,
     page: PageNo,
 ) -> Result<Option<PageNo>, FormatError> {
     let mut page = page;
+    // No chain is longer than the database, so more steps would mean a cycle.
     for _ in 0..db.page_count() {
         match db.ptrmap_entry(page)? {
             (PtrmapKind::OverflowHead, owner) => return Ok(Some(owner)),

@@ -3,6 +3,10 @@
 //! No page points to its parent. But SQLite reaches a page that it changes from the root of its
 //! b-tree, and an overflow page from its cell, so these paths are among the pages that it has read
 //! or written. Each hint is verified against the snapshot. A wrong or missing one only costs time.
+//!
+//! A capture derives a commit's row changes from its pages. It needs the page map, which has the
+//! parent of each b-tree page, and the "owner" of each changed overflow page: the b-tree page with
+//! the cell whose chain contains it.
 
 use std::collections::VecDeque;
 
@@ -45,6 +49,7 @@ impl PageHints {
     /// Records a page that SQLite has written.
     pub fn record_write(&mut self, no: PageNo, page: &[u8]) {
         if no == PageNo(1) {
+            // Page 1 starts with the database header, and its b-tree is always mapped.
             return;
         }
         let Some(start) = page.first_chunk::<4>() else {
@@ -83,6 +88,7 @@ impl PageHints {
     }
 
     /// Returns the b-tree page that owns an overflow page in `db`, and the pages of that chain.
+    /// Returns `None` if the hints do not lead to it.
     pub(crate) fn find_owner(
         &mut self,
         map: &PageMap,
@@ -104,6 +110,7 @@ impl PageHints {
 
         // Search the recorded owners first, and then the most recently accessed pages.
         while let Some(owner) = candidates.pop().or_else(|| self.unsearched.pop_back()) {
+            // A page that the map does not know as a b-tree page cannot be trusted to have cells.
             if map.parent(owner).is_none() {
                 continue;
             }
@@ -116,6 +123,7 @@ impl PageHints {
             for index in 0..cells.cell_count() {
                 let cell = cells.cell(index)?;
                 let Some(head) = cell.overflow else { continue };
+                // Remember every chain on the page, because it has now left `unsearched`.
                 insert_bounded(&mut self.owners, head, owner);
                 if matching_chain.is_none() && heads.contains(&head) {
                     let pages = chain(db, &cell)?;

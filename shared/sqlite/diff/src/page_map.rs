@@ -1,4 +1,7 @@
 //! Maps each b-tree page to its parent, and thereby to its b-tree.
+//!
+//! A comparison of two snapshots uses the map to find the tables to which changed pages belong. A
+//! page is "expanded" once its children are in the map.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Database, FormatError, Schema, tree_pages};
@@ -33,6 +36,7 @@ pub(crate) enum Parent {
 pub(crate) struct MapDelta {
     /// Pages that left their b-tree. They are removed before `set` is applied.
     pub removed: Vec<PageNo>,
+    /// Pages that have joined a b-tree or have another parent.
     pub set: Vec<(PageNo, Parent)>,
 }
 
@@ -61,6 +65,7 @@ impl PageMap {
 
     pub(crate) fn empty(db: &Database<'_>) -> PageMap {
         PageMap {
+            // Page numbers start at 1, so slot 0 is unused.
             parents: vec![NONE; db.page_count() as usize + 1],
             ..PageMap::default()
         }
@@ -83,6 +88,7 @@ impl PageMap {
             }
             let inserted = self.insert(page, parent);
             if inserted.is_err() {
+                // The page already has a parent. Find out whether that is in another b-tree.
                 overlaps = self.root_of(page).filter(|other| *other != root);
             }
             inserted
@@ -117,6 +123,7 @@ impl PageMap {
         if self.parent(page).is_none() || !self.expanded.insert(page) {
             return Ok(false);
         }
+        // The last two arguments of `tree_page` only give the location that an error reports.
         for child in db.tree_page(page, page, 0)?.children() {
             self.insert(child?, page)?;
         }
@@ -134,6 +141,7 @@ impl PageMap {
     ) -> Result<(), FormatError> {
         let mut stale = Vec::new();
         for page in dirty {
+            // Page 1 is always dirty, but the b-tree below it is that of the unchanged schema.
             if page.0 > 1 && self.expanded.remove(page) {
                 stale.push(*page);
             }
@@ -192,6 +200,7 @@ impl PageMap {
         self.parents.len().saturating_sub(1) as u32
     }
 
+    /// Returns `None` for a page that is in no b-tree, or is not mapped yet.
     pub(crate) fn parent(&self, page: PageNo) -> Option<Parent> {
         match self.parents.get(page.0 as usize) {
             None | Some(&NONE) => None,
@@ -212,6 +221,7 @@ impl PageMap {
         None
     }
 
+    /// Applies a transaction's changes. `page_count` is the database's new size.
     pub(crate) fn apply(&mut self, delta: MapDelta, page_count: u32) {
         self.parents.resize(page_count as usize + 1, NONE);
         for page in delta.removed {

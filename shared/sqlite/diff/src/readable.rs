@@ -3,6 +3,9 @@
 //! `PRAGMA writable_schema` allows invalid rows in `sqlite_schema`, and an imported file may be
 //! corrupt. A table is readable if its definition can be parsed, it shares no page with another
 //! b-tree, and its interior pages are valid. Other tables are excluded, each with a reason.
+//!
+//! A table is "tracked" if its rows appear in changesets. A `Selection` says which of its columns
+//! they have. `Database::open` returns `None` for an empty database.
 
 use std::sync::Arc;
 
@@ -180,6 +183,7 @@ impl Readable {
                 new_table,
                 selection,
                 (old.as_ref(), new.as_ref()),
+                // No filter may reject the table.
                 &mut None,
                 &mut changeset,
             )?;
@@ -229,6 +233,7 @@ impl Excluded {
     }
 }
 
+/// Builds a tracker that knows only the readable b-trees, and lists the other tables.
 fn read(
     source: &dyn PageSource,
     selection: Selection,
@@ -250,6 +255,7 @@ fn read(
         out.table(row.rowid, &row.name, row.reason);
     }
     for table in excluded {
+        // Ignore a named table that this snapshot does not have.
         if schema
             .tables
             .iter()
@@ -289,9 +295,11 @@ fn read(
             Err(error) => error,
         };
         let Some(owner) = owner else {
+            // Without `sqlite_schema`, no table can be read.
             return Err(error);
         };
         if !is_invalid_content(&error) {
+            // A page could not be fetched, which says nothing about the table.
             return Err(error);
         }
         out.owner(owner, error.to_string());
@@ -309,6 +317,7 @@ fn read(
         .retain(|table| !out.rowids.contains(&table.schema_rowid));
     out.unreadable.sort_by_key(|table| table.rowid);
     let schema = TrackedSchema::none(selection).with(schema, &db)?;
+    // Map the overflow pages of `sqlite_schema`, whose root is page 1.
     let schema_chains = map_chains(&db, [PageNo(1)])?;
     let schema = schema.into();
     let header = Some(*db.header());
@@ -361,6 +370,7 @@ fn trees<'o>(
                 overlaps,
             })?;
         if let Some(table) = tables.get(&owner.rowid) {
+            // The root must be of the kind that the definition requires, with or without rowids.
             check_root(db, table).map_err(|error| TreeError {
                 owner: Some(owner),
                 error,
@@ -373,6 +383,7 @@ fn trees<'o>(
 
 /// Returns all schema rows that have a root page, including invalid rows.
 fn owners(schema: &Schema, unreadable: &[InvalidSchemaRow]) -> Vec<Owner> {
+    // Views, triggers and virtual tables have root 0.
     let valid = schema
         .rows
         .iter()

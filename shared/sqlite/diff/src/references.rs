@@ -21,6 +21,7 @@ pub struct RowReferences {
     bytes: Vec<u8>,
     row_bytes: u64,
     has_overflow: bool,
+    /// True if the current table's name has been written, and its end has not.
     is_in_table: bool,
 }
 
@@ -64,6 +65,7 @@ impl RowReferences {
     pub(crate) fn end_table(&mut self) {
         if self.is_in_table {
             self.is_in_table = false;
+            // Two absent rows mark the end of the table.
             self.bytes.extend([0, 0]);
         }
     }
@@ -85,6 +87,7 @@ pub(crate) struct TableReferences<'r> {
     pub rows: Vec<RowPositions>,
 }
 
+/// Parses encoded references.
 pub(crate) fn decode(mut bytes: &[u8]) -> Result<Vec<TableReferences<'_>>, DiffError> {
     let mut tables = Vec::new();
     while !bytes.is_empty() {
@@ -100,6 +103,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<Vec<TableReferences<'_>>, DiffE
     Ok(tables)
 }
 
+/// Parses and consumes the references of one table. Returns `None` if they are malformed.
 fn decode_table<'r>(bytes: &mut &'r [u8]) -> Option<TableReferences<'r>> {
     let length = usize::try_from(take_varint(bytes)?).ok()?;
     let name = std::str::from_utf8(bytes.split_off(..length)?).ok()?;
@@ -118,6 +122,7 @@ fn decode_table<'r>(bytes: &mut &'r [u8]) -> Option<TableReferences<'r>> {
 fn take_position(bytes: &mut &[u8]) -> Option<Option<Position>> {
     let position = take_varint(bytes)?;
     let page = PageNo(u32::try_from(position >> OFFSET_BITS).ok()?);
+    // The low 16 bits are the offset.
     Some((position != 0).then_some((page, usize::from(position as u16))))
 }
 

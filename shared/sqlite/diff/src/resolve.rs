@@ -1,4 +1,8 @@
 //! Builds a changeset from row references, or counts its rows.
+//!
+//! Row references are the positions of the changed cells in the snapshots before and after a
+//! transaction. A commit logs them in place of a changeset if its rows are large. A cell's "local"
+//! payload is the start of its row, and the rest is on overflow pages.
 
 use maniac_base::{PageNo, PageSource, read_varint};
 use maniac_sqlite_format::{Cell, Database, FormatError, Schema, Selection, Table};
@@ -74,6 +78,7 @@ pub fn count_references(
     Ok(counts)
 }
 
+/// Decodes the references, and calls `visit` with those of each table.
 fn each_table(
     old: &dyn PageSource,
     new: &dyn PageSource,
@@ -90,6 +95,8 @@ fn each_table(
     let old = &open(old).map_err(DiffError::Old)?;
     let new = &open(new).map_err(DiffError::New)?;
     let tables = decode(references)?;
+    // Read only the definitions of the referenced tables. A transaction with references does not
+    // change the schema, so they are valid for both snapshots.
     let schema = Schema::read_part(new, &[], tables.iter().map(|table| table.name))
         .map_err(DiffError::New)?;
     for referenced in tables {
@@ -100,6 +107,7 @@ fn each_table(
             }));
         };
         let positions = referenced.rows;
+        // The shape says how to decode the rows into the columns of a changeset.
         let TrackedTable { table, shape } =
             &tracked(table, new, Selection::Changeset).map_err(DiffError::New)?;
         visit(ReferencedRows {
@@ -129,6 +137,8 @@ impl<'s> ReferencedRows<'_, 's> {
         RowDiffer::new(self.shape, Some(self.old), Some(self.new), &self.chains)
     }
 
+    /// Calls `visit` with the old and the new cell of each row. One is `None` for an insert or a
+    /// delete.
     fn each(
         &self,
         mut visit: impl FnMut(Option<&Cell<'_>>, Option<&Cell<'_>>) -> Result<(), DiffError>,
@@ -143,6 +153,7 @@ impl<'s> ReferencedRows<'_, 's> {
         Ok(())
     }
 
+    /// Returns the number of referenced rows and their total size, without reading overflow pages.
     fn extent(&self) -> Result<Extent, DiffError> {
         let mut bytes = 0;
         self.each(|old, new| {
@@ -159,6 +170,7 @@ impl<'s> ReferencedRows<'_, 's> {
         })
     }
 
+    /// Counts the changes by operation, and decodes only the rows for which that is necessary.
     fn count(&self) -> Result<RowCounts, DiffError> {
         // With a key other than the rowid, a deleted and an inserted row may be the same row. Only
         // the differ can pair those.
@@ -172,6 +184,7 @@ impl<'s> ReferencedRows<'_, 's> {
             match old.zip(new) {
                 None if !may_move && old.is_some() => count.deletes += 1,
                 None if !may_move => count.inserts += 1,
+                // Comparing the bytes suffices, and avoids building both values in memory.
                 Some((old, new)) if self.only_blob_may_differ(old, new) => {
                     count.updates += u64::from(self.overflow_differs(old, new)?);
                 }
@@ -198,6 +211,7 @@ impl<'s> ReferencedRows<'_, 's> {
         };
         let len = new.len - new.local.len();
         let capacity = self.new.header().usable - LINK_BYTES;
+        // A corrupt length must not make the loop below run for too long.
         if len / capacity > self.new.page_count() as usize {
             let error = FormatError::malformed(
                 new.page,
@@ -231,6 +245,7 @@ impl<'s> ReferencedRows<'_, 's> {
 /// Returns the index and the length of a record's last field, if that is a blob and `start` has the
 /// record's whole header.
 fn trailing_blob(start: &[u8]) -> Option<(usize, u64)> {
+    // A record's header is its own length, followed by one "serial type" for each field.
     let (header_len, length) = read_varint(start)?;
     let mut types = start.get(length..usize::try_from(header_len).ok()?)?;
     let mut field = 0;
@@ -238,6 +253,7 @@ fn trailing_blob(start: &[u8]) -> Option<(usize, u64)> {
         let (serial, length) = read_varint(types)?;
         types = &types[length..];
         if types.is_empty() {
+            // From 12 on, an even type is a blob of (type - 12) / 2 bytes.
             let is_blob = serial >= FIRST_VARIABLE_SERIAL && serial.is_multiple_of(2);
             if !is_blob {
                 return None;

@@ -3,6 +3,10 @@
 //! The old and new rows are merged in b-tree order, and equal cells are skipped without decoding.
 //! If changes are keyed by rowid, the merge also finds the updates. With any other key a row may
 //! have moved to another rowid, so the remaining rows are paired by key at the end.
+//!
+//! A cell is SQLite's stored form of a row: its rowid, its "local" payload, and the first page of
+//! the overflow chain with the rest. A database is `None` if it is empty. A "segment" is a run of
+//! cells that may differ between the snapshots.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -47,6 +51,8 @@ pub(crate) struct TableShape {
 
 impl TableShape {
     /// Returns the shape of a table that exists in the new snapshot.
+    /// `pair` matches the table and its columns with the old schema, and `selection` chooses the
+    /// columns of the changeset.
     pub(crate) fn new(
         pair: &TableMatch,
         table: &Table,
@@ -90,6 +96,7 @@ impl TableShape {
             table.key_form()
         };
         let rowid_first = key_form == KeyForm::Rowid;
+        // A key byte is the column's 1-based position in the primary key, or 0.
         let mut key: Vec<u8> = table
             .selected_columns(selection)
             .map(|(i, _)| table.key_position(i))
@@ -101,6 +108,7 @@ impl TableShape {
             .map(|(i, _)| i)
             .collect();
         if rowid_first {
+            // The prepended rowid is the only key column.
             key.fill(0);
             key.insert(0, 1);
         }
@@ -116,6 +124,7 @@ impl TableShape {
             } else {
                 Vec::new()
             },
+            // `true` makes the order respect key columns that are declared DESC.
             order: table
                 .without_rowid
                 .then(|| KeyOrder::new(table, encoding(new), true)),
@@ -193,6 +202,7 @@ pub(crate) struct RowDiffer<'a, 's> {
     shape: &'a TableShape,
     old_db: Option<&'a Database<'s>>,
     new_db: Option<&'a Database<'s>>,
+    /// Decides whether the overflow chain of an unchanged cell may have changed.
     chains: &'a Chains,
     old: RowEncoder<'a>,
     new: RowEncoder<'a>,
@@ -270,6 +280,8 @@ impl<'a, 's> RowDiffer<'a, 's> {
     }
 
     /// Visits each deleted row, inserted row, and pair of rows that may differ, in b-tree order.
+    /// `visit` also receives the positions of the old and the new cursor, of which only those with
+    /// a cell are meaningful.
     pub(crate) fn walk(
         &mut self,
         diff: &TreeDiff,
@@ -282,6 +294,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
     ) -> Result<(), DiffError> {
         let mut old = Cells::new(self.old_db, &diff.old).map_err(DiffError::Old)?;
         let mut new = Cells::new(self.new_db, &diff.new).map_err(DiffError::New)?;
+        // If equal cells imply equal rows, the unchanged ends of a leaf need not be parsed.
         if self.shape.raw_comparable && self.chains.untouched {
             old.skip_same(&mut new).map_err(DiffError::New)?;
         }
@@ -335,6 +348,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         changed_end: usize,
     ) -> Result<(), DiffError> {
         let may_skip = self.shape.raw_comparable && self.chains.untouched;
+        // These are the numbers of unchanged cells at the start and at the end of the leaf.
         let (front, back) = if may_skip {
             same_cells(old, new, changed_end)
         } else {
@@ -390,6 +404,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         if let Some(references) = &mut self.references {
             references.add(&self.shape.name, old, new);
             if references.has_overflow() {
+                // The references will replace the changeset, so the row need not be encoded.
                 return Ok(());
             }
         }
@@ -446,6 +461,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let order = match &self.shape.order {
             None => old.rowid.cmp(&new.rowid),
             Some(order) => {
+                // A WITHOUT ROWID table is ordered by its primary key, which is in the payload.
                 let before =
                     payload(self.old_db, old, &mut self.old_fields).map_err(DiffError::Old)?;
                 let after =
@@ -478,6 +494,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let record = buffer.len();
         encode(db, encoder, cell, buffer).map_err(to_diff_error)?;
         if !self.shape.has_null_key(&buffer[record..]) {
+            // With rowid keys, the merge has shown that the other snapshot lacks this row.
             self.rows.end(op, start, self.shape.by_rowid);
             return Ok(());
         }
@@ -495,6 +512,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         let (buffer, start) = null_rows.start(op);
         push_value(buffer, &Value::Integer(cell.rowid));
         buffer.extend(record);
+        // `false` lets the row be paired later with one that has the same rowid.
         null_rows.end(op, start, false);
         Ok(())
     }
@@ -514,6 +532,8 @@ impl<'a, 's> RowDiffer<'a, 's> {
             self.rows.update(before, after);
             return Ok(());
         }
+        // The row's key may have changed. If it has not, the two halves are paired again at the
+        // end.
         self.put(Op::Delete, old)?;
         self.put(Op::Insert, new)
     }
@@ -535,6 +555,7 @@ fn payload<'p>(
     Ok(payload)
 }
 
+/// Appends a row to `out` as a changeset record.
 fn encode(
     db: Option<&Database<'_>>,
     encoder: RowEncoder<'_>,

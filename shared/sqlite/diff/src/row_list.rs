@@ -3,6 +3,9 @@
 //! Listing decodes each row once, so it finds any corruption before a row is delivered. The pieces
 //! have the changes of the whole changeset, in its order. See
 //! docs/design/changes.md#large-transactions.
+//!
+//! A position names a cell, SQLite's stored form of a row, by its page and its index. A row has
+//! "moved" if it keeps its primary key but has another rowid or place in the b-tree.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};
@@ -29,6 +32,7 @@ impl RowList {
     /// A piece ends with its table, or with the row that gives it this many bytes.
     pub const PIECE_BYTES: usize = 4 << 20;
 
+    /// Lists the changed rows of one table, if it has any.
     pub(crate) fn add(&mut self, pages: &TablePages<'_, '_>) -> Result<(), DiffError> {
         let mut table = TableList::scan(pages, &mut DeletedKeys::default())?;
         // With a key other than the rowid, a deleted and an inserted row may be the same row. Scan
@@ -73,6 +77,7 @@ impl RowList {
         let old = Database::open(old).map_err(DiffError::Old)?;
         let new = Database::open(new).map_err(DiffError::New)?;
         let mut piece = table.encode(old.as_ref(), new.as_ref())?;
+        // A piece that is not full has exhausted the table's listed rows.
         if piece.len() < RowList::PIECE_BYTES {
             piece.append(&mut table.null_keys);
             self.tables.pop_front();
@@ -141,6 +146,7 @@ impl TableList {
                 return Ok(());
             }
             if origin.is_none() {
+                // The closure leaves the matching old row in `before`.
                 origin = keys.take(&shape, &after, |id| {
                     differ.encode_old(&old_cells.cell(id).map_err(DiffError::Old)?, &mut before)?;
                     Ok(has_same_key(&before))
@@ -148,6 +154,7 @@ impl TableList {
             }
             match origin {
                 None => inserted.push(new_id),
+                // The row has only moved, which is no change.
                 Some(_) if before == after => {}
                 Some(id) => {
                     updated_old.push(id);
@@ -182,6 +189,7 @@ impl TableList {
         old: Option<&Database<'_>>,
         new: Option<&Database<'_>>,
     ) -> Result<Vec<u8>, DiffError> {
+        // The differ only encodes rows here, so it needs no knowledge of changed overflow pages.
         let chains = Chains::default();
         let header = self.shape.header();
         let differ = RowDiffer::new(&self.shape, old, new, &chains);
@@ -198,6 +206,7 @@ impl TableList {
             } else {
                 (None, self.inserted.pop())
             };
+            // Each piece is a changeset of its own, and starts with the table's header.
             if writer.is_empty() && (from.is_some() || to.is_some()) {
                 writer.table(&header);
             }
@@ -242,6 +251,7 @@ fn key_hash(shape: &TableShape, record: &[u8]) -> u32 {
 }
 
 impl DeletedKeys {
+    /// Reads the deleted rows again to hash their keys.
     fn read(pages: &TablePages<'_, '_>, mut deleted: CellList) -> Result<DeletedKeys, DiffError> {
         let differ = pages.differ();
         let mut cells = CellReader::new(pages.old.db);

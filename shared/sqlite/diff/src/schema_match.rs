@@ -82,6 +82,7 @@ pub(crate) fn differing<T>(
     }
 }
 
+/// Matches two lists of tables. The new ones come first in the result, and then the dropped ones.
 fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
     let older = TableLookup::of(olds);
     let newer = TableLookup::of(news);
@@ -145,6 +146,7 @@ impl<'s> TableLookup<'s> {
             let columns = match_columns(&self.tables[i], table);
             return same_row_identity(&self.tables[i], table, &columns).then_some((i, columns));
         }
+        // No old table has this name, so check whether one was renamed.
         let i = *self.by_rowid.get(&table.schema_rowid)?;
         let before = &self.tables[i];
         let columns = match_columns(before, table);
@@ -170,6 +172,7 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     let mut columns: Vec<Option<usize>> = new.columns.iter().map(match_by_name).collect();
 
     // Unmatched columns between the same matched neighbours are taken as renamed.
+    // `from` is the old column after the last one that was matched.
     let mut from = 0;
     for i in 0..columns.len() {
         if let Some(matched) = columns[i] {
@@ -191,8 +194,11 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
 }
 
 /// Returns true if both tables are of the same kind and identify their rows by the same key.
+/// `columns` has the matching old column for each new one.
 fn same_row_identity(old: &Table, new: &Table, columns: &[Option<usize>]) -> bool {
     let keyed = |table: &Table| table.key_form() != KeyForm::Rowid;
+    // A table is tracked if its rows appear in changesets. `rowid_alias` is its INTEGER PRIMARY
+    // KEY.
     old.is_tracked() == new.is_tracked()
         && std::mem::discriminant(&old.kind) == std::mem::discriminant(&new.kind)
         && old.without_rowid == new.without_rowid

@@ -1,4 +1,7 @@
 //! Iterates over the cells in a list of b-tree segments.
+//!
+//! A segment is all cells of a leaf, or one cell of an interior page of an index or a WITHOUT ROWID
+//! table. The comparison of two b-trees yields the segments whose rows may differ.
 
 use maniac_sqlite_format::{Cell, Database, FormatError, TreePage};
 
@@ -13,7 +16,9 @@ pub(crate) struct Cells<'s, 'g> {
     page: Option<TreePage<'s>>,
     /// Whether this is a table b-tree, according to the first page read.
     is_table: Option<bool>,
+    /// The index of the current cell on `page`.
     cell: usize,
+    /// The index after the last cell to visit in the current segment.
     end: usize,
 }
 
@@ -49,7 +54,10 @@ impl<'s, 'g> Cells<'s, 'g> {
                 .as_ref()
                 .is_none_or(|page| page.no() != segment.page)
             {
+                // The last two arguments only give the location that an error reports.
                 let page = db.tree_page(segment.page, segment.page, 0)?;
+                // A segment without a cell stands for a leaf. The comparison of the b-trees assumes
+                // that for the siblings of a leaf, so it is checked here.
                 if segment.cell.is_none() && !page.kind().is_leaf() {
                     return Err(FormatError::malformed(
                         page.no(),
@@ -119,6 +127,7 @@ impl<'s, 'g> Cells<'s, 'g> {
         {
             return Ok(());
         }
+        // The two pages are known to be equal from this offset on.
         let changed_end = other.db.as_ref().map_or(new_page.bytes().len(), |db| {
             db.source().changed_bytes(new_page.no()).end
         });
@@ -127,6 +136,7 @@ impl<'s, 'g> Cells<'s, 'g> {
         other.trim(front, back)
     }
 
+    /// Skips `front` cells at the start of the current segment, and `back` cells at its end.
     fn trim(&mut self, front: usize, back: usize) -> Result<(), FormatError> {
         self.cell += front;
         self.end -= back;

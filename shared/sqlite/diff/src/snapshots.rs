@@ -1,4 +1,8 @@
 //! Compares two snapshots in full, without knowing their dirty pages.
+//!
+//! A dirty page is one that a transaction may have written. A table is "tracked" if its rows appear
+//! in changesets, and `Selection::Changeset` gives those all columns but the generated ones.
+//! `Database::open` returns `None` for an empty database.
 
 use std::sync::Arc;
 
@@ -56,6 +60,7 @@ pub fn diff(
         (old.as_ref(), &old_schema),
         (new.as_ref(), &new_schema),
         Selection::Changeset,
+        // No filter rejects any table.
         None,
         sink,
     )
@@ -70,7 +75,9 @@ pub fn whole_table(source: &dyn PageSource, table: &Arc<Table>) -> Result<Vec<u8
         return Ok(Vec::new());
     };
     let mut changeset = Vec::new();
+    // A virtual table has root 0, and no rows of its own.
     if table.root.0 != 0 {
+        // Treat the table as newly created, so that every row is an insert.
         let pair = TableMatch {
             old: None,
             new: Some(table.clone()),
@@ -103,6 +110,7 @@ pub fn list_table(
     if let Some(table) = &pair.new {
         let list: TableVisitor<'_> = &mut |pages| {
             rows.add(pages)?;
+            // The rows are listed, so leave them out of the changeset, which stays empty.
             Ok(false)
         };
         rows_of_pair(
@@ -126,6 +134,8 @@ pub(crate) fn rows_of_pair(
     filter: &mut Option<TableVisitor<'_>>,
     changeset: &mut Vec<u8>,
 ) -> Result<(), DiffError> {
+    // With `all`, every page and every overflow chain is compared, so the page map and the set of
+    // touched pages can be empty.
     let map = PageMap::default();
     let touched = Touched::default();
     let differ = TreeDiffer {
@@ -200,6 +210,7 @@ pub(crate) fn schema_rows<'s>(
     old: Option<&Database<'s>>,
     new: Option<&Database<'s>>,
 ) -> Result<Vec<u8>, DiffError> {
+    // As in `rows_of_pair`, `all` makes the page map and the touched pages unnecessary.
     let map = PageMap::default();
     let touched = Touched::default();
     let differ = TreeDiffer {
@@ -213,6 +224,7 @@ pub(crate) fn schema_rows<'s>(
         all: true,
         ..Chains::default()
     };
+    // The root of `sqlite_schema` is page 1.
     let root = |db: Option<&Database<'_>>| db.map(|_| maniac_base::PageNo(1));
     let tree = differ.run(root(old), root(new), &mut MapDelta::default())?;
     let mut schema = Vec::new();

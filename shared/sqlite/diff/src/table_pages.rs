@@ -13,17 +13,22 @@ use crate::tree_diff::TreeDiff;
 /// A b-tree in one of the two snapshots.
 #[derive(Clone, Copy)]
 pub(crate) struct SnapshotTree<'a, 's> {
+    /// `None` if the database is empty.
     pub db: Option<&'a Database<'s>>,
+    /// `None` if the table does not exist in this snapshot.
     pub root: Option<PageNo>,
 }
 
 /// The pages of one table whose rows may differ.
 pub(crate) struct TablePages<'a, 's> {
     pub table: &'a Table,
+    /// Describes how to decode and identify the table's rows.
     pub shape: &'a Arc<TableShape>,
     pub old: SnapshotTree<'a, 's>,
     pub new: SnapshotTree<'a, 's>,
+    /// The runs of cells that may differ.
     pub diff: &'a TreeDiff,
+    /// Decides which overflow chains may have changed.
     pub chains: &'a Chains,
 }
 

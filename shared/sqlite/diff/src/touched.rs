@@ -1,4 +1,7 @@
 //! Tracks the dirty pages of a transaction and their ancestors.
+//!
+//! A page is dirty if the transaction may have written it. The `PageMap` has the parent of each
+//! b-tree page in the old snapshot.
 
 use maniac_base::PageNo;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -32,6 +35,7 @@ impl Touched {
         let mut page = page;
         while let Some(parent) = map.parent(page) {
             if !self.seen.insert(page) {
+                // An earlier call has already marked this page and its ancestors.
                 return;
             }
             match parent {

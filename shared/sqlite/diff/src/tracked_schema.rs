@@ -1,4 +1,8 @@
 //! Maintains a tracker's schema incrementally.
+//!
+//! A tracker derives the row changes of successive commits. A table is "tracked" if its rows appear
+//! in changesets, and its "shape" says how to decode and identify them. Views, triggers and virtual
+//! tables have no b-tree, so their root page is 0.
 
 use std::sync::Arc;
 
@@ -39,12 +43,14 @@ pub(crate) struct SchemaStep {
 }
 
 impl SchemaStep {
+    /// Returns true if the schema is unchanged.
     pub(crate) fn is_none(&self) -> bool {
         self.changes.rows.is_empty() && self.changes.tables.is_empty()
     }
 }
 
 impl TrackedSchema {
+    /// Returns the schema of an empty database.
     pub(crate) fn none(selection: Selection) -> TrackedSchema {
         TrackedSchema {
             selection,
@@ -150,8 +156,10 @@ impl TrackedSchema {
         }
     }
 
+    /// Applies the schema changes of a transaction.
     pub(crate) fn apply(&mut self, step: SchemaStep) {
         let SchemaStep { changes, tracked } = step;
+        // Remove all old roots first, because another object may have taken one over.
         for row in changes.rows.iter().flat_map(|row| &row.old) {
             self.owners.remove(&row.root);
         }
@@ -228,6 +236,7 @@ fn shared_root(row: &SchemaRow, schema: &Schema, other: i64) -> FormatError {
 
 /// Checks that a table's root page is of the b-tree kind that its definition requires.
 pub(crate) fn check_root(db: &Database<'_>, table: &Table) -> Result<(), FormatError> {
+    // A WITHOUT ROWID table is stored like an index. An error names page 1, the schema's root.
     if db.tree_page(table.root, PageNo(1), 0)?.kind().is_table() == table.without_rowid {
         let reason = format!(
             "its root page, {}, belongs to the wrong kind of b-tree",

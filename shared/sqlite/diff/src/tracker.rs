@@ -1,4 +1,8 @@
 //! The state that makes comparing a snapshot with its successor cheap.
+//!
+//! To "capture" is to derive the row changes between the two from the pages that may have been
+//! written. A "chain" is the list of overflow pages of one large row. The root of `sqlite_schema`
+//! is page 1, and `Database::open` returns `None` for an empty database.
 
 use std::sync::Arc;
 
@@ -17,6 +21,7 @@ use crate::tracked_schema::{SchemaStep, TrackedSchema};
 /// leaves it unchanged, and [`Tracker::advance`] moves it to the next.
 #[derive(Clone, Debug)]
 pub struct Tracker {
+    /// The parent of each b-tree page.
     pub(crate) map: PageMap,
     pub(crate) schema: Arc<TrackedSchema>,
     /// The overflow chains of `sqlite_schema`. They are always mapped, because schema changes must
@@ -77,6 +82,7 @@ impl Tracker {
     /// # Errors
     /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn new(source: &dyn PageSource) -> Result<Tracker, DiffError> {
+        // This selects the columns of SQLite's changesets: all but the generated ones.
         Tracker::with_selection(source, Selection::Changeset)
     }
 
@@ -91,6 +97,7 @@ impl Tracker {
         Tracker::with_map(source, selection, PageMap::build)
     }
 
+    /// Creates a tracker whose page map is built by `map`.
     pub(crate) fn with_map(
         source: &dyn PageSource,
         selection: Selection,
@@ -140,6 +147,7 @@ impl Tracker {
         let build = || {
             let schema = TrackedSchema::none(Selection::Changeset)
                 .with(Schema::read_part(&db, rowids, tables)?, &db)?;
+            // Only the given rows of `sqlite_schema` may differ, so only their chains are mapped.
             let mut schema_chains = OverflowMap::default();
             for &rowid in rowids {
                 if let Some((page, index)) = db.seek(PageNo(1), rowid)? {
@@ -198,6 +206,8 @@ impl Tracker {
                 if step.old_chains.is_some() {
                     self.overflow = step.old_chains;
                 }
+                // Without an overflow map there is nothing to update. It is built when first
+                // needed.
                 if let Some(overflow) = &mut self.overflow {
                     overflow.merge(step.chains);
                 }
@@ -212,6 +222,8 @@ impl Tracker {
     /// Fails if a page cannot be read or is malformed, or a table definition is invalid.
     pub fn agrees_with(&self, source: &dyn PageSource) -> Result<bool, DiffError> {
         let fresh = Tracker::new(source)?;
+        // The overflow map keeps the entries of freed chains, so it need only include the right
+        // ones.
         let same_chains = match (
             &self.overflow,
             Database::open(source).map_err(DiffError::Old)?,

@@ -9,6 +9,10 @@
 //!
 //! All leaves of a b-tree have the same depth, so the siblings of a leaf are not read here. `Cells`
 //! checks later that they are leaves.
+//!
+//! A page is "dirty" if the transaction may have written it, "clean" otherwise, and "touched" if it
+//! is dirty or an ancestor of a dirty page. The page map has the parent of each page in the old
+//! snapshot. It may be incomplete, and has the children only of its "expanded" pages.
 
 use std::ops::Range;
 
@@ -24,6 +28,7 @@ use crate::touched::Touched;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub page: PageNo,
+    /// The index of the interior cell, or `None` for a whole leaf.
     pub cell: Option<u16>,
 }
 
@@ -90,20 +95,24 @@ impl<'s> TreeDiffer<'_, 's> {
             is_beyond_map: false,
         };
         if let (Some(root), Some(db)) = (new_root, self.new) {
+            // The root is fresh if it was not a page of the old tree.
             let fresh = old_root.is_none() || self.map.root_of(root) != old_root;
             if fresh || self.map.parent(root) != Some(Parent::Root) {
                 walk.delta.set.push((root, Parent::Root));
             }
+            // The root is at depth 0, the tree's kind is not known yet, and it has no sibling.
             walk.newer(db, root, fresh, 0, None, false)
                 .map_err(DiffError::New)?;
         }
         if let (Some(root), Some(db)) = (old_root, self.old) {
             walk.visits = 0;
             let retained = old_root == new_root || walk.referenced.contains(&root);
+            // The root is at depth 0, and has no sibling.
             walk.older(db, root, retained, 0, false)
                 .map_err(DiffError::Old)?;
         }
         if walk.is_beyond_map {
+            // The caller must map more pages, and try again.
             Err(DiffError::BeyondPart)
         } else {
             Ok(walk.result)
@@ -131,6 +140,7 @@ impl<'s> Walk<'_, 's, '_> {
 
     /// Walks the new tree and returns true if page `no` is a leaf. `fresh` means that the page was
     /// not in this tree before, and `has_leaf_sibling` that the page must be a leaf too.
+    /// `is_table` is the kind of b-tree that the page must belong to, once that is known.
     fn newer(
         &mut self,
         db: &Database<'s>,
@@ -143,6 +153,8 @@ impl<'s> Walk<'_, 's, '_> {
         self.visit(db, no, depth)?;
         let mut children_are_leaves = false;
         if !fresh && !self.differ.is_dirty(no) {
+            // This clean page was only reached as an ancestor, so its children were in the tree
+            // too.
             for child in self.touched_children(db, no)? {
                 children_are_leaves =
                     self.newer(db, child, false, depth + 1, is_table, children_are_leaves)?;
@@ -153,6 +165,7 @@ impl<'s> Walk<'_, 's, '_> {
             self.result.new.push(Segment::leaf(no));
             return Ok(true);
         }
+        // The last two arguments only give the location that an error reports.
         let page = db.tree_page(no, no, 0)?;
         let table = page.kind().is_table();
         if is_table.is_some_and(|expected| expected != table) {
@@ -184,6 +197,7 @@ impl<'s> Walk<'_, 's, '_> {
             if !was_in_tree || !has_same_parent {
                 self.delta.set.push((child, Parent::Page(no)));
             }
+            // Any other child is an unchanged subtree.
             if !was_in_tree || self.differ.is_dirty(child) || self.differ.touched.is_touched(child)
             {
                 children_are_leaves = self.newer(
@@ -219,6 +233,7 @@ impl<'s> Walk<'_, 's, '_> {
         self.visit(db, no, depth)?;
         let mut children_are_leaves = false;
         if retained && !self.differ.is_dirty(no) {
+            // The children of a clean page are retained with it.
             for child in self.touched_children(db, no)? {
                 children_are_leaves =
                     self.older(db, child, true, depth + 1, children_are_leaves)?;
@@ -237,6 +252,7 @@ impl<'s> Walk<'_, 's, '_> {
             self.result.old.push(Segment::leaf(no));
             return Ok(true);
         }
+        // Without its children in the map, it is unknown which of them are touched.
         if !self.differ.map.is_expanded(no) {
             self.is_beyond_map = true;
             return Ok(false);
@@ -248,6 +264,7 @@ impl<'s> Walk<'_, 's, '_> {
                 children_are_leaves =
                     self.older(db, child, retained, depth + 1, children_are_leaves)?;
             }
+            // An index also has rows on its interior pages, between their children.
             if !page.kind().is_table() && i < page.cell_count() {
                 self.result.old.push(Segment {
                     page: no,
@@ -262,6 +279,7 @@ impl<'s> Walk<'_, 's, '_> {
     fn touched_children(&self, db: &Database<'s>, no: PageNo) -> Result<Vec<PageNo>, FormatError> {
         let touched = self.differ.touched.children(no);
         if touched.len() < 2 {
+            // Fewer than two children need no ordering, so the page is not read.
             return Ok(touched.to_vec());
         }
         let page: TreePage<'_> = db.tree_page(no, no, 0)?;

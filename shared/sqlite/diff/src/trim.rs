@@ -17,9 +17,11 @@ pub(crate) fn same_cells(
         return (0, 0);
     }
     let changed_end = changed_end.min(old.bytes().len());
+    // The two pages are equal from this offset to their end.
     let tail = common_suffix_start(&old.bytes()[..changed_end], &new.bytes()[..changed_end]);
     // A cell has at least four bytes. An invalid offset is not skipped, so the parser reports it.
     let offset_limit = old.bytes().len() - 3;
+    // An offset beyond 16 bits only occurs on a page of 64 KiB. Skipping nothing is always correct.
     let (Ok(tail), Ok(width)) = (
         u16::try_from(tail),
         u16::try_from(offset_limit.saturating_sub(tail)),
@@ -47,6 +49,7 @@ pub(crate) fn same_cells(
 }
 
 /// Returns the length of the common prefix of two cell pointer arrays.
+/// It compares four pointers at a time, and the rest singly.
 fn common_prefix_len(old: &[[u8; 2]], new: &[[u8; 2]]) -> usize {
     const STEP: usize = 4;
     let word = |offsets: &[[u8; 2]; STEP]| {
