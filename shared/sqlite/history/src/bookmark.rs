@@ -2,6 +2,10 @@
 //!
 //! A restored store keeps its id and reuses version numbers, so a commit is identified by its
 //! version together with its time. Mirrors, replicas and publishers all use these checks.
+//!
+//! The answer is a `Presence`. `Absent` carries `common`, the last version that the two histories
+//! are known to share, which is 0 if there is none. `Unknown` means that the evidence has been
+//! pruned.
 
 use std::sync::Arc;
 
@@ -72,9 +76,11 @@ impl Bookmark {
         } else {
             commit_time(store, branch, version)?
         };
+        // Version 0 is the empty database, with which every history begins.
         if version == Version(0) || (stored_ms.is_some() && stored_ms == time_ms) {
             return Ok(Presence::Present);
         }
+        // Without the commit's time, only a history that is too short proves anything.
         let Some(time_ms) = time_ms else {
             return Ok(if version > head {
                 Presence::Absent { common: head }
@@ -85,8 +91,10 @@ impl Bookmark {
 
         // A restored history has nothing between its fork and the time of the abandoned commit, so
         // the version at that time is the last one that both histories have.
+        // A failure means that the history does not show which version was the head at that time.
         let version_then = store.refs().resolve(branch, VersionRef::Time(time_ms)).ok();
         let common = version_then.filter(|then| *then < version);
+        // That version counts as evidence only if its entry still exists.
         let is_confirmed = match common {
             Some(common) => commit_time(store, branch, common)?.is_some(),
             None => false,
@@ -96,11 +104,13 @@ impl Bookmark {
                 common: common.unwrap_or(head),
             });
         }
+        // Another commit has this version, or the branch had provably not reached it at that time.
         if stored_ms.is_some() || is_confirmed {
             return Ok(Presence::Absent {
                 common: common.unwrap_or(Version(0)),
             });
         }
+        // The entry is pruned, but the branch had reached its version by the time of the commit.
         match version_then {
             Some(then) if then >= version => Ok(Presence::Present),
             _ => Ok(Presence::Unknown),
@@ -127,6 +137,7 @@ pub fn commit_time(
     {
         return Ok(Some(time_ms));
     }
+    // `entries` starts after the version that it is given.
     let mut headers = store
         .entries(branch, Version(previous))?
         .transactions()

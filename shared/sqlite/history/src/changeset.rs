@@ -29,6 +29,8 @@ pub fn changeset(
     let mut group = Group::new();
     for entry in Stream::new(store, branch).follow(from)?.up_to(to) {
         let entry = entry?;
+        // An entry that `reaches` back before its base also covers earlier versions, in which a
+        // table was unreadable.
         let can_combine =
             entry.schema.is_empty() && entry.unreadable.is_empty() && entry.reaches == entry.base;
         if !can_combine {

@@ -54,9 +54,11 @@ impl Backlog {
             pages,
             ..
         } = self;
+        // The entry stands for the whole run, and has the version of its last transaction.
         let version = after.version();
         let mut choice = ControlFlow::Continue(true);
         let mut entry = spanning_entry(after.branch(), [before.version(), version], time_ms, pages);
+        // The comparison cannot be stopped, so after a `Break` it rejects every further table.
         let compared = derive_changesets(&mut entry, [&before, &after], &mut |_, table, extent| {
             if choice.is_continue() {
                 choice = wanted(version, table, extent);
@@ -69,6 +71,7 @@ impl Backlog {
         }
         Ok(Some(Entry {
             bytes,
+            // The entry now has its changesets, so its readers need not derive them.
             derived: false,
             ..entry
         }))

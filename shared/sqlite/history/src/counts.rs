@@ -1,4 +1,8 @@
 //! Counts the changed rows of a transaction at a bounded cost, and estimates them beyond it.
+//!
+//! The log entry of a large transaction has no changeset. It has only its pages, or also
+//! "references", which are the positions of its changed rows. A `Tracker` compares the snapshots
+//! before and after it, given those pages.
 
 use std::collections::HashMap;
 
@@ -58,6 +62,7 @@ pub(crate) fn exact_counts(
     }
 
     let mut bytes = 0_u64;
+    // The filter sums the estimated sizes, and rejects every table once the limit is passed.
     let is_affordable: TableFilter<'_> = &mut |_, extent| {
         bytes = bytes.saturating_add(extent.bytes);
         bytes <= MAX_ROW_BYTES
@@ -81,6 +86,8 @@ pub(crate) fn count_rows(changeset: &[u8]) -> Result<Counts, ChangesetError> {
     for item in Reader::new(changeset) {
         match item? {
             Item::Table(header) => {
+                // Rows with NULL in their key have a header of their own, but count for the same
+                // table.
                 let table = Target::of(&header).table;
                 current = *indexes.entry(table).or_insert(tables.len());
                 if current == tables.len() {

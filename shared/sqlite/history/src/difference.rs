@@ -1,4 +1,8 @@
 //! Computes the net difference between any two snapshots of a store.
+//!
+//! "Pieces" are a changeset that is encoded part by part, so that it need not fit in memory. A
+//! `Tracker` knows the schema and the b-trees of the older snapshot. "Settings" are the header
+//! fields and the AUTOINCREMENT counters, which changesets do not cover.
 
 use std::sync::Arc;
 
@@ -35,6 +39,7 @@ pub fn difference_in_pieces(
         return Ok((schema, Pieces::Whole(changeset)));
     }
     let (schema, rows) = compare_pages(from, to, |tracker, pages| {
+        // `None` means that no table is filtered out.
         list_rows(tracker, [from, to], pages, None)
     })?;
     Ok((
@@ -110,9 +115,11 @@ fn compare_pages<T>(
 fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
     let branch = to.branch();
     let version = to.version();
+    // A draft is a snapshot with uncommitted changes, which the log does not have.
     if from.branch() != branch || from.version() >= version || from.is_draft() || to.is_draft() {
         return None;
     }
+    // `entries` starts after the version that it is given.
     let entry = to
         .store()
         .entries(branch, Version(version.0 - 1))
@@ -120,6 +127,7 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
         .up_to(version)
         .next()?
         .ok()?;
+    // The entry's base is the branch's previous version, so no transaction lies in between.
     let is_only_transaction = entry.kind == EntryKind::Transaction
         && entry.version == version
         && entry.base <= from.version();
@@ -127,7 +135,9 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
         return None;
     }
     let changeset = match entry.references {
+        // The entry has the positions of its changed rows, which are read from the snapshots.
         Some(references) => resolve_references(from, to, &references).ok()?,
+        // The entry has only pages.
         None if entry.derived => return None,
         None => entry.changeset,
     };
@@ -149,6 +159,7 @@ pub fn difference_rows(
     let (of_schema, of_tables) = difference_in_pieces(from, to)?;
     let version = to.version();
     let malformed = |source| HistoryError::Changeset { version, source };
+    // Read only the definitions of the changed tables.
     let schema = Arc::new(part_of(to, of_tables.tables().map_err(malformed)?)?);
     let mut settings = settings(from, to, &schema, &of_schema)?;
 
@@ -166,6 +177,7 @@ pub fn difference_rows(
                 &schema_rows(to, &rowids)?,
             )
         }
+        // The schema is unchanged.
         _ => Vec::new(),
     };
 
@@ -220,6 +232,7 @@ fn settings(
     // If the table of counters is defined alike in `from`, its schema need not be read.
     let is_unchanged = match counters {
         Some(table) => !changed_rows(changes).contains(&table.schema_rowid),
+        // `to` has no such table. `from` cannot have had one if no row of the schema was deleted.
         None => !Reader::new(changes)
             .any(|item| matches!(item, Ok(Item::Change(change)) if change.new.is_none())),
     };

@@ -5,6 +5,12 @@
 //!   t            readable   unreadable   unreadable   readable: changes since 4
 //!   u            readable   readable     readable     readable: changes since 6
 //! ```
+//!
+//! SQLite can commit a state that it cannot read, such as an invalid definition or a corrupt page.
+//! A "gap" is the run of versions in which a table is unreadable. A "side" is one of the two
+//! compared versions, opened without its unreadable tables. `Trees::All` makes it map the pages of
+//! indexes too, and `Trees::Tables` ignores them. Opening reads only interior pages, so it takes a
+//! scan to find corrupt leaves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,10 +41,12 @@ struct Gap {
 }
 
 impl Gap {
+    /// Describes the gap for a log entry.
     fn report(&self) -> Unreadable {
         let Gap { was, now, .. } = self;
         let mut names = [&now.name].into_iter().chain(was);
         let name = names.find(|name| !name.is_empty()).cloned();
+        // An invalid row of the schema may have no name.
         let table = name.unwrap_or_else(|| format!("row {} of sqlite_schema", now.rowid));
         Unreadable {
             was: was.clone().filter(|was| *was != table),
@@ -73,6 +81,8 @@ pub(crate) struct GapReader<'t> {
 }
 
 impl GapReader<'_> {
+    /// Replaces the entry's changesets with those of its readable tables, and lists the others in
+    /// it.
     pub(crate) fn derive_changes(&mut self, entry: &mut Entry) -> Result<(), HistoryError> {
         entry.schema = Vec::new();
         entry.changeset = Vec::new();
@@ -90,6 +100,7 @@ impl GapReader<'_> {
                     "database is unreadable; its changes are deferred"
                 );
                 self.gaps.all_unreadable_since.get_or_insert(entry.base);
+                // An item without a table stands for the whole database.
                 entry.unreadable.push(Unreadable {
                     table: None,
                     was: None,
@@ -104,6 +115,7 @@ impl GapReader<'_> {
     }
 
     /// Opens a version. The inner error is the reason why all of it is unreadable.
+    /// The tables in `left_out` are treated as unreadable.
     fn side(
         &self,
         at: Version,
@@ -132,11 +144,13 @@ impl GapReader<'_> {
             Err(_) => {
                 // The stream may have started in the middle of a run of unreadable versions, so
                 // search for the start of that run.
+                // `None` asks for any version that is at least partly readable.
                 self.gaps.all_unreadable_since = Some(self.last_readable(base, None)?);
                 return Ok(None);
             }
         };
         for table in side.readable.unreadable() {
+            // The table was already unreadable when the stream started, so find out since when.
             if !self.gaps.tables.contains_key(&table.rowid) {
                 let since = self.last_readable(base, Some((table.rowid, &table.name)))?;
                 self.open(table.clone(), since)?;
@@ -172,6 +186,8 @@ impl GapReader<'_> {
         let mut version = version;
         while version > Version(0) {
             if let Ok(side) = self.side(version, Trees::All, &[])? {
+                // The snapshot has the branch's last commit up to this version, which may be an
+                // earlier one.
                 version = side.snapshot.version();
                 let Some((rowid, name)) = table else {
                     return Ok(version);
@@ -203,6 +219,8 @@ impl GapReader<'_> {
     }
 
     /// Scans all tables of a snapshot, and opens a gap for each that has unreadable leaves.
+    /// `since` is the version after which such a gap starts. With `None`, the history is searched
+    /// for it.
     fn scan_leaves(
         &mut self,
         side: &ReadableVersion,
@@ -244,6 +262,7 @@ impl GapReader<'_> {
             }
         }
         let Some(before) = before else {
+            // The whole database was unreadable before this transaction.
             return self.recover_database(entry, after);
         };
 
@@ -278,6 +297,7 @@ impl GapReader<'_> {
 
         // Add what has changed in each recovered table since it was last readable.
         for (table, since) in recovered {
+            // `reaches` is the oldest version whose changes the entry includes.
             entry.reaches = entry.reaches.min(since);
             changes.rows.extend(self.rows_since(&after, &table, since)?);
         }
@@ -306,6 +326,7 @@ impl GapReader<'_> {
             };
             let name = gap.was.as_ref().unwrap_or(&gap.now.name);
             let table = find_table(after, rowid, name).cloned();
+            // The definition and the interior pages are valid again, but a leaf may not be.
             if let Some(fault) = self.fault(after, table.as_ref())? {
                 if let Some(gap) = self.gaps.tables.get_mut(&rowid) {
                     gap.now = fault;
@@ -316,9 +337,12 @@ impl GapReader<'_> {
                 continue;
             };
             let Some(table) = table.filter(|table| table.is_tracked()) else {
+                // The table is gone, or changesets do not include its rows.
                 continue;
             };
             let was = gap.was.unwrap_or(gap.now.name);
+            // The leaves were not checked at `gap.since`, so go back to a version at which they are
+            // valid.
             let since = self.last_readable(gap.since, Some((rowid, &was)))?;
             recovered.push((table, since));
         }
@@ -341,6 +365,7 @@ impl GapReader<'_> {
             .values()
             .map(|gap| gap.now.clone())
             .collect();
+        // The recovered tables are compared separately, with their last readable versions.
         left_out.extend(recovered.iter().map(|(table, _)| UnreadableTable {
             rowid: table.schema_rowid,
             name: table.name.clone(),
@@ -394,6 +419,7 @@ impl GapReader<'_> {
         after: ReadableVersion,
     ) -> Result<Changesets, HistoryError> {
         let since = self.gaps.all_unreadable_since.take().unwrap_or(entry.base);
+        // The entry now covers all changes since the last readable version.
         entry.since = since;
         entry.reaches = since;
         let recovered = self.recovered(&after)?;

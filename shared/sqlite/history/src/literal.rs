@@ -45,6 +45,7 @@ fn real(number: f64) -> String {
     let size = number.abs();
     let places = shortest.split_once('.').map(|(_, places)| places);
     if !number.is_finite() {
+        // SQLite reads a number that is too large as infinity.
         return if number > 0.0 { "9e999" } else { "-9e999" }.to_owned();
     }
     let has_few_places = places.is_some_and(|places| places.len() <= 4 && !places.contains('e'));
@@ -57,11 +58,13 @@ fn real(number: f64) -> String {
 
     let biased = (size.to_bits() >> FRACTION_BITS) as i32;
     let fraction = size.to_bits() & ((1 << FRACTION_BITS) - 1);
+    // A normal number has an implicit leading 1, which a subnormal one, with exponent 0, lacks.
     let mantissa = fraction | (u64::from(biased > 0) << FRACTION_BITS);
     let exponent = biased.max(1) - MANTISSA_BIAS;
     let operator = if exponent < 0 { '/' } else { '*' };
     let bits = exponent.unsigned_abs() as usize;
     let steps = format!(" {operator} (1 << {MAX_SHIFT})").repeat(bits / MAX_SHIFT);
+    // The sign is written as a real, so that SQLite computes with reals.
     format!(
         "({:?} * {mantissa}{steps} {operator} (1 << {}))",
         number.signum(),

@@ -2,6 +2,9 @@
 //!
 //! An estimate can admit a large transaction, but only a comparison rejects it. See
 //! docs/design/changes.md#searching-the-history.
+//!
+//! The rows of a large transaction are not counted but estimated from samples, which can miss a
+//! change. An entry is "admitted" if it meets the search's conditions.
 
 use std::sync::Arc;
 
@@ -28,6 +31,7 @@ pub(crate) const ROW_OPERATIONS: [(&str, Op); 3] = [
 pub(crate) struct Summary {
     pub entry: Entry,
     pub counts: Counts,
+    /// The schema objects that it has created, altered or dropped.
     pub objects: Vec<ObjectChange>,
 }
 
@@ -83,6 +87,7 @@ impl LogSearch {
             .up_to(up_to);
         let examine = move |counted| {
             let mut summary = self.summary(counted)?;
+            // The samples may have missed the wanted change, so count before rejecting the entry.
             if summary.counts.is_estimate && !self.admits(&summary) {
                 self.count_exactly(&mut summary)?;
             }
@@ -112,6 +117,7 @@ impl LogSearch {
             .up_to(up_to)
             .transactions();
         let mut examine = move |entry: Entry| {
+            // The logged changeset often rules the entry out without reading a snapshot.
             if !probe.may_change(&entry) {
                 return Ok(None);
             }
@@ -124,6 +130,7 @@ impl LogSearch {
                 Err(error) => return Err(error),
             }
 
+            // The entry matches. Read it again through a stream, which counts its rows.
             let mut entries =
                 Stream::new(&self.store, self.branch).entries(Version(entry.version.0 - 1))?;
             match entries.next_counted() {
@@ -139,6 +146,7 @@ impl LogSearch {
         })))
     }
 
+    /// Returns the snapshots before and after an entry.
     fn snapshots(&self, entry: &Entry) -> Result<[Snapshot; 2], HistoryError> {
         Ok([
             self.store.snapshot(self.branch, entry.base)?,
@@ -151,6 +159,7 @@ impl LogSearch {
             Vec::new()
         } else {
             match summarise(&entry.schema, self.snapshots(&entry)?.each_ref()) {
+                // A corrupt schema must not hide the entry, so list it without its objects.
                 Err(error) if error.kind() == Kind::Corrupt => Vec::new(),
                 objects => objects.map_err(schema_failed(entry.version))?,
             }

@@ -3,6 +3,10 @@
 //! It is one row on a branch of its own, so it is encrypted, backed up and replicated with the
 //! store. How far the replay has come is not in the row: each commit of the work branch records it
 //! as a merge.
+//!
+//! An online migration runs a schema script on a "work branch", while the application keeps writing
+//! to the "source" branch. Those writes are "replayed" on the work branch. In the "cutover", the
+//! source takes the work branch's content.
 
 use std::sync::Arc;
 
@@ -140,11 +144,13 @@ impl Record {
         }
     }
 
+    /// Returns `None` unless the branch holds the record of a migration.
     fn of_branch(store: &Arc<Store>, branch: &Branch) -> Result<Option<Record>, HistoryError> {
         let Some(name) = Role::State.migration_of(&branch.name) else {
             return Ok(None);
         };
         if branch.commits == 0 {
+            // The creation was interrupted before the record was written.
             return Ok(None);
         }
 
@@ -165,6 +171,7 @@ impl Record {
         Ok(Some(record))
     }
 
+    /// Decodes the record's row. Returns `None` if a value is missing or has the wrong type.
     fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
         let [
             _,
@@ -270,6 +277,7 @@ impl Record {
     /// `MigrationBase` if the work branch was merged, or that version has been pruned. `Store` if
     /// the source cannot be read.
     pub fn replayed(&self, migrated: &Snapshot) -> Result<Snapshot, HistoryError> {
+        // Each replay is recorded as a merge, so the merge base is the last replayed version.
         let bases = migrated.merge_bases(&self.source_head()?)?;
         if bases.newest.branch() == migrated.branch() || !bases.pruned.is_empty() {
             return Err(HistoryError::MigrationBase);

@@ -1,4 +1,7 @@
 //! Delivers a changeset of any size in pieces, each of which is a changeset itself.
+//!
+//! A large changeset is not built in memory. Only the positions of its rows are listed, and the
+//! rows are read from the two snapshots when their piece is due.
 
 use std::sync::Arc;
 

@@ -2,6 +2,10 @@
 //!
 //! SQLite can commit a state that it cannot read itself, such as an invalid schema. Such an entry
 //! has the changes of the readable tables, and names the others. See `gaps`.
+//!
+//! A large transaction is logged as `derived`: without changesets, and with only its pages, or also
+//! with "references", the positions of its changed rows. "Pieces" are a changeset that is encoded
+//! part by part, so that it need not fit in memory.
 
 use std::time::Duration;
 
@@ -80,6 +84,7 @@ pub struct StreamReader {
     skips_pruned: bool,
     /// True after an error: `stored` must then be reopened at `position`.
     failed: bool,
+    /// The tables that are currently unreadable, and whose changes are deferred.
     gaps: Gaps,
 }
 
@@ -87,6 +92,7 @@ impl Iterator for StreamReader {
     type Item = Result<Entry, HistoryError>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        // The filter accepts every table.
         self.next_wanted(&mut |_, _, _| true)
     }
 }
@@ -220,6 +226,7 @@ impl StreamReader {
                 self.start(check)?;
                 entry
             }
+            // The entries are gone, but the consumer's version can still be compared with the head.
             Err(StoreError::HistoryPruned { .. })
                 if self.skips_pruned && self.stream.snapshot(self.position).is_ok() =>
             {
@@ -286,6 +293,7 @@ impl StreamReader {
         if self.started {
             return Ok(());
         }
+        // `entries` starts after the version that it is given, and no entry has version 0.
         if let Some(last) = self.position.0.checked_sub(1) {
             match self.check_previous(Version(last), check) {
                 // The stream begins with the oldest version that is kept, so no entry precedes it.
@@ -297,12 +305,14 @@ impl StreamReader {
         Ok(())
     }
 
+    /// Reads the entry after `before`, only to record in `gaps` what it has left unreadable.
     fn check_previous(
         &mut self,
         before: Version,
         check: Derive<'_, ()>,
     ) -> Result<(), HistoryError> {
         let entries = self.stream.store.entries(self.stream.branch, before)?;
+        // `local` avoids fetching a pruned entry from the store's bucket.
         let last = entries.local().up_to(self.position).next().transpose()?;
         if let Some(last) = last {
             self.derive_changes(last, check)?;
@@ -313,6 +323,8 @@ impl StreamReader {
     /// Derives an entry's changes by comparing snapshots, if the log does not store them or if
     /// a table was unreadable before the entry.
     fn derive_changes<T>(&mut self, mut entry: Entry, derive: Derive<'_, T>) -> Derived<T> {
+        // A fast-forward takes another branch's pages without logging them, so list those that
+        // differ.
         if entry.fast_forward {
             entry.pages = entry.differing_pages(&self.stream.store, self.stream.branch)?;
         }
@@ -350,6 +362,7 @@ impl StreamReader {
     }
 }
 
+/// Fills in the entry's schema changes, and returns its row changes.
 fn derive_pieces(
     entry: &mut Entry,
     snapshots @ [before, after]: [&Snapshot; 2],
@@ -357,6 +370,7 @@ fn derive_pieces(
     if let Some(references) = &entry.references {
         return resolve_references(before, after, references).map(Pieces::Whole);
     }
+    // `None` means that no table is filtered out.
     let (schema, rows) = list_rows(Tracker::new(before)?, snapshots, &entry.pages, None)?;
     entry.schema = schema;
     Ok(Pieces::Listed(

@@ -24,6 +24,7 @@ impl RowKey {
     /// `BadKey` unless the text has one value for each column of the key.
     pub fn parse(text: &str, table: &Table) -> Result<RowKey, HistoryError> {
         let json = serde_json::from_str(text).unwrap_or(Json::Null);
+        // A row with NULL in its declared key is named by its rowid instead.
         let null_key = table.key_form() == KeyForm::Declared { nullable: true }
             && json.get(ROWID_COLUMN).is_some();
         let declared = table
@@ -52,6 +53,7 @@ impl RowKey {
                     .map(|(name, _)| value(member(name)?.1))
                     .collect()
             }
+            // A number for a TEXT key falls through to the last arm, which keeps its spelling.
             Json::Number(_) if columns[0].1 != Affinity::Text => {
                 value(&json).map(|value| vec![value])
             }
@@ -80,6 +82,7 @@ impl RowKey {
 
     /// Returns true if a change of the key's table concerns this row.
     pub fn matches(&self, header: &TableHeader<'_>, change: &Change<'_>) -> bool {
+        // The header has each column's 1-based position in the primary key, or 0.
         let mut key: Vec<_> = header
             .key
             .iter()
@@ -107,6 +110,7 @@ fn value(json: &Json) -> Option<Value<'static>> {
     }
 }
 
+/// Converts a JSON string, which is text unless it spells a blob or an infinity.
 fn string(text: &str) -> Value<'static> {
     spelled_value(text).unwrap_or_else(|| Value::text(text).into_owned())
 }

@@ -1,5 +1,9 @@
 //! Compares one row between two snapshots by looking it up in both, so that the cost does not
 //! depend on the size of the transactions in between.
+//!
+//! A table is "tracked" if its rows appear in changesets. A "shadow table" stores the content of a
+//! virtual table. `part_of` reads only the named tables of a schema, and `sound_schema_of` all of
+//! it that can be parsed.
 
 use std::sync::Arc;
 
@@ -22,6 +26,7 @@ pub(crate) type Values = Vec<Option<Value<'static>>>;
 /// A row, by the name of its table and its key.
 pub(crate) struct RowProbe {
     pub table: String,
+    /// The key, as the user has written it.
     text: String,
     /// The parsed `text`, once a definition of the table has been seen.
     key: Option<RowKey>,
@@ -53,9 +58,12 @@ impl RowProbe {
     /// Returns false if the log shows that an entry has not changed the row.
     pub(crate) fn may_change(&self, entry: &Entry) -> bool {
         let is_table = |name: &str| name.eq_ignore_ascii_case(&self.table);
+        // The entry has only the positions of its changed rows, which show the tables but not the
+        // keys.
         if let Some(Ok(tables)) = entry.references.as_deref().map(referenced_tables) {
             return tables.into_iter().any(is_table);
         }
+        // Without a logged changeset, or with a changed schema, only the snapshots can tell.
         if entry.derived || !entry.schema.is_empty() {
             return true;
         }
@@ -75,6 +83,7 @@ impl RowProbe {
                         return true;
                     }
                 }
+                // A malformed changeset rules nothing out.
                 Err(_) => return true,
             }
         }
@@ -146,8 +155,10 @@ impl RowStep {
             self.tables.old.as_deref()?
         };
         let name = |column: usize| table.columns[column].name.as_str();
+        // A row without a declared key, or with NULL in it, is identified by its rowid.
         let rowid = (table.key.is_empty() || self.key.null_key)
             .then(|| (ROWID_COLUMN, self.key.values[0].clone()));
+        // This writes the wanted columns of a row as JSON, after the rowid if one is given.
         let object = |row: &Values, rowid: Option<_>, is_wanted: &dyn Fn(usize) -> bool| {
             let wanted = (0..row.len()).filter(|column| is_wanted(*column));
             json_object(
@@ -237,6 +248,7 @@ pub(crate) fn read_row(
             [Value::Integer(rowid)] if by_rowid && !table.without_rowid => {
                 db.seek(table.root, rowid)?
             }
+            // The key is no integer, or the table has no rowids.
             _ if by_rowid => None,
             // We cannot seek by a key with an application's own collation, so scan the table.
             _ if has_unknown_order => {
@@ -262,6 +274,7 @@ pub(crate) fn read_row(
             .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
         let layout = RowLayout::new(table, db.header().encoding, Selection::Changeset);
         let values = by_column(layout.row(cell.rowid, &payload, &fields));
+        // The seek compares by the key's collation, so check that the values are exactly equal.
         Ok(has_key(&values).then_some(values))
     };
     read().map_err(schema_failed(snapshot.version()))

@@ -1,4 +1,7 @@
 //! Writes the row changes of one table as INSERT, UPDATE, REPLACE and DELETE statements.
+//!
+//! They are part of the script of `maniac_diff_sql`. The changeset is keyed by rowid: each record
+//! starts with it, unless the table is WITHOUT ROWID.
 
 use maniac_base::Value;
 use maniac_changeset::{Change, TableHeader};
@@ -53,6 +56,7 @@ impl<'a> RowStatements<'a> {
         })
     }
 
+    /// Returns the statement that makes one change.
     pub(crate) fn statement(
         &self,
         header: &TableHeader<'_>,
@@ -62,6 +66,7 @@ impl<'a> RowStatements<'a> {
         let mut key: Vec<_> = defined(change.keyed().values())
             .filter(|(field, _)| header.is_key(*field))
             .collect();
+        // The header has each column's position in the primary key.
         key.sort_by_key(|(field, _)| header.key[*field]);
         let Some(new) = change.new else {
             return Ok(format!(
@@ -93,6 +98,8 @@ impl<'a> RowStatements<'a> {
             .into_iter()
             .map(|(_, value)| value.into_owned())
             .collect();
+        // The changeset has only the changed columns, so read the whole new row. `null_key` makes
+        // the lookup go by rowid.
         let key = RowKey {
             values,
             null_key: !self.table.without_rowid,
@@ -113,6 +120,7 @@ impl<'a> RowStatements<'a> {
         ))
     }
 
+    /// Returns `name = value` for each field, joined by `separator`.
     fn equations(&self, values: &[(usize, Value<'_>)], separator: &str) -> String {
         let equations = values.iter().map(|(field, value)| {
             format!(
@@ -162,6 +170,7 @@ fn rowid_name(table: &Table) -> Result<String, HistoryError> {
     })
 }
 
+/// Returns the fields that have a value, with their indexes. An update leaves the others undefined.
 fn defined<'v>(
     values: impl Iterator<Item = Option<Value<'v>>>,
 ) -> impl Iterator<Item = (usize, Value<'v>)> {
@@ -171,6 +180,7 @@ fn defined<'v>(
 }
 
 /// Returns every word of a table's unique constraints, unique indexes and generated columns.
+/// That includes every column on which uniqueness can depend, and possibly more.
 fn names_in_unique_constraints(schema: &Schema, table: &Table) -> Vec<String> {
     let mut parts = match TableText::read(&table.sql) {
         Some(text) => {
@@ -182,6 +192,7 @@ fn names_in_unique_constraints(schema: &Schema, table: &Table) -> Vec<String> {
                 .chain(text.constraints.into_iter().map(str::to_owned))
                 .collect()
         }
+        // The statement cannot be split, so take all of it.
         None => vec![table.sql.clone()],
     };
     let indexes = schema
@@ -189,6 +200,7 @@ fn names_in_unique_constraints(schema: &Schema, table: &Table) -> Vec<String> {
         .iter()
         .filter(|row| row.kind == "index" && row.table_name.eq_ignore_ascii_case(&table.name));
     parts.extend(indexes.filter_map(|row| row.sql.clone()));
+    // AS marks a generated column, through which a unique constraint can depend on other columns.
     parts.retain(|part| {
         ["UNIQUE", "PRIMARY", "AS"]
             .iter()

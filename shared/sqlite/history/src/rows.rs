@@ -74,6 +74,7 @@ impl TableRows {
     }
 
     fn read(&mut self) -> Result<Option<TableRow>, ChangesetError> {
+        // The reader borrows the changeset, so it is recreated from its offsets for each row.
         let header = self.table.as_ref().map(|table| table.header);
         let mut reader = Reader::resume(&self.changeset, header, self.at)?;
         loop {
@@ -135,6 +136,7 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
             .into()
     } else {
         let table = schema.table(target.table);
+        // Rows without a declared key, or with NULL in it, have the rowid as an extra first column.
         let by_rowid = target.null_key
             || table.is_some_and(|table| matches!(table.key_form(), KeyForm::Rowid));
         let rowid = by_rowid.then(|| ROWID_COLUMN.to_owned());
@@ -150,6 +152,7 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
     names
 }
 
+/// Returns the virtual table whose content `table` stores, if any.
 pub(crate) fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
     match &schema.table(table)?.kind {
         TableKind::Shadow { of } => Some(of.clone()),
@@ -172,6 +175,7 @@ pub fn row(
         let values = record.values().enumerate().filter(|(n, _)| wanted(*n));
         json_object(values.filter_map(|(n, value)| Some((columns[n].as_str(), value?))))
     };
+    // The key of an update is reported only in `key`.
     let has_whole_rows = change.op != Op::Update;
     let side = |record: Option<Record<'_>>| {
         record.map(|record| object(record, &|n| has_whole_rows || !header.is_key(n)))

@@ -18,8 +18,10 @@ pub(crate) fn schema_rows(
 ) -> Result<Vec<Arc<SchemaRow>>, HistoryError> {
     let unreadable = schema_failed(snapshot.version());
     let Some(db) = Database::open(snapshot).map_err(&unreadable)? else {
+        // The database is empty.
         return Ok(Vec::new());
     };
+    // The part also has related rows, such as the indexes of a table, which are filtered out below.
     let part = Schema::read_part(&db, rowids, []).map_err(&unreadable)?;
     let rowids: HashSet<_> = rowids.iter().collect();
     Ok(part
@@ -30,6 +32,7 @@ pub(crate) fn schema_rows(
 }
 
 /// Returns a changeset of the objects that differ in more than their rowid and root page.
+/// `header` is the table header of `sqlite_schema`.
 pub(crate) fn schema_diff(
     header: &TableHeader<'_>,
     before: &[Arc<SchemaRow>],
@@ -61,6 +64,7 @@ pub(crate) fn schema_diff(
     for (rowid, row) in dropped {
         changes.push((rowid, Some(row), None));
     }
+    // If a rowid was reused, its delete comes before its insert.
     changes.sort_by_key(|(rowid, _, new)| (*rowid, new.is_some()));
 
     let mut writer = Writer::new();
@@ -79,6 +83,7 @@ pub(crate) fn schema_diff(
     writer.take()
 }
 
+/// Encodes a row of `sqlite_schema` as a changeset record, with the rowid first.
 fn record(rowid: i64, row: &SchemaRow) -> Vec<u8> {
     let sql = row.sql.as_deref().map_or(Value::Null, Value::text);
     let mut record = Vec::new();

@@ -91,6 +91,8 @@ fn objects(
         return Ok(objects);
     };
     for &rowid in rowids {
+        // The root of `sqlite_schema` is page 1. A row is missing if only the other snapshot has
+        // it.
         let Some((page, index)) = db.seek(PageNo(1), rowid)? else {
             continue;
         };
@@ -100,6 +102,7 @@ fn objects(
             .parse(&payload)
             .map_err(|what| FormatError::malformed(cell.page, cell.offset, what))?;
         let text_of = |field| {
+            // `false` means that the column has no REAL affinity.
             let value = fields
                 .get(field, &payload)
                 .map(|(serial, bytes)| serial.value(bytes, db.header().encoding, false));

@@ -15,6 +15,7 @@ pub(crate) fn part_of<'n>(
     names: impl IntoIterator<Item = &'n str>,
 ) -> Result<Schema, HistoryError> {
     let read = Database::open(snapshot).and_then(|database| match database {
+        // `&[]` asks for no further tables by their rowids in `sqlite_schema`.
         Some(database) => Schema::read_part(&database, &[], names),
         None => Ok(Schema::default()),
     });
@@ -38,12 +39,14 @@ pub fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
 pub fn sound_schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
     let unreadable = schema_failed(snapshot.version());
     let schema = match Database::open(snapshot).map_err(&unreadable)? {
+        // The second result, the invalid rows, is not needed.
         Some(db) => Schema::read_valid(&db).map_err(&unreadable)?.0,
         None => Schema::default(),
     };
     Ok(Arc::new(schema))
 }
 
+/// Returns a function that converts an error in reading the pages of `version`.
 pub(crate) fn schema_failed(version: Version) -> impl Fn(FormatError) -> HistoryError {
     move |source| HistoryError::Schema { version, source }
 }

@@ -34,6 +34,7 @@ impl Settings {
     /// # Errors
     /// `Schema`, `Diff` or `Changeset` if the header or `sqlite_sequence` is unreadable.
     pub fn read(snapshot: &Snapshot) -> Result<Settings, HistoryError> {
+        // Even a part of the schema without any named table includes SQLite's own tables.
         Settings::of(snapshot, part_of(snapshot, [])?.table(SEQUENCE_TABLE))
     }
 
@@ -68,6 +69,8 @@ impl Settings {
             // ignored.
             let values: Vec<Value<'_>> = change.keyed().values().flatten().skip(1).collect();
             if let [Value::Text(name), Value::Integer(counter)] = &values[..] {
+                // A name can occur twice if the table was edited by hand. The highest counter is
+                // kept.
                 let highest = settings
                     .sequences
                     .entry(String::from_utf8_lossy(name).into_owned())
@@ -106,6 +109,7 @@ impl Settings {
             };
             let side = |counter: Option<&i64>| {
                 counter.map(|counter| {
+                    // An update has only its changed column, as in a changeset.
                     let named = (op != Op::Update).then_some(("name", Value::text(name)));
                     object(named.into_iter().chain([("seq", Value::Integer(*counter))]))
                 })

@@ -35,6 +35,7 @@ impl Span {
     /// would cost more than comparing all tables.
     pub(crate) fn between(from: &Snapshot, to: &Snapshot) -> Option<Span> {
         if from.is_draft() || to.is_draft() {
+            // A draft has uncommitted changes, which the log does not have.
             return None;
         }
         let fork_point = from.fork_point(to);
@@ -50,6 +51,7 @@ impl Span {
     }
 
     /// Adds the changes between `since` and the snapshot, and deducts their cost from `budget`.
+    /// Returns `None` if the log does not show them, or the budget runs out.
     fn add(&mut self, snapshot: &Snapshot, since: Version, budget: &mut u64) -> Option<()> {
         let mut at = since;
         if snapshot.version() <= since {
@@ -63,6 +65,8 @@ impl Span {
         for entry in entries.transactions() {
             let entry = entry.ok()?;
             *budget = budget.checked_sub(ENTRY_COST + entry.bytes)?;
+            // A transaction is missing before this one, or the entry has neither a changeset nor
+            // "references", the positions of its changed rows.
             if entry.base > at || (entry.derived && entry.references.is_none()) {
                 return None;
             }

@@ -146,6 +146,8 @@ impl Stream {
         if entry.schema.is_empty() {
             return Ok(None);
         }
+        // `since` is the entry's base, or an earlier version if the database was unreadable in
+        // between.
         let before = self.schema(entry.since)?;
         let after = self.changed(&before, entry)?;
         Ok(Some(SchemaChange { before, after }))
@@ -180,6 +182,7 @@ impl Stream {
                 Err(_) => {
                     let (mut schema, _) =
                         Schema::read_valid(&database).map_err(schema_failed(at))?;
+                    // Reuse the unchanged objects, since the two schemas are compared by pointer.
                     schema.share(before);
                     schema
                 }
@@ -193,6 +196,8 @@ impl Stream {
 
     /// Extends the cached schema to the entry's version, if the entry left the schema unchanged.
     pub(crate) fn extend_cached_schema(&self, entry: &Entry) {
+        // An unreadable item without a table means that the whole database, with its schema, is
+        // unknown.
         if entry.schema.is_empty()
             && entry
                 .unreadable

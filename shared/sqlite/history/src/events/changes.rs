@@ -1,4 +1,9 @@
 //! Lists the changes of one step, in the order in which a consumer applies them.
+//!
+//! A "step" is the run of change events that takes a consumer to one version: a snapshot or a
+//! transaction. The `Publication` says which tables the consumer receives. The letters are
+//! Debezium's operations: `r` reads a row for a snapshot, `c` creates one, `d` deletes one, and `t`
+//! truncates a table.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,6 +27,7 @@ enum ChangeSource {
     Changeset(ChangesetRows),
 }
 
+/// Returns the change of a table's definition. `members` is its part of the event's JSON.
 fn schema_change(table: &Arc<EventTable>, members: String) -> ChangeSource {
     ChangeSource::One(Change {
         table: table.clone(),
@@ -32,7 +38,9 @@ fn schema_change(table: &Arc<EventTable>, members: String) -> ChangeSource {
 /// The remaining changes of a step. Rows are read on demand.
 #[derive(Default)]
 pub(crate) struct Changes {
+    /// The changes that have been read, but not returned yet.
     ready: VecDeque<Change>,
+    /// The sources that have further changes, in order.
     parts: VecDeque<ChangeSource>,
 }
 
@@ -49,6 +57,7 @@ impl Changes {
             .iter()
             .filter_map(|table| publication.table(table))
             .collect();
+        // `defined(None)` describes a CREATE, because there is no earlier table to alter.
         let mut parts: VecDeque<_> = tables
             .iter()
             .map(|table| schema_change(table, table.defined(None)))
@@ -60,6 +69,7 @@ impl Changes {
             &tables[..]
         };
         for table in tables_with_rows {
+            // The consumer still has outdated rows, so truncate the table first.
             if *origin == Origin::Replacement {
                 let kind = ChangeKind::Data {
                     op: "t",
@@ -81,6 +91,7 @@ impl Changes {
     }
 
     /// Drops the tables that only the `previous` selection has, and creates those that it lacks.
+    /// With `has_rows`, their rows are deleted or sent too.
     pub(crate) fn of_selection(
         publication: &Publication,
         state: &DatabaseVersion,
@@ -135,12 +146,15 @@ impl Changes {
                 };
                 let old = published(&pair.old);
                 let new = published(&pair.new);
+                // The table keeps its topic and its keys, so its messages can be updated.
                 if let (Some(old), Some(new)) = (&old, &new)
                     && new.continues(old, &pair)
                 {
                     if old.definition.sql != new.definition.sql {
                         definitions.push(schema_change(new, new.defined(Some(&pair))));
                     }
+                    // Its columns have changed, so send every row again. The first scan deletes the
+                    // rows that are gone, and the second updates or creates the others.
                     if new.reshapes(old) {
                         parts.push_back(ChangeSource::Scan(
                             TableScan::new(before, old, "d").except(&after, new),
@@ -190,6 +204,7 @@ impl Changes {
         while self.ready.is_empty() {
             let has_more = match self.parts.front_mut() {
                 None => return Ok(false),
+                // A single change needs no reading, and is queued below.
                 Some(ChangeSource::One(_)) => false,
                 Some(ChangeSource::Scan(scan)) => scan.read(&mut self.ready)?,
                 Some(ChangeSource::Changeset(rows)) => rows.read(publication, &mut self.ready)?,

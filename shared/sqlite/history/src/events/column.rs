@@ -1,4 +1,7 @@
 //! Writes a column's values in its declared type, which is the one that a mirror gives it.
+//!
+//! The values go into the JSON of change events. A value "fits" if the declared type can hold it. A
+//! `Form` says how a column is written: as SQLite stores it, or converted to that type.
 
 use maniac_base::Value;
 use maniac_sqlite_format::{Affinity, Column};
@@ -45,6 +48,7 @@ impl Form {
                 is_blob: declared.to_ascii_uppercase().contains("BLOB"),
             };
         }
+        // `physical` merges the types that differ only in how their values are converted.
         let kind = match ColumnType::of_declared(declared).physical() {
             ColumnType::Vector(_) => ColumnType::Blob,
             kind => kind,
@@ -83,6 +87,7 @@ impl Form {
     }
 
     /// Returns true for at most one of the values that fit and are written alike.
+    /// Only a key of such values is certain to differ in JSON from every other key.
     pub(crate) fn is_canonical(self, value: &Value<'_>) -> bool {
         let Form::Declared {
             kind,
@@ -95,7 +100,9 @@ impl Form {
         match (kind, value) {
             (ColumnType::Double, _)
             | (ColumnType::Varchar | ColumnType::Decimal { .. }, Value::Integer(_)) => true,
+            // Such a number is exactly what its 15 significant digits say.
             (ColumnType::Decimal { .. }, Value::Real(number)) => has_short_text(*number),
+            // The text of an integer is written like that integer, which the column could hold too.
             (ColumnType::Varchar, Value::Text(text)) if holds_numbers => {
                 str::from_utf8(text).is_ok_and(|text| text.parse::<i64>().is_err())
             }
@@ -114,6 +121,8 @@ impl EventColumn {
 }
 
 /// Appends a converted value. Returns false, and appends nothing, if JSON has no form for it.
+/// `Cell::Wide` is a 128-bit integer. A decimal arrives unscaled, as its digits without the point.
+/// The last argument of `push_value` is true for a column of blobs.
 fn push_cell(out: &mut String, cell: Cell<'_>, kind: ColumnType) -> bool {
     match (cell, kind) {
         (Cell::Null, _) => out.push_str("null"),

@@ -27,6 +27,7 @@ pub(crate) fn field(name: &str, kind: &str, is_optional: bool) -> String {
     format!(r#"{{{kind},"optional":{is_optional},"field":{name}}}"#)
 }
 
+/// Returns the type of a named structure, given the schemas of its fields.
 pub(crate) fn structure(name: &str, fields: &[String]) -> String {
     format!(
         r#""type":"struct","fields":[{}],"name":"{name}""#,
@@ -50,7 +51,9 @@ fn array(item: &str) -> String {
     format!(r#""type":"array","items":{{{item},"optional":false}}"#)
 }
 
+/// Returns the type of a column's values.
 pub(crate) fn column(kind: ColumnType) -> String {
+    // A logical type is a primitive one with a name that tells consumers how to read it.
     let logical =
         |base: &str, name: &str| format!(r#""type":"{base}","name":"{name}","version":1"#);
     match kind {
@@ -73,6 +76,7 @@ pub(crate) fn column(kind: ColumnType) -> String {
     }
 }
 
+/// The type of an event's `source`, which says where the change was made.
 static SOURCE: ProcessLocal<String> = ProcessLocal::new(|| {
     let fields = [
         ("version", STRING),
@@ -99,6 +103,7 @@ static METADATA: ProcessLocal<String> = ProcessLocal::new(|| {
             ("data_collection_order", INT64),
         ],
     );
+    // The last argument is true for an optional field.
     let fields = [
         field(r#""source""#, &SOURCE, false),
         field(r#""op""#, STRING, false),

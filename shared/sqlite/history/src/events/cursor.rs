@@ -1,4 +1,7 @@
 //! Looks up rows of one table by key.
+//!
+//! Change events carry whole rows, but an update in a changeset has only the changed columns, so
+//! the others are read here. A row is a slice with a value for each column that is not generated.
 
 use std::sync::Arc;
 
@@ -57,6 +60,7 @@ impl<'s> RowCursor<'s> {
             definition, key, ..
         } = &*self.table;
         let rowid = match rowid {
+            // The key is an INTEGER PRIMARY KEY, which is the rowid.
             None if definition.rowid_alias.is_some() => keyed[key[0]].as_integer(),
             rowid => rowid,
         };
@@ -92,6 +96,7 @@ impl<'s> RowCursor<'s> {
             .row(cell.rowid, &self.payload, &self.fields)
             .values()
             .collect();
+        // The seek compares by the key's collation, so check that the values are exactly equal.
         let is_match = rowid.is_some() || key.iter().all(|index| row[*index] == keyed[*index]);
         Ok(is_match.then_some(row))
     }

@@ -1,5 +1,9 @@
 //! Turns the changes of a step into messages. Their members are those that Debezium's manual lists
 //! under "Data change events", "Schema change topic" and "Transaction metadata".
+//!
+//! A "step" is the run of events that takes a consumer to one version: a snapshot or a transaction.
+//! Each event has a "position", a text from which a consumer can resume after it. A "tombstone" is
+//! a message without a value, which lets a compacted topic forget a deleted key.
 
 use std::collections::HashMap;
 
@@ -47,11 +51,14 @@ pub(crate) struct EventStep {
     time_ms: i64,
     /// The position after the last event.
     position: String,
+    /// The state from which the step starts.
     origin: Origin,
+    /// True if each message is wrapped with its Kafka Connect schema.
     has_schemas: bool,
     changes: Changes,
     phase: Phase,
     events: u64,
+    /// The checksum of the changes so far, by which a resumed step is verified.
     checksum: Checksum,
     /// The members of `source` that are the same for all events.
     source: String,
@@ -107,14 +114,17 @@ impl EventStep {
         StepProgress {
             origin: self.origin.clone(),
             events: self.events,
+            // A position has only the low 32 bits.
             checksum: self.checksum.value() & u64::from(u32::MAX),
         }
     }
 
     fn is_snapshot(&self) -> bool {
+        // A change of the selected tables is sent like a transaction.
         !matches!(self.origin, Origin::Version(_) | Origin::Selection { .. })
     }
 
+    /// Returns the next event, or `None` after the step's last one.
     pub(crate) fn next(
         &mut self,
         publication: &mut Publication,
@@ -154,6 +164,7 @@ impl EventStep {
         Ok(Some(event))
     }
 
+    /// Counts an event, and gives it its position.
     fn event(
         &mut self,
         op: &'static str,
@@ -163,6 +174,7 @@ impl EventStep {
     ) -> Event {
         self.events += 1;
         let position = match self.phase {
+            // After the last event, the position names only the step, without any progress in it.
             Phase::Done => std::mem::take(&mut self.position),
             _ => self.progress().text(&self.position),
         };
@@ -216,8 +228,10 @@ impl EventStep {
         )
     }
 
+    /// Returns the last event, which has the number of data events for each table.
     fn end(&mut self, publication: &Publication) -> Event {
         self.phase = Phase::Done;
+        // The name is a JSON string. `main.` goes after its opening quote.
         let collection = |(name, count): &(String, u64)| {
             format!(
                 r#"{{"data_collection":"main.{},"event_count":{count}}}"#,
@@ -243,6 +257,8 @@ impl EventStep {
         publication: &mut Publication,
         Change { table, kind }: Change,
     ) -> Result<Event, HistoryError> {
+        // These are Debezium's values for `source.snapshot`. A row that is read outside a snapshot
+        // belongs to a newly selected table.
         let snapshot = if self.is_snapshot() {
             if self.changes.has_next(publication)? {
                 "true"
@@ -307,6 +323,7 @@ impl EventStep {
         value.push_str(r#","data_collection_order":"#);
         push_integer(&mut value, order);
         value.push_str("}}");
+        // The kinds are the rows' types in Kafka Connect, which only that format has.
         if let Some(before_kind) = before_kind
             && let Some(after_kind) = after_kind
         {

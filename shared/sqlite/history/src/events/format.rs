@@ -1,4 +1,7 @@
 //! The options that decide how rows are written.
+//!
+//! They apply to change events. An event's "position", the text from which a consumer resumes,
+//! records them as letters. A value "fits" if its column's declared type can hold it.
 
 use crate::HistoryError;
 
@@ -53,6 +56,7 @@ const POLICIES: [(&str, OnMismatch); 3] = [
     ("null", OnMismatch::Null),
 ];
 
+/// The options with which a consumer's events are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Encoding {
     pub format: Format,
@@ -97,6 +101,7 @@ impl Encoding {
         Ok(self)
     }
 
+    /// Returns true if values are converted to the declared types of their columns.
     pub(crate) fn is_typed(self) -> bool {
         self.format != Format::Stored
     }
@@ -132,6 +137,8 @@ impl Encoding {
         let (_, on_mismatch) = POLICIES
             .into_iter()
             .find(|(_, policy)| *policy as u8 == letters.as_bytes()[1])?;
+        // `Auto` has no letter. The selected tables follow in hexadecimal, so they cannot start
+        // with one of these.
         let (time_unit, rest) = match rest.split_at_checked(1) {
             Some(("s", rest)) => (TimeUnit::Seconds, rest),
             Some(("m", rest)) => (TimeUnit::Milliseconds, rest),

@@ -24,6 +24,7 @@ pub(crate) fn push_value(out: &mut String, value: &Value<'_>, is_blob_column: bo
         }
         Value::Real(number) if *number > 0.0 => out.push_str(r#"{"real":"Infinity"}"#),
         Value::Real(_) => out.push_str(r#"{"real":"-Infinity"}"#),
+        // SQLite's text need not be valid UTF-8.
         Value::Text(bytes) => match str::from_utf8(bytes) {
             Ok(text) if is_blob_column => out.extend([r#"{"text":"#, &quoted(text), "}"]),
             Ok(text) if needs_escapes(text) => out.push_str(&quoted(text)),

@@ -1,4 +1,8 @@
 //! The position of an event, from which a consumer resumes. `docs/format.md` specifies its text.
+//!
+//! A position has the form `e2:source-options:version:time`, which names a step: the change events
+//! of one snapshot or transaction. Within a step, `:origin:events:checksum` follows. The options
+//! are the encoding's letters and the hashes of the selected tables.
 
 use std::str::FromStr;
 
@@ -66,6 +70,7 @@ impl Position {
         text.starts_with(PREFIX)
     }
 
+    /// Returns `None` if the text is malformed.
     fn parse(text: &str) -> Option<Position> {
         let fields: Vec<&str> = text.strip_prefix(PREFIX)?.split(':').collect();
         let ([publication, version, time_ms], rest) = fields.split_first_chunk()?;
@@ -76,6 +81,8 @@ impl Position {
                     "s" => Origin::Snapshot,
                     "r" => Origin::Replacement,
                     "n" => Origin::Schema,
+                    // The selection has changed, with the tables' rows (`t`) or with only their
+                    // definitions (`d`). The previous selection follows the letter.
                     _ if origin.starts_with(['t', 'd']) => Origin::Selection {
                         previous: TableSelection::parse(&origin[1..])?,
                         has_rows: origin.starts_with('t'),

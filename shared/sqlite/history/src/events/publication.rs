@@ -1,4 +1,7 @@
 //! The choice of tables and topics that a consumer receives.
+//!
+//! The consumer reads change events in "steps", each of which is a snapshot or a transaction. Its
+//! "position" names the last event that it has, and records the tables that were selected then.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -58,6 +61,7 @@ fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError>
     Ok(name.replace(|character| !is_allowed(character), "_"))
 }
 
+/// Parses a JSON array of table names, and returns them sorted and in lower case.
 fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
     let mut names = match serde_json::from_str::<Vec<String>>(json) {
         Ok(names) if !names.is_empty() => names,
@@ -101,6 +105,7 @@ impl Publication {
             None => Vec::new(),
         };
 
+        // Positions carry this checksum, so that one of another store or branch is refused.
         let [first, second] = store.id().halves();
         let identity: Vec<u8> = [first, second, branch.0.into()]
             .into_iter()
@@ -119,6 +124,7 @@ impl Publication {
         })
     }
 
+    /// Returns the id of the step that leads to a version with this commit time.
     pub(crate) fn step_id(&self, version: Version, time_ms: i64) -> StepId {
         StepId {
             source: self.source,
@@ -188,6 +194,7 @@ impl Publication {
 
     /// Returns the form of a table's events, or `None` if the table is not published.
     pub(crate) fn table(&mut self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
+        // The cached form is valid only for the same definition of the table.
         if let Some(cached) = self.tables.get(&table.name)
             && Arc::ptr_eq(&cached.definition, table)
         {

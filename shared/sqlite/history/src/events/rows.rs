@@ -1,4 +1,8 @@
 //! Reads the whole rows that a changeset names.
+//!
+//! They become change events. `op` is Debezium's letter for a change: `c` creates a row, `u`
+//! updates it, and `d` deletes it. A large changeset arrives in "pieces", each of which is a
+//! changeset itself. An `Image` is a row's JSON.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -39,6 +43,7 @@ pub(crate) enum ChangeKind {
 }
 
 /// Appends a data change, and returns the size of its rows in bytes.
+/// Each side is a row with its table. `rowid` is given if it identifies the row.
 pub(crate) fn push(
     out: &mut VecDeque<Change>,
     op: &'static str,
@@ -98,6 +103,7 @@ struct Section {
     table: Arc<EventTable>,
     /// True if each record starts with the rowid.
     has_rowid: bool,
+    /// Checks that the numbers in a column of times all seem to have one unit.
     units: UnitCheck,
     /// The updated rows by their key's JSON, once a seek has failed. That happens if the key has a
     /// collation of the application's own.
@@ -129,6 +135,7 @@ impl ChangesetRows {
         publication: &mut Publication,
         out: &mut VecDeque<Change>,
     ) -> Result<bool, HistoryError> {
+        // The current piece is exhausted.
         if self.at == self.changeset.len() {
             let Some(piece) = self.pieces.next() else {
                 return Ok(false);
@@ -161,6 +168,8 @@ impl ChangesetRows {
                         .ok_or_else(|| mismatch("the schema lacks the table"))?;
                     let section = match publication.table(table) {
                         Some(published) if !self.skipped.contains(&table.name) => {
+                            // Rows without a declared key, or with NULL in it, are identified by
+                            // their rowid.
                             let has_rowid = null_key || published.key.is_empty();
                             if published.width() + usize::from(has_rowid) != header.columns() {
                                 return Err(mismatch("the table has other columns in the schema"));
@@ -181,6 +190,7 @@ impl ChangesetRows {
                 }
             };
             let Some(section) = &mut self.section else {
+                // The table is not published, or its rows come from a scan.
                 continue;
             };
 
@@ -195,6 +205,7 @@ impl ChangesetRows {
                     let cursor = cursor
                         .as_mut()
                         .ok_or_else(|| mismatch("the database is empty"))?;
+                    // If the seek fails, one scan finds the rows of all remaining updates.
                     let rest = || {
                         Reader::resume(&self.changeset, self.header, offset)
                             .into_iter()
@@ -274,6 +285,7 @@ impl Section {
         database: &Database<'_>,
         rest: impl Iterator<Item = Result<Item<'c>, ChangesetError>>,
     ) -> Result<HashMap<String, Vec<Value<'static>>>, FormatError> {
+        // Stop at the next table's header.
         let changes = rest.map_while(|item| match item {
             Ok(Item::Change(change)) => Some(change),
             _ => None,

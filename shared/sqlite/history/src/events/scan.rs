@@ -1,4 +1,7 @@
 //! Reports all rows of a table.
+//!
+//! The rows become change events, for a snapshot or for a table that was created, dropped or
+//! altered. They are read in chunks, so that memory stays bounded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,11 +31,14 @@ pub(crate) struct DatabaseVersion {
 pub(crate) struct TableScan {
     state: DatabaseVersion,
     table: Arc<EventTable>,
+    /// Debezium's letter for each row: `r` (read), `c` (created) or `d` (deleted).
     op: &'static str,
     /// The table on the other side of a change of its columns.
     counterpart: Option<(DatabaseVersion, Arc<EventTable>)>,
+    /// Where the next chunk starts, or `None` before the first.
     position: Option<WalkPosition>,
     chunks: usize,
+    /// Checks that the numbers in a column of times all seem to have one unit.
     units: UnitCheck,
 }
 
@@ -76,6 +82,7 @@ impl TableScan {
 
         // Continue where the previous chunk has ended.
         let unreadable = |error| schema_failed(snapshot.version())(error);
+        // An empty database has no rows.
         let Some(database) = Database::open(snapshot).map_err(unreadable)? else {
             return Ok(false);
         };
@@ -110,6 +117,7 @@ impl TableScan {
                 // The other table's scan reports this row. It still counts towards the chunk.
                 ("d", Some(_)) => size_of_val(&values[..]),
                 ("d", None) => push(out, "d", rowid, [scanned, None])?,
+                // The old table has this row too, so it is updated instead of created.
                 (_, Some((before, (_, old)))) => {
                     push(out, "u", rowid, [Some((old, &before)), scanned])?
                 }
@@ -134,11 +142,13 @@ impl TableScan {
         let Some((state, other)) = &self.counterpart else {
             return Ok(None);
         };
+        // The key's columns may have other positions in the counterpart.
         let mut keyed = vec![Value::Null; other.width()];
         for (to, from) in other.key.iter().zip(&self.table.key) {
             keyed[*to] = row[*from].clone();
         }
         let other_row = counterpart.seek(&state.schema, rowid, &keyed)?;
+        // The two are the same row only if both are identified by rowid, or both by key.
         Ok(other_row.filter(|other_row| other.needs_rowid(other_row) == rowid.is_some()))
     }
 }

@@ -1,4 +1,7 @@
 //! The set of published tables, in the form that a position holds.
+//!
+//! A position is the text from which a consumer of change events resumes. It has only a short hash
+//! of each name, so that its length does not depend on the names.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +25,7 @@ impl TableSelection {
 
     /// Selects no table. A consumer has this selection just before a new snapshot.
     pub(crate) fn none() -> TableSelection {
+        // The empty set would select all tables, so use a hash that stands for no name.
         TableSelection([0].into())
     }
 
@@ -41,6 +45,7 @@ impl TableSelection {
             .collect()
     }
 
+    /// Parses the concatenated hashes. Returns `None` if the text is malformed.
     pub(crate) fn parse(text: &str) -> Option<TableSelection> {
         let hash = |start| u64::from_str_radix(text.get(start..start + DIGITS)?, 16).ok();
         (0..text.len())

@@ -1,4 +1,9 @@
 //! Chooses the steps that take a consumer from its position to a newer version.
+//!
+//! A "step" is a run of change events: a snapshot, a transaction, or a change of the selected
+//! tables. A "position" names the last event that the consumer has, with the tables and the
+//! encoding that it was sent in. The position is "lost" if the history cannot continue from it. To
+//! "replace" is to remove all of the consumer's rows, and to send a new snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -89,6 +94,7 @@ impl ReplaceBy {
 /// A step that precedes the next transaction.
 #[derive(PartialEq)]
 enum PlannedStep {
+    /// Changes the selected tables to these.
     Selection(TableSelection),
     Snapshot,
 }
@@ -118,6 +124,7 @@ pub(crate) struct Events {
     step: Option<EventStep>,
     /// If present, it yields the transactions after `version`.
     reader: Option<StreamReader>,
+    /// The steps that must be sent before the next transaction.
     planned: VecDeque<PlannedStep>,
     has_failed: bool,
 }
@@ -177,6 +184,7 @@ impl Events {
 
         // Prepare the first step.
         match (start, mode) {
+            // A truncation needs no knowledge of what the consumer has, so its position is ignored.
             (_, SnapshotMode::Always) if replace_by == ReplaceBy::Truncate => {
                 events.restart(Origin::Replacement)?
             }
@@ -191,6 +199,7 @@ impl Events {
                     events.plan_replacement();
                 }
             }
+            // Without an explicit end, such a position is lost instead, which `resume` reports.
             (Start::Position(Position { step, .. }), _) if end.is_some() && step.version > last => {
                 return Err(HistoryError::Backwards {
                     from: step.version,
@@ -207,6 +216,7 @@ impl Events {
         Ok(events)
     }
 
+    /// Returns the error for a lost position, with the remedy that applies to `replace_by`.
     fn position_lost(&self, reason: &'static str) -> HistoryError {
         let remedy = if self.replace_by == ReplaceBy::Truncate {
             REPLACE
@@ -222,6 +232,7 @@ impl Events {
 
     /// Plans to delete all of the consumer's rows, and then to send a new snapshot.
     fn plan_replacement(&mut self) {
+        // Deselecting a table deletes its rows. If none is selected, that has already happened.
         if *self.publication.selection() != TableSelection::none() {
             self.planned
                 .push_back(PlannedStep::Selection(TableSelection::none()));
@@ -257,6 +268,8 @@ impl Events {
                 );
                 self.restart(Origin::Replacement)
             }
+            // The rows that precede a new snapshot cannot be written, so they cannot be deleted
+            // either.
             HistoryError::EventMismatch { .. } | HistoryError::EventTimeUnit { .. }
                 if self.planned.contains(&PlannedStep::Snapshot) =>
             {
@@ -275,6 +288,7 @@ impl Events {
             .ok_or_else(|| self.position_lost(FOREIGN))?;
 
         // Take up the consumer's tables and encoding, and plan the change to the requested ones.
+        // A consumer without any table was interrupted between the deletion and the new snapshot.
         let mut replaces = self.mode == SnapshotMode::Always || selection == TableSelection::none();
         if !self.encoding.continues(id.encoding) {
             replaces |=
@@ -287,6 +301,8 @@ impl Events {
                     remedy: REPLACE,
                 });
             }
+            // The deletions must have the keys that the consumer knows, so keep its encoding for
+            // them.
             self.publication.encoding = id.encoding;
         }
         let requested = self.publication.select(selection);
@@ -300,6 +316,7 @@ impl Events {
             return Err(self.position_lost(DIVERGED));
         }
         let Some(progress) = progress else {
+            // The position is at the end of its step.
             return Ok(());
         };
 
@@ -333,9 +350,12 @@ impl Events {
             store: store.id(),
             branch,
             version: id.version,
+            // A position has the time 0 if the commit's entry had been pruned.
             time_ms: (id.time_ms != 0).then_some(id.time_ms),
         };
         match bookmark.find_in(store)? {
+            // The commit's time cannot be compared, so require only that the branch has that
+            // version.
             Presence::Unknown => Ok(self.snapshot(id.version)?.version() != id.version),
             presence => Ok(presence != Presence::Present),
         }
@@ -354,6 +374,8 @@ impl Events {
         }
     }
 
+    /// Makes the changes the current step. `time_ms` is `None` if the commit's entry has been
+    /// pruned.
     fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
         let id = self.publication.step_id(version, time_ms.unwrap_or(0));
         let time_ms = time_ms.unwrap_or_else(|| self.end.store().now_ms());
@@ -367,6 +389,7 @@ impl Events {
         self.version = version;
     }
 
+    /// Starts a step that reads its rows from one snapshot.
     fn begin_snapshot(
         &mut self,
         snapshot: Arc<Snapshot>,
@@ -403,6 +426,7 @@ impl Events {
     fn begin_transaction(&mut self, limit: Arc<Snapshot>) -> Result<(), HistoryError> {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
+            // The consumer has this version, so its tables need not be checked for readability.
             None => self.stream.follow(self.version)?.assume_readable(),
         };
         let mut deferred = None;
@@ -411,6 +435,7 @@ impl Events {
                 Some(Ok((entry, pieces))) if entry.version <= limit.version() => (entry, pieces),
                 Some(Err(error)) if is_pruned(&error) => return self.begin_difference(limit),
                 Some(Err(error)) => return Err(error),
+                // No usable transaction is left up to the limit.
                 _ => return Err(deferred.unwrap_or_else(|| self.position_lost(DIVERGED))),
             };
             if let Some(unreadable) = entry.unreadable.first() {
@@ -427,6 +452,8 @@ impl Events {
                     reason,
                 });
             } else if deferred.is_some() || entry.base > self.version || entry.reaches != entry.base
+            // The entry does not cover exactly the step from the consumer's version: transactions
+            // were skipped, or it also has the changes of a table that was unreadable earlier.
             {
                 return self.begin_difference(self.snapshot(entry.version)?);
             } else {
@@ -436,7 +463,9 @@ impl Events {
         }
     }
 
+    /// Starts the transaction of one log entry, whose row changes are `pieces`.
     fn begin_entry(&mut self, entry: &Entry, pieces: Pieces) -> Result<(), HistoryError> {
+        // The older version is needed only if the schema has changed.
         let (before, schema) = match self.stream.schema_change(entry)? {
             Some(change) => (
                 Some(DatabaseVersion {
@@ -481,6 +510,7 @@ impl Events {
         Ok(())
     }
 
+    /// Returns the next event, and starts further steps as needed. Returns `None` at the end.
     fn read(&mut self) -> Result<Option<Event>, HistoryError> {
         loop {
             let next = match &mut self.step {

@@ -1,4 +1,8 @@
 //! The topic of a table, and the JSON of its keys, rows and definition.
+//!
+//! These are the parts of change events. A value "fits" if its column's declared type can hold it.
+//! Otherwise the option `on_mismatch` stops the events, or makes it text or NULL. A "kind" is a
+//! type in Kafka Connect's schemas.
 
 use std::sync::Arc;
 
@@ -46,6 +50,7 @@ pub(crate) struct EventTable {
 /// Returns a topic that Kafka and NATS accept. Distinct tables have distinct topics.
 fn topic(prefix: &str, table: &str) -> String {
     let mut topic = format!("{prefix}.main.{}", if table.is_empty() { "-" } else { "" });
+    // Any other byte is escaped as a hyphen and two hexadecimal digits.
     for byte in table.bytes() {
         if byte.is_ascii_alphanumeric() || byte == b'_' {
             topic.push(byte.into())
@@ -96,6 +101,7 @@ impl EventTable {
         };
         if encoding.format == Format::Connect {
             let has_rowid = published.key.is_empty();
+            // `&[]` says that no value is written as text, as in an ordinary row.
             let key_fields = published.fields(has_rowid, published.key.iter().copied(), &[]);
             let row_fields = published.fields(has_rowid, 0..published.width(), &[]);
             published.key_kind = Some(published.kind("Key", &key_fields));
@@ -117,6 +123,7 @@ impl EventTable {
     /// Returns the message key. `rowid` is given if it identifies the row.
     pub(crate) fn key_json(&self, rowid: Option<i64>, row: &[Value<'_>]) -> String {
         let key = if rowid.is_some() { &[][..] } else { &self.key };
+        // 32 is only the initial capacity in bytes.
         let (mut json, texts) = self.object(rowid, key.iter().copied(), row, 32);
 
         // Distinct keys must stay distinct, so a key whose JSON may be shared also gets its stored
@@ -128,12 +135,14 @@ impl EventTable {
         let stored = (!is_canonical).then(|| unused_name(&self.definition, STORED_KEY));
         if let Some(name) = &stored {
             let literals: Vec<_> = key.iter().map(|index| sql_literal(&row[*index])).collect();
+            // Remove the closing brace, in order to add a member.
             json.pop();
             json.extend([",", name, ":", &quoted(&literals.join(",")), "}"]);
         }
 
         match &self.key_kind {
             None => json,
+            // An ordinary key has the precomputed schema.
             Some(kind) if is_canonical && key.len() == self.key.len() => connect::wrap(kind, &json),
             Some(_) => {
                 let mut fields = self.fields(rowid.is_some(), key.iter().copied(), &texts);
@@ -176,6 +185,7 @@ impl EventTable {
             });
         }
         let kind = self.row_kind.as_ref().map(|kind| {
+            // An ordinary row has the precomputed schema.
             if texts.is_empty() && rowid.is_some() == self.key.is_empty() {
                 kind.clone()
             } else {
@@ -193,6 +203,7 @@ impl EventTable {
 
     /// Returns the schemas of the members of an `object`. Kafka compares keys as bytes, so nothing
     /// but a key column's name and form may affect them.
+    /// `texts` has the columns whose values are written as strings, because they do not fit.
     fn fields(
         &self,
         has_rowid: bool,
@@ -256,6 +267,8 @@ impl EventTable {
 
     /// Returns true if this table can update the rows that were written for `old`.
     pub(crate) fn continues(&self, old: &EventTable, pair: &TableMatch) -> bool {
+        // With declared types, `reshapes` sends changed columns again. With stored values nothing
+        // does, so each column must still be written in the same way.
         let same_encoding = self.encoding.is_typed()
             || self.definition.changeset_columns().all(|(index, column)| {
                 let before = pair.columns[index].map(|before| &old.definition.columns[before]);
@@ -287,6 +300,7 @@ impl EventTable {
     pub(crate) fn defined(&self, pair: Option<&TableMatch>) -> String {
         let table = &self.definition;
         let mut columns = Vec::new();
+        // A table without a declared key has its rowid as an extra first column.
         if self.key.is_empty() {
             let previous = if pair.is_some() { &self.rowid } else { "null" };
             let rest = r#""typeName":"INTEGER","position":0,"optional":false,"defaultValue":null"#;

@@ -1,4 +1,7 @@
 //! Reads the numbers in columns of dates and times, whose unit no declaration gives.
+//!
+//! Change events write a date as days since 1970, and a time or a timestamp as microseconds. A
+//! value "fits" if the column's type can hold it, and `fit` returns `None` otherwise.
 
 use maniac_base::Value;
 use maniac_types::ColumnType;
@@ -13,6 +16,7 @@ const MIN_MILLISECONDS: i64 = 86_400_000;
 /// Returns the unit that a number's size suggests. Zero is the same time in both units.
 pub(crate) fn apparent_unit(value: &Value<'_>) -> Option<TimeUnit> {
     let number = value.as_integer()?;
+    // This accepts Julian days, and seconds since 1970 within a plausible range of years.
     if timestamp_of_number(number as f64).is_some() {
         Some(TimeUnit::Seconds)
     } else if (0..MIN_MILLISECONDS).contains(&number) {
@@ -45,6 +49,7 @@ pub(crate) fn fit_in_unit<'a>(
         return None;
     }
     let number = match kind {
+        // A date must be a midnight, and a time must lie within the first day.
         Date if micros % MICROS_PER_DAY != 0 => return None,
         Date => day,
         Time if day != 0 => return None,

@@ -1,4 +1,8 @@
 //! Stops the events where the size of a number would give it the wrong unit.
+//!
+//! SQLite does not declare whether the integers in a column of times are seconds or milliseconds,
+//! so change events guess that from their size. `EventTable::guessed_times` lists those columns. A
+//! "step" is one snapshot or transaction.
 
 use maniac_base::Value;
 use maniac_sqlite_format::{Database, FormatError, Rows, Selection};
@@ -39,6 +43,7 @@ impl UnitCheck {
         table: &EventTable,
         row: &[Value<'_>],
     ) -> Result<(), HistoryError> {
+        // Without an integer in such a column, nothing is guessed.
         if table
             .guessed_times
             .iter()
@@ -77,11 +82,13 @@ impl UnitCheck {
             match apparent_unit(&row[*index]) {
                 Some(TimeUnit::Milliseconds) => seen.milliseconds = true,
                 Some(_) => seen.seconds = true,
+                // The value suggests no unit.
                 None => (),
             }
         }
     }
 
+    /// Starts `seen` with the units of the table's first rows.
     fn sample(&mut self, snapshot: &Snapshot, table: &EventTable) -> Result<(), FormatError> {
         self.seen = vec![SeenUnits::default(); table.guessed_times.len()];
         let Some(database) = Database::open(snapshot)? else {

@@ -1,4 +1,7 @@
 //! `maniac_changes`: a row per changed row.
+//!
+//! The rows come from the transactions of one branch, in commit order. A table that a transaction
+//! has left unreadable gets one row with the operation `UNREADABLE`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -104,6 +107,7 @@ impl Iterator for Changes {
 
             // Move on to the next transaction.
             self.current = None;
+            // The pieces are the transaction's changeset, which is encoded part by part.
             let (entry, pieces) = match self.reader.next_in_pieces()? {
                 Ok(next) => next,
                 Err(error) => return Some(Err(error)),
@@ -132,6 +136,7 @@ impl Iterator for Changes {
     }
 }
 
+/// Converts a changed row to the columns of `maniac_changes`.
 pub(super) fn changed(version: Version, time_ms: i64, row: TableRow) -> Row {
     let TableRow {
         table,
@@ -153,6 +158,8 @@ pub(super) fn changed(version: Version, time_ms: i64, row: TableRow) -> Row {
     ]
 }
 
+/// Returns true if the report concerns the table that was asked for. An unreadable database
+/// concerns all.
 fn is_asked(asked: &Option<String>, unreadable: &Unreadable) -> bool {
     match (asked, &unreadable.table) {
         (Some(asked), Some(table)) => asked.eq_ignore_ascii_case(table),

@@ -92,6 +92,7 @@ impl Point {
 pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows, HistoryError> {
     let version = to.version();
     let mut rows = difference_rows(from, to, only.clone())?.peekable();
+    // An empty result may be due to a misspelled table, so check its name only then.
     if let Some(name) = only
         && rows.peek().is_none()
         && !has_table(to, &name)?
@@ -119,6 +120,7 @@ pub fn row_diff(
     let table = table.ok_or(HistoryError::BadFilter("a key needs a table"))?;
     let mut probe = RowProbe::new(to, table, key)?;
     match probe.compare(from, to)? {
+        // `change` is `None` if the row is the same in both snapshots.
         Some(step) => Ok(Box::new(step.change().map(fields).into_iter().map(Ok))),
         None => Err(HistoryError::NoSuchTable {
             name: probe.table,

@@ -2,6 +2,9 @@
 //!
 //! The rows include the effects of triggers, cascades and virtual tables, so the script runs none
 //! of these. A table whose definition differs is created again, with all its rows.
+//!
+//! A "relation" is a table or a view. The "shadow tables" of a virtual table store its content. The
+//! "settings" are the header fields and the AUTOINCREMENT counters.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
@@ -72,6 +75,7 @@ pub fn diff_sql(
     let list = |source: &dyn PageSource, pages: &[PageNo], tables: &HashSet<String>| {
         let is_wanted: TableFilter<'_> =
             &mut |table, _| tables.contains(&table.name.to_ascii_lowercase());
+        // `ByRowid` keys the changes by rowid, so that the copy gets the same rowids.
         let listed = Tracker::with_selection(source, Selection::ByRowid).and_then(|tracker| {
             tracker.list_rows(source, &ScannedSnapshot::new(to), pages, Some(is_wanted))
         });
@@ -99,6 +103,7 @@ pub fn diff_sql(
         .collect();
 
     // The triggers of a written table are dropped and created again, so that they do not fire.
+    // Indexes and triggers must also be created again if their table is.
     let is_replaced = |row: &&SchemaRow| {
         let table = row.table_name.to_ascii_lowercase();
         !common.contains(&row.sql)
@@ -248,6 +253,7 @@ fn settings(
     statements
 }
 
+/// Returns a statement for each change in `piece`, a changeset that leads to `to`.
 fn statements(piece: &[u8], to: &Snapshot, schema: &Schema) -> Result<Vec<String>, HistoryError> {
     let mut statements = Vec::new();
     let mut current = None;

@@ -1,4 +1,7 @@
 //! `maniac_events`: a row per change event.
+//!
+//! A "position" is the text that comes with each event, and from which a consumer resumes after it.
+//! A `Point` is an SQL argument that names a version, a time or a tag.
 
 use maniac_store::VersionRef;
 
@@ -62,6 +65,7 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
     };
     let resolve = |point: Point| {
         let version = point.version(store, branch)?;
+        // `version` does not check a number, so resolve it against the branch's history.
         Ok::<_, HistoryError>(store.refs().resolve(branch, VersionRef::Version(version))?)
     };
     let to = of.to.map(resolve).transpose()?;

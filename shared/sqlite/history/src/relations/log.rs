@@ -1,4 +1,7 @@
 //! `maniac_log`: a row per log entry in a branch's history, oldest first.
+//!
+//! The rows of a large transaction are estimated from samples. A "resync" is a version of a
+//! followed SQLite file that was found by comparing all its pages.
 
 use std::sync::Arc;
 
@@ -58,12 +61,14 @@ pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, Hist
     // `since` includes its time, so the log starts after the version of the millisecond before.
     let since = match &of.since {
         Some(point) => match bound(store, branch, point, 1) {
+            // The time precedes the retained history, so there is no lower bound.
             Err(HistoryError::Store(StoreError::HistoryPruned { .. })) => None,
             since => Some(since?),
         },
         None => None,
     };
     let until = match &of.until {
+        // `until` includes its time, so it is not moved back.
         Some(point) => bound(store, branch, point, 0)?,
         None => Version(u64::MAX),
     };
@@ -172,6 +177,7 @@ fn row(summary: &Summary) -> Row {
             .map(|(_, rows)| rows.of(op))
             .sum::<u64>()
     });
+    // The totals are unknown if a table is unreadable.
     let count = |rows: u64| {
         if entry.unreadable.is_empty() {
             Field::count(rows)
@@ -190,6 +196,7 @@ fn row(summary: &Summary) -> Row {
     for table in unreadable().filter_map(|unreadable| unreadable.table.as_ref()) {
         tables.add(table, &Value::Null);
     }
+    // Samples can miss a table.
     let are_tables_unknown =
         counts.is_estimate || unreadable().any(|unreadable| unreadable.table.is_none());
 

@@ -1,4 +1,7 @@
 //! `maniac_migrations`: a row per online migration.
+//!
+//! A migration runs its script on a "work branch", and replays there the transactions that the
+//! migrated branch, its "source", commits meanwhile.
 
 use std::sync::Arc;
 
@@ -43,11 +46,13 @@ pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
 fn lag_of(record: &Record, work: &Snapshot) -> Option<(usize, Option<i64>)> {
     let replayed = record.replayed(work).ok()?;
     let stream = Stream::new(&record.store, record.source);
+    // `usize::MAX` counts all of them.
     stream.pending(replayed.version(), usize::MAX).ok()
 }
 
 fn row(record: Record) -> Result<Row, HistoryError> {
     let integer = |number: Option<i64>| number.map_or(Field::Null, Field::Integer);
+    // There is a lag only after the script has committed, and until the migration ends.
     let lag = match record.migrated()? {
         Some(work) if record.state < MigrationState::Completed => lag_of(&record, &work),
         _ => None,

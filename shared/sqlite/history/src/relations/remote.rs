@@ -1,4 +1,7 @@
 //! `maniac_remote`: the store's bucket and upload progress. It is empty if there is no bucket.
+//!
+//! A "bulk transaction" is so large that its pages go directly to pack files, together with a
+//! checkpoint, instead of to the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,6 +60,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     } else {
         store.now_ms() - oldest_ms
     };
+    // An uploading process holds this lock.
     let is_idle =
         || !TaskLock::is_taken(&**store.disk(), store.path(), Task::Upload).unwrap_or(false);
     let is_overdue = lag_ms > OVERDUE_MS + progress.interval_ms as i64;
@@ -120,6 +124,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
 /// Returns the size of the packs that the bulk transactions after `uploaded` have added.
 fn bulk_bytes(store: &Store, uploaded: Version, head: Version) -> Result<u64, StoreError> {
     // The checkpoint of a bulk transaction precedes its entry, so look one version earlier.
+    // Only the version limits the search, so the segment lies beyond the end of the log.
     let before = |version: Version| LogPosition {
         version: Version(version.0.saturating_sub(1)),
         segment: head.next(),
@@ -135,6 +140,7 @@ fn bulk_bytes(store: &Store, uploaded: Version, head: Version) -> Result<u64, St
         after = next.version;
         packs.extend(next.packs);
     }
+    // A checkpoint also lists older packs, which the bucket already has.
     if !packs.is_empty()
         && let Some(base) = source.newest_checkpoint(before(uploaded))?
     {

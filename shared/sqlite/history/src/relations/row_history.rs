@@ -1,4 +1,7 @@
 //! `maniac_row_history` and `maniac_blame`: the changes of one row, read backwards from a snapshot.
+//!
+//! A `RowProbe` looks the row up in two snapshots, and a `RowStep` is its result: the row before
+//! and after, with the match of the table's columns.
 
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};
@@ -47,6 +50,7 @@ pub fn row_history(
         ..Trail::new(at, RowProbe::new(at, table, key)?)
     };
     let steps = std::iter::from_fn(move || trail.previous().transpose());
+    // A candidate that has left the row unchanged yields nothing.
     let row = |commit: RowCommit| {
         Some(changed(
             commit.version,
@@ -65,6 +69,7 @@ pub fn row_history(
 /// `NoSuchRow` if the snapshot lacks the row. Also fails like [`row_history`].
 pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryError> {
     let mut probe = RowProbe::new(at, table, key)?;
+    // Comparing the snapshot with itself reads the row.
     let Some((table, values)) = probe
         .compare(at, at)?
         .and_then(|step| step.tables.new.zip(step.new))
@@ -99,6 +104,7 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
             tables, old, new, ..
         } = &commit.step;
         pending.retain_mut(|(row, column)| {
+            // `source` is the same column before this transaction, if it existed then.
             if let Some(&Some(source)) = tables.columns.get(*column)
                 && let (Some(old), Some(new)) = (old, new)
                 && old[source] == new[*column]
@@ -152,10 +158,13 @@ impl Trail {
         }
     }
 
+    /// Returns the next older candidate with its row, or `None` at the start of the retained
+    /// history.
     fn previous(&mut self) -> Result<Option<RowCommit>, HistoryError> {
         loop {
             while self.candidates.is_empty() && self.up_to > self.oldest {
                 match self.read_range() {
+                    // Continue with the part of the range that is retained.
                     Err(StoreError::HistoryPruned { oldest, .. }) if oldest > self.oldest => {
                         self.oldest = oldest
                     }
@@ -172,6 +181,7 @@ impl Trail {
             };
             let snapshot = |version| self.at.store().snapshot(self.at.branch(), version);
             let Some(step) = self.probe.compare(&snapshot(base)?, &snapshot(version)?)? else {
+                // Neither version has the table.
                 continue;
             };
 

@@ -60,6 +60,7 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
         Field::count(status.segments),
         Field::count(status.index_bytes),
         Field::count(status.page_images),
+        // Version 0 means that there is no checkpoint yet.
         if status.checkpoint == Version(0) {
             Field::Null
         } else {

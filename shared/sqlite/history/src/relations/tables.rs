@@ -42,6 +42,7 @@ pub fn tables(schema: &Schema) -> Rows {
     Box::new(rows.into_iter().map(Ok))
 }
 
+/// Returns the rows for one table.
 fn columns(table: &Table) -> Vec<Row> {
     let row = |column: &str, position: Field, declared: String, key: Field| {
         vec![
@@ -54,6 +55,7 @@ fn columns(table: &Table) -> Vec<Row> {
     };
     let by_rowid = matches!(table.key_form(), KeyForm::Rowid);
     let mut rows = Vec::new();
+    // Without a declared key, the rowid is listed as an extra column, at position 0 and as the key.
     if by_rowid {
         rows.push(row(
             ROWID_COLUMN,
@@ -63,6 +65,7 @@ fn columns(table: &Table) -> Vec<Row> {
         ));
     }
     for (index, column) in table.selected_columns(Selection::Stored) {
+        // The position in the key starts at 1, and is 0 for any other column.
         let key = if by_rowid {
             0
         } else {
