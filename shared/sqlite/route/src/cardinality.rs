@@ -2,6 +2,9 @@
 //!
 //! A descent treats the subtrees of a page as equally large. Text is compared without its
 //! collation. Both affect only the estimate.
+//!
+//! The router chooses between SQLite and a mirror by the estimated cost of a query. The "fanout" of
+//! a page is its number of children, or of rows if it is a leaf.
 
 use std::cmp::Ordering;
 
@@ -39,6 +42,7 @@ impl<'a> Tree<'a> {
 
     /// Returns the share of the rows that precede `key`, or with `is_after` do not follow it.
     pub(crate) fn fraction(&self, key: &[Value<'_>], is_after: bool) -> Option<f64> {
+        // Bisect each page for the first cell that must not be counted.
         let search = |page: &TreePage<'_>, _| {
             let mut low = 0;
             let mut high = page.cell_count();
@@ -80,6 +84,7 @@ impl<'a> Tree<'a> {
         let mut fraction = 0.0;
         let mut rows = 1.0;
         for _ in 0..MAX_DEPTH {
+            // The last two arguments only give the location that an error would report.
             let page = self.database.tree_page(number, number, 0).ok()?;
             let count = if page.kind().is_leaf() {
                 page.cell_count()
@@ -88,6 +93,7 @@ impl<'a> Tree<'a> {
             };
             let cell = choose(&page, count)?;
             rows *= count as f64;
+            // Each earlier sibling holds one part in `rows` of the tree.
             fraction += cell as f64 / f64::max(rows, 1.0);
             if page.kind().is_leaf() {
                 return Some(LeafPosition {
@@ -119,6 +125,7 @@ impl<'a> Tree<'a> {
                 let mut reader = FieldReader::new(page.cell(cell).ok()?.local).ok()?;
                 let fields = std::iter::from_fn(|| reader.next_field().ok()?).take(columns);
                 let encoding = self.database.header().encoding;
+                // `false` keeps integers as they are, which sort like equal reals anyway.
                 let values = fields.map(|(serial, bytes)| serial.value(bytes, encoding, false));
                 Some(values.collect())
             }

@@ -1,4 +1,7 @@
 //! Sends requests to mirrors, and finds the mirror that serves a branch.
+//!
+//! A mirror listens on a local socket, whose name depends on the branch and on its "tier": whether
+//! its tables are native to DuckDB, in a lake, or both.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
@@ -60,6 +63,7 @@ impl MirrorClient {
         request: &Request,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> Result<Answer, Refusal> {
+        // A heartbeat asks the caller. Any other event, such as a silence, ends the request.
         let mut on_progress =
             |progress: Progress<'_>| progress == Progress::Heartbeat && should_continue();
         let outcome = exchange(
@@ -80,6 +84,7 @@ impl MirrorClient {
             self.valid_until = Instant::now() + BACKOFF;
             Err(Refusal::Unavailable("the mirror does not respond".into()))
         } else {
+            // The connection failed at once, so looking for a mirror again is cheap.
             self.valid_until = Instant::now();
             Err(Refusal::Unavailable("the mirror is down".into()))
         }

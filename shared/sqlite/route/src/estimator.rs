@@ -1,4 +1,9 @@
 //! Chooses an engine by the cost formulas, by observed times, and by the learned models.
+//!
+//! The engines are SQLite on the store, and DuckDB on a mirror. The formulas convert a query's
+//! estimated `Work` into milliseconds. A "shape" is a hash that is equal for statements that differ
+//! only in their literals. A "tier" says whether the mirror's tables are native to DuckDB, in a
+//! lake, or both.
 
 use std::num::NonZero;
 
@@ -73,6 +78,7 @@ struct RunHistory {
 pub struct Estimator {
     tier: Tier,
     histories: LruCache<(u64, i32), RunHistory>,
+    /// The corrections of the formulas, indexed by `Engine`.
     models: [Model; 2],
 }
 
@@ -140,6 +146,7 @@ impl Estimator {
 
     /// Records that a query has taken `elapsed_ms` milliseconds in an engine.
     pub fn observe(&mut self, shape: u64, work: &Work, engine: Engine, elapsed_ms: f64) {
+        // The ratio must be positive, because its logarithm is taken.
         let ratio = elapsed_ms.max(1e-3) / self.formulas(work)[engine as usize];
         let history = self
             .histories
@@ -150,6 +157,8 @@ impl Estimator {
             Some(average) => *average *= (ratio / *average).powf(SMOOTHING),
             // The luck of one filter says nothing about other queries, so the model does not learn.
             unseen if work.is_speculative() => *unseen = Some(ratio),
+            // The model learns only from a query's first run, so that it is scored on unseen
+            // queries.
             unseen => {
                 *unseen = Some(ratio);
                 self.models[engine as usize].learn(work.features(), ratio);
@@ -171,6 +180,7 @@ impl Estimator {
     }
 }
 
+/// Returns the key of a history. The runs of one shape are comparable only at similar sizes.
 fn key(shape: u64, work: &Work) -> (u64, i32) {
     (shape, work.size_class())
 }

@@ -2,6 +2,10 @@
 //!
 //! A loop multiplies the frequency by the rows in its range, a filter reduces it, and a LIMIT ends
 //! the enclosing loops early. Constant keys are followed through the registers to size the ranges.
+//!
+//! The result is the cost by which a query is routed to SQLite or to a mirror. An instruction's
+//! "frequency" is its estimated number of executions. `p1`, `p2` and `p3` are its operands
+//! (<https://sqlite.org/opcode.html>). Usually `p1` is a cursor, and `p2` the target of a jump.
 
 use std::collections::BTreeMap;
 
@@ -62,6 +66,7 @@ pub fn estimate_work<'a>(
 struct Bound<'a> {
     /// The leading values of the key that are known.
     known: Vec<Value<'a>>,
+    /// The number of values in the key.
     columns: usize,
     is_lower: bool,
     is_inclusive: bool,
@@ -88,6 +93,8 @@ impl Cursor<'_> {
         {
             let fraction =
                 |is_lower, default| match bounds.iter().find(|bound| bound.is_lower == is_lower) {
+                    // The rows with an equal key lie before an inclusive upper bound, and before an
+                    // exclusive lower one.
                     Some(bound) => tree.fraction(&bound.known, is_lower != bound.is_inclusive),
                     None => Some(default),
                 };
@@ -124,11 +131,14 @@ struct Interpreter<'a> {
     yielded: BTreeMap<usize, f64>,
     /// The number of calls of each subroutine, by its address.
     calls: BTreeMap<usize, f64>,
+    /// See `Work::compared_pairs`.
     compared_pairs: f64,
+    /// See `Work::rows_without_limit`.
     rows_without_limit: f64,
 }
 
 impl<'a> Interpreter<'a> {
+    /// Starts a scope, whose instructions run `frequency` times.
     fn enter(&mut self, (start, end): (usize, usize), frequency: f64, is_loop: bool) {
         self.scopes.push(Scope {
             start,
@@ -185,6 +195,7 @@ impl<'a> Interpreter<'a> {
             None if cursor.bounds.is_empty() => cursor.rows / self.frequency.max(1.0),
             _ => selectivity.map_or(1.0, |share| share * cursor.rows),
         };
+        // A tree without directions is a table, and a frequency of 1 means an outermost loop.
         if cursor.tree.is_some_and(|tree| tree.directions.is_empty()) && self.frequency <= 1.0 {
             cursor.scanned_rows = rows;
         }
@@ -224,6 +235,7 @@ impl<'a> Interpreter<'a> {
             // A range of rowids ends with a comparison that jumps out of the loop.
             Opcode::Rowid if matches!(second.opcode, Opcode::Filter(_)) && second.p2 > end => {
                 let is_lower = self.code[end].opcode == Opcode::Previous;
+                // The key is the one rowid in the register `p1`, and counts as inclusive.
                 Some(self.bound(second.p1, 1, is_lower, true))
             }
             _ => None,
@@ -232,6 +244,7 @@ impl<'a> Interpreter<'a> {
 
     /// Records that a mirror would compare each of `outer_rows` with all of a cursor's.
     fn compare_all(&mut self, outer_rows: f64, cursor: usize) {
+        // A single outer row needs only the scan, which is counted anyway.
         self.compared_pairs += (outer_rows - 1.0).max(0.0) * self.rows(cursor);
     }
 
@@ -256,12 +269,15 @@ impl<'a> Interpreter<'a> {
     /// Tracks the constants that an instruction writes to registers.
     fn load(&mut self, Instruction { opcode, p1, p2, p3 }: &'a Instruction) {
         let integer = |register| self.registers.get(register).and_then(Value::as_integer);
+        // `None` means that the register's new value is unknown.
         let (register, value) = match opcode {
             Opcode::Constant(cell) => (p2, Some(cell.value())),
+            // Parameters are numbered from 1.
             Opcode::Variable => (p2, self.parameters.get(p1.wrapping_sub(1)).map(Cell::value)),
             Opcode::Copy => (p2, self.registers.get(p1).cloned()),
             Opcode::Rowid => (p2, None),
             Opcode::Column | Opcode::Function(_) => (p3, None),
+            // The loop must produce the rows of both the LIMIT (`p1`) and the OFFSET (`p3`).
             Opcode::Offset => {
                 let sum = integer(p1)
                     .zip(integer(p3))
@@ -292,8 +308,10 @@ impl<'a> Interpreter<'a> {
             p2,
             p3,
         } = instruction;
+        // A scope from here to the instruction before the jump's target.
         let until_target = (address, p2.saturating_sub(1));
         match *opcode {
+            // `p2` is the root page.
             Opcode::OpenRead(ref directions) => {
                 let tree = Tree {
                     database,
@@ -328,6 +346,7 @@ impl<'a> Interpreter<'a> {
                 self.compare_all(searches, cursor);
             }
             Opcode::Insert => self.cursors.entry(p1).or_default().rows += self.frequency,
+            // A jump to the end of an enclosing loop skips a row.
             Opcode::Filter(share)
                 if self
                     .scopes
@@ -360,15 +379,19 @@ impl<'a> Interpreter<'a> {
             {
                 self.limit(1.0, p2)
             }
+            // The code up to the target runs only once for the whole statement.
             Opcode::Once => self.enter(until_target, 1.0, false),
+            // The coroutine's body lies between this instruction and the target.
             Opcode::InitCoroutine if p2 > address => {
                 self.enter(until_target, self.frequency, false)
             }
+            // The consumer of a coroutine loops once for each row that it has yielded.
             Opcode::Yield if p2 > address => self.enter(
                 until_target,
                 self.yielded.get(&p1).copied().unwrap_or(1.0),
                 true,
             ),
+            // This is the coroutine itself, which produces a row.
             Opcode::Yield => *self.yielded.entry(p1).or_default() += self.frequency,
             Opcode::Gosub if p2 > address => *self.calls.entry(p2).or_default() += self.frequency,
             _ => self.load(instruction),
@@ -381,6 +404,7 @@ impl<'a> Interpreter<'a> {
             .scopes
             .iter()
             .find(|scope| scope.is_loop && scope.end < target);
+        // This is the part of the loops' iterations that is needed to produce `rows` rows.
         let share =
             (rows * outermost.map_or(1.0, |scope| scope.outer_frequency) / self.frequency).min(1.0);
         if let Some(scope) = outermost {
@@ -418,9 +442,11 @@ impl<'a> Interpreter<'a> {
             };
             match opcode {
                 _ if instruction.ends_loop() => {
+                    // The loop's first instruction runs once for each visited row.
                     work.visited_rows += self.frequencies.get(*p2).unwrap_or(frequency)
                 }
                 Opcode::Seek { .. } | Opcode::Lookup => {
+                    // A search reads one page for each level of the b-tree.
                     work.searched_pages += frequency * (self.rows(*p1) + 1.0).log(FANOUT).max(1.0);
                     columns.insert((p1, None), scanned());
                 }
@@ -433,6 +459,7 @@ impl<'a> Interpreter<'a> {
                     work.extra_call_ns += frequency * extra_ns;
                 }
                 Opcode::Count => work.instructions += frequency * self.rows(*p1),
+                // `p2` is the number of values in the row.
                 Opcode::ResultRow => work.result_values += frequency * *p2 as f64,
                 _ => {}
             }

@@ -2,6 +2,10 @@
 //!
 //! Both corrections predict the logarithm of the observed time over the formula's. Each is scored
 //! on a query before it learns from that query, which is known as prequential evaluation.
+//!
+//! The formulas estimate a query's time in SQLite or in a mirror. The two corrections are a
+//! "calibration", one factor for all queries, and a regression tree over a query's "features",
+//! which describe its size and its mix of operations.
 
 use std::collections::VecDeque;
 
@@ -102,6 +106,7 @@ impl Model {
         }
     }
 
+    /// Fits a new tree to all samples. If that fails, there is no tree.
     fn train(&mut self) {
         let (features, errors): (Vec<_>, Vec<_>) = self.samples.iter().cloned().unzip();
         let parameters = DecisionTreeRegressorParameters::default()
@@ -112,6 +117,7 @@ impl Model {
             .ok();
     }
 
+    /// Returns the tree's logarithmic error for a query, or `None` without a tree.
     fn predict(&self, features: Vec<f64>) -> Option<f64> {
         let tree = self.tree.as_ref()?;
         let inputs = DenseMatrix::from_2d_vec(&vec![features]).ok()?;

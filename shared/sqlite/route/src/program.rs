@@ -1,4 +1,8 @@
 //! Represents a statement's plan as SQLite's bytecode (<https://sqlite.org/opcode.html>).
+//!
+//! The router uses it to estimate a query's cost, and to learn the order in which SQLite would
+//! produce the rows. `p1` to `p4` are an instruction's operands. Usually `p1` is a cursor, and `p2`
+//! the target of a jump.
 
 use crate::protocol::{Cell, InputOrder};
 use crate::text::TIME_FUNCTIONS;
@@ -29,6 +33,7 @@ pub(crate) enum Opcode {
         is_lower: bool,
         is_inclusive: bool,
     },
+    /// Searches a b-tree for a single row.
     Lookup,
     /// Skips a row that another branch of an OR has found.
     Deduplicate,
@@ -97,6 +102,7 @@ impl Instruction {
                 is_lower: name.contains('G'),
                 is_inclusive: name.ends_with('E'),
             },
+            // These jump out of the loop, so `IdxGT` ends an inclusive upper bound.
             "IdxGE" | "IdxGT" | "IdxLE" | "IdxLT" => Opcode::RangeEnd {
                 columns: columns(),
                 is_lower: name.contains('L'),
@@ -107,6 +113,7 @@ impl Instruction {
             "Next" => Opcode::Next,
             "Prev" => Opcode::Previous,
             "SorterNext" => Opcode::SorterNext,
+            // The jump skips the row, so `Ne` implements `=`.
             "Ne" | "NotNull" => EQUALITY,
             "IfNot" => Opcode::Filter(0.1),
             "Lt" | "Le" | "Gt" | "Ge" => Opcode::Filter(0.4),
@@ -127,6 +134,7 @@ impl Instruction {
             "ResultRow" => Opcode::ResultRow,
             _ => Opcode::Other,
         };
+        // A negative operand is no address, cursor or register, and constants were taken above.
         let [p1, p2, p3] = [p1, p2, p3].map(|operand| operand.max(0) as usize);
         Instruction { opcode, p1, p2, p3 }
     }
@@ -165,6 +173,7 @@ impl Program {
             .iter()
             .find_map(|instruction| match instruction.opcode {
                 Opcode::OpenVirtual => Some("it reads a virtual table"),
+                // `p3` is the database, of which 0 is `main`.
                 Opcode::OpenRead(_) if instruction.p3 != 0 => {
                     Some("it reads a temporary table or an attached database")
                 }
@@ -188,6 +197,7 @@ impl Program {
                 Opcode::Compare(directions) => Some((address, directions)),
                 _ => None,
             });
+        // Each `Compare` counts as a GROUP BY.
         match (groupings.next(), groupings.next()) {
             (Some((address, directions)), None) => self.order_of_groups(address, directions),
             (None, _) if self.scans_by_rowid() && !self.has(&Opcode::Gosub) => InputOrder::Rowid,
@@ -197,6 +207,7 @@ impl Program {
 
     /// Returns the order of the plan's only GROUP BY, whose keys are compared at `address`.
     fn order_of_groups(&self, address: usize, directions: &[bool]) -> InputOrder {
+        // A backward scan is not one of the recognized forms.
         if self.has(&Opcode::Previous) {
             return InputOrder::Unknown;
         }
@@ -207,10 +218,12 @@ impl Program {
         let Some(innermost) = loops.clone().next() else {
             return InputOrder::Unknown;
         };
+        // The groups come from a sorter, in the directions of the comparison.
         if innermost.opcode == Opcode::SorterNext {
             return InputOrder::Groups(directions.to_vec());
         }
 
+        // The outer `None` means no stored b-tree, and the inner one a table instead of an index.
         let tree_of = |cursor| {
             self.0.iter().find_map(|open| match &open.opcode {
                 Opcode::OpenRead(directions) if open.p1 == cursor => Some(directions),
@@ -248,6 +261,7 @@ impl Program {
         let Some(table) = opened.next() else {
             return false;
         };
+        // `OpenRead(None)` opens a table, and not an index.
         if table.opcode != Opcode::OpenRead(None) || opened.next().is_some() {
             return false;
         }
@@ -270,6 +284,8 @@ impl Program {
     /// Returns true if the keys that `address` compares are the rowid of `cursor`, and then only
     /// its columns. Django groups by all columns of a model.
     fn groups_by_row(&self, address: usize, cursor: usize) -> bool {
+        // The comparison reads `count` registers from `first` on, which the instructions just
+        // before it have loaded.
         let Instruction {
             p2: first,
             p3: count,

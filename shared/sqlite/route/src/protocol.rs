@@ -264,6 +264,7 @@ pub enum Reply<Outcome = QueryOutcome> {
 /// # Errors
 /// Fails if the stream does, or with `InvalidData` if the message is too long.
 pub fn send(mut stream: impl Write, message: &impl Serialize) -> io::Result<()> {
+    // Serialize after a placeholder for the length, so that one write sends the whole message.
     let mut frame = postcard::to_extend(message, vec![0; LENGTH_BYTES])
         .map_err(|_| io::ErrorKind::InvalidData)?;
     let length = check_length(frame.len() - LENGTH_BYTES)? as u32;

@@ -1,4 +1,7 @@
 //! Examines the tokens of a statement.
+//!
+//! The router does so to apply rules and hints, and to prepare a query for a mirror. The "store"
+//! engine is SQLite itself.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -81,6 +84,7 @@ impl<'t> StatementText<'t> {
         if !is_query || has(&["INTO", "UPDATE", "DELETE"]) {
             Some("it is not a query")
         } else if has_pair(|token, _| token.is_sign(";")) {
+            // A semicolon at the very end has no successor, and is not counted.
             Some("it is more than one statement")
         } else if !has(&["FROM"]) {
             Some("it reads no table")
@@ -117,6 +121,7 @@ impl<'t> StatementText<'t> {
     pub fn with_standard_strings(&self, resolves: impl Fn(&str) -> bool) -> String {
         let requoted = |tokens: &[&Token<'_>], quote: &str| {
             let mut sql = self.sql.to_string();
+            // Replace from the end, so that the offsets of earlier tokens stay valid.
             for token in tokens.iter().rev() {
                 let content = token.unquoted().replace(quote, &quote.repeat(2));
                 sql.replace_range(
@@ -148,6 +153,7 @@ impl<'t> StatementText<'t> {
         let sql = text.replaced(|rest| {
             let length = constant_length(rest)?;
             let constant = numbered[rest[0].start..rest[length - 1].end()].to_string();
+            // Equal expressions share one parameter.
             let index = match constants.iter().position(|earlier| *earlier == constant) {
                 Some(index) => index,
                 None => {
@@ -168,6 +174,7 @@ impl<'t> StatementText<'t> {
     fn numbered(&self, names: &[String]) -> String {
         let mut highest = 0;
         self.replaced(|rest| {
+            // The lexer splits `?1`, `:name` and `@name` into two adjacent tokens, but not `$name`.
             let next = rest.get(1).filter(|next| next.start == rest[0].end());
             let index_of = |last: &Token<'_>| {
                 names
@@ -225,6 +232,7 @@ fn is_literal(token: &Token<'_>) -> bool {
 /// Returns the number of tokens in the real literal or the constant time that begins here.
 fn constant_length(tokens: &[Token<'_>]) -> Option<usize> {
     let first = &tokens[0];
+    // A hexadecimal integer may have an E among its digits.
     let is_real = first.kind == TokenKind::Number
         && first.text.contains(['.', 'e', 'E'])
         && !first.text.contains(['x', 'X']);
@@ -237,6 +245,7 @@ fn constant_length(tokens: &[Token<'_>]) -> Option<usize> {
     if !is_time_call {
         return None;
     }
+    // Start after the name and the opening parenthesis.
     let mut end = 2;
     while !tokens.get(end)?.is_sign(")") {
         let is_plain = is_literal(&tokens[end])

@@ -1,4 +1,7 @@
 //! Converts the estimated work of a query into its cost in each engine.
+//!
+//! The router compares the two costs. A "tier" says whether a mirror's tables are native to DuckDB,
+//! in a lake, or both. A "shape" is shared by the statements that differ only in their literals.
 
 use crate::protocol::Tier;
 
