@@ -3,6 +3,9 @@
 //! ```text
 //! page ── cells ── RowBlock (rowids, field offsets) ── BlockRows ── BlockColumn
 //! ```
+//!
+//! A record is SQLite's stored form of a row. Each of its fields has a "serial type", which gives
+//! the field's type and length. A record is "short" if columns were added after it was written.
 
 use std::ops::Range;
 
@@ -91,6 +94,7 @@ impl RowBlock {
                             end: (base + end) as u32,
                         };
                     }
+                    // The record is short, so its remaining fields stay `ABSENT`.
                     Ok(None) => break,
                     Err(what) => {
                         self.fields.truncate(before);
@@ -168,6 +172,8 @@ impl<'b> BlockRows<'b> {
                 real,
                 default,
             } => BlockColumn::Fields(BlockFields {
+                // Start at this column's field in the first row. Those of later rows are `width`
+                // apart.
                 fields: self.block.fields.get(*index..).unwrap_or(&[]),
                 width: self.block.width,
                 bytes: self.bytes,
@@ -213,6 +219,7 @@ impl<'b> BlockFields<'b> {
     pub fn integer(&self, row: usize) -> Option<i64> {
         let field = &self.fields[row * self.width];
         match field.serial.0 {
+            // The serial types 1 to 6 are integers of one to eight bytes.
             1..=6 if field.end >= 8 => {
                 // Load the eight bytes that end with the field, then shift out the excess. This
                 // handles every width without a loop.

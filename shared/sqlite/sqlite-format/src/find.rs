@@ -1,4 +1,7 @@
 //! Looks up a row by primary key, using the key's index if it has one.
+//!
+//! Pages are read with `tree_page`, whose last two arguments only give the location that an error
+//! reports.
 
 use std::cmp::Ordering;
 
@@ -25,6 +28,7 @@ impl<'s> Database<'s> {
         table: &Table,
         key: &[Value<'static>],
     ) -> Result<Option<(TreePage<'s>, usize)>, FormatError> {
+        // The key is the rowid, so the table's own b-tree is searched.
         if table.key.is_empty() || table.rowid_alias.is_some() {
             let Some(rowid) = key.first() else {
                 return Ok(None);
@@ -90,9 +94,11 @@ impl<'s> Database<'s> {
                     "not a page of an index's b-tree",
                 ));
             }
+            // Find the first entry that is not below the key.
             let position = partition(page.cell_count(), |i| {
                 Ok(compare(&page, i)? == Ordering::Greater)
             })?;
+            // An index has entries on its interior pages too.
             if position < page.cell_count() && compare(&page, position)? == Ordering::Equal {
                 return Ok(Some((page, position)));
             }

@@ -50,6 +50,7 @@ impl KeyOrder {
         self.compare_by(|i| (key.get(i).cloned().unwrap_or_default(), field(record, i)))
     }
 
+    /// Compares key column by key column. `values` returns the two values of a column.
     fn compare_by<'v>(&self, values: impl Fn(usize) -> (Value<'v>, Value<'v>)) -> Ordering {
         for (i, part) in self.parts.iter().enumerate() {
             let (a, b) = values(i);
@@ -105,6 +106,7 @@ fn compare_values(
 
 /// Compares an integer with a real exactly; converting either to the other's type could round.
 fn compare_mixed(integer: i64, real: f64) -> Ordering {
+    // The bounds are -2^63 and 2^63, beyond which the real exceeds every integer.
     if real < -9_223_372_036_854_775_808.0 {
         return Ordering::Greater;
     }
@@ -112,12 +114,14 @@ fn compare_mixed(integer: i64, real: f64) -> Ordering {
         return Ordering::Less;
     }
     let whole = real as i64;
+    // If the whole parts are equal, the real's fraction decides.
     integer.cmp(&whole).then_with(|| {
         0.0.partial_cmp(&(real - whole as f64))
             .unwrap_or(Ordering::Equal)
     })
 }
 
+/// Compares text in the database's encoding. SQLite applies NOCASE and RTRIM to UTF-8.
 fn compare_text(a: &[u8], b: &[u8], collation: &Collation, encoding: Encoding) -> Ordering {
     let utf8 = |bytes: &[u8]| match encoding {
         Encoding::Utf8 => bytes.to_vec(),

@@ -100,6 +100,7 @@ impl<'s> TreePage<'s> {
             INTERIOR_HEADER_LEN
         };
         let pointers = start + header_len;
+        // Each cell has an offset of two bytes.
         if pointers + 2 * cells > usable {
             return Err(FormatError::malformed(
                 no,
@@ -279,6 +280,7 @@ impl<'s> TreePage<'s> {
 
 /// Returns how many bytes of a payload are stored in its cell (fileformat2.html, section 1.6).
 fn local_len(len: usize, usable: usize, is_table: bool) -> usize {
+    // The constants are those of the file format.
     let max = if is_table {
         usable - 35
     } else {
@@ -288,6 +290,7 @@ fn local_len(len: usize, usable: usize, is_table: bool) -> usize {
         return len;
     }
     let min = (usable - 12) * 32 / 255 - 23;
+    // Prefer the length with which the rest fills its overflow pages exactly.
     let spread = min + (len - min) % (usable - 4);
     if spread <= max { spread } else { min }
 }

@@ -30,6 +30,7 @@ pub enum PtrmapKind {
 impl Database<'_> {
     /// Returns the pointer map that covers a page.
     fn ptrmap_of(&self, no: PageNo) -> PageNo {
+        // A span is one map and the pages that it covers.
         let span = (self.header().usable / ENTRY_LEN) as u32 + 1;
         let map = (no.0 - FIRST_MAP) / span * span + FIRST_MAP;
         if PageNo(map) == self.lock_page() {
@@ -59,6 +60,7 @@ impl Database<'_> {
         }
         let map = self.ptrmap_of(no);
         let page = self.page(map, no, 0)?;
+        // The first entry belongs to the page after the map.
         let entry = (no.0 - map.0)
             .checked_sub(1)
             .map(|i| i as usize * ENTRY_LEN);

@@ -102,6 +102,7 @@ impl<'p> FieldReader<'p> {
     /// Returns the reason if the record is malformed.
     #[inline]
     pub fn new(payload: &'p [u8]) -> Result<FieldReader<'p>, &'static str> {
+        // A record starts with the length of its header, which includes this number itself.
         let (header_len, at) = read_varint(payload).ok_or("a record is empty")?;
         let header_len = usize::try_from(header_len).unwrap_or(usize::MAX);
         if header_len > payload.len() {

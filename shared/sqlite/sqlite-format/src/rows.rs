@@ -55,6 +55,7 @@ impl RowLayout {
             return FieldSource::Rowid;
         }
         let definition = &table.columns[column];
+        // `stored` has the column of each field of a record.
         match table.stored.iter().position(|&stored| stored == column) {
             Some(index) => {
                 let real = definition.affinity == Affinity::Real;
@@ -114,6 +115,7 @@ pub(crate) fn borrow<'v>(value: &'v Value<'static>) -> Value<'v> {
 /// An iterator over rows that allocates nothing per row, except for text of UTF-16 databases.
 pub struct Rows<'s> {
     db: Database<'s>,
+    /// `None` for a virtual table, which has no b-tree.
     walk: Option<TreeWalk<'s>>,
     layout: RowLayout,
     fields: RecordFields,

@@ -1,4 +1,7 @@
 //! Looks up a row by rowid, reading one page per b-tree level.
+//!
+//! Pages are read with `tree_page`, whose last two arguments only give the location that an error
+//! reports.
 
 use maniac_base::PageNo;
 
@@ -61,6 +64,7 @@ impl<'s> Database<'s> {
                     };
                     return Ok(Some(page.cell(last)?.rowid));
                 }
+                // The right-most child follows the last cell.
                 PageKind::InteriorTable => {
                     page = self.tree_page(page.child(page.cell_count())?, page.no(), 0)?
                 }

@@ -12,6 +12,7 @@ pub fn utf16_to_utf8(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len());
     while let Some(unit) = units.next() {
         let mut code = u32::from(unit);
+        // Combine a surrogate pair: ten bits from each unit, plus 0x10000.
         if (0xd800..0xe000).contains(&code)
             && let Some(second) = units.next()
         {
@@ -66,6 +67,7 @@ pub(crate) fn utf8_to_utf16(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
     out
 }
 
+/// Appends a code point as UTF-8. Unlike a `char`, it may be a surrogate.
 fn push_utf8(out: &mut Vec<u8>, code: u32) {
     let tail = |shift: u32| (0x80 | (code >> shift & 0x3f)) as u8;
     match code {

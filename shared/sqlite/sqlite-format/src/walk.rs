@@ -1,4 +1,7 @@
 //! Walks over a b-tree's pages and cells.
+//!
+//! Pages are read with `tree_page`, whose last two arguments only give the location that an error
+//! reports. For a root, that is page 1, where the schema that names it starts.
 
 use maniac_base::PageNo;
 
@@ -119,6 +122,7 @@ impl<'s> TreeWalk<'s> {
                     let from = page.no();
                     self.descend(no, from, 0)?;
                 }
+                // An odd step on an interior index page is the cell between two children.
                 None if at / 2 < page.cell_count() => break at / 2,
                 _ => {
                     self.stack.pop();
@@ -144,6 +148,7 @@ pub fn tree_pages(
 ) -> Result<(), FormatError> {
     visit(root, root)?;
     let height = height(db, root)?;
+    // Go level by level. `level` has the interior pages at the current depth.
     let mut level = if height > 0 { vec![root] } else { Vec::new() };
     let mut seen = 1u64;
     let page_count = db.page_count();

@@ -47,6 +47,8 @@ pub(super) fn affinity_of(declared: &str) -> Affinity {
     let lower = declared.to_ascii_lowercase();
     let bytes = lower.as_bytes();
     let mut affinity = Affinity::Numeric;
+    // The words may occur anywhere in the type. INT takes precedence over text, text over BLOB, and
+    // BLOB over real.
     for end in 1..=bytes.len() {
         let seen = &bytes[..end];
         if seen.ends_with(b"int") {
@@ -92,6 +94,7 @@ impl Affinity {
 /// Converts a real to an integer if that is lossless.
 fn numeric(value: f64) -> Value<'static> {
     let integer = value as i64;
+    // The cast saturates, so the two extreme integers may stand for larger reals.
     if integer as f64 == value && integer > i64::MIN && integer < i64::MAX {
         Value::Integer(integer)
     } else {
@@ -103,6 +106,7 @@ fn numeric(value: f64) -> Value<'static> {
 pub(super) fn parse_number(text: &str) -> Option<Value<'static>> {
     let text = text.trim_matches(|c: char| matches!(c, ' ' | '\t'..='\r'));
     let digits = text.trim_start_matches(['+', '-']);
+    // Rust's parser would also accept words such as `inf` and `nan`, which SQLite does not.
     let well_formed = text.len() - digits.len() <= 1
         && digits.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && digits.contains(|c: char| c.is_ascii_digit())
@@ -144,6 +148,7 @@ fn real_text(value: f64) -> String {
     let sign = if mantissa.starts_with('-') { "-" } else { "" };
     let all: String = mantissa.chars().filter(char::is_ascii_digit).collect();
     let digits = all.trim_end_matches('0');
+    // Like C's `%g`, use an exponent below 1e-4, and from 1e15 on.
     if !(-4..15).contains(&exponent) {
         let (head, tail) = digits.split_at(1);
         let tail = if tail.is_empty() { "0" } else { tail };

@@ -1,4 +1,7 @@
 //! Updates a schema incrementally, parsing only the objects that a transaction changed.
+//!
+//! A "shadow table" stores the content of a virtual table, and is recognized by its name and by
+//! that table's module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,6 +126,7 @@ impl Schema {
         Ok(schema)
     }
 
+    /// Returns the modules of this schema's virtual tables, by the tables' names in lower case.
     fn modules(&self) -> Modules {
         let module = |table: &Arc<Table>| match &table.kind {
             TableKind::Virtual { module } => Some((

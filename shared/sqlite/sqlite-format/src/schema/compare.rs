@@ -23,6 +23,7 @@ fn same_token(one: &Token<'_>, other: &Token<'_>) -> bool {
         (Kind::Word, Kind::Word) | (Kind::Blob, Kind::Blob) => {
             one.text.eq_ignore_ascii_case(other.text)
         }
+        // In a quoted name, case counts, because SQLite may read one in double quotes as a string.
         (Kind::Name, Kind::Name) => one.unquoted() == other.unquoted(),
         (one_kind, other_kind) => one_kind == other_kind && one.text == other.text,
     }
@@ -43,6 +44,7 @@ pub fn merged_statement(base: &str, ours: &str, theirs: &str) -> Option<String> 
         // Keep our white space and comments.
         merged.push_str(&ours[copied..our_token.start]);
         copied = our_token.end();
+        // Take the token of the side that has changed it.
         let chosen = if same_token(their_token, base) || same_token(our_token, their_token) {
             our_token
         } else if same_token(our_token, base) {

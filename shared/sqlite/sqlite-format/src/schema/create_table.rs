@@ -41,6 +41,7 @@ pub(super) const TABLE_CONSTRAINTS: [&str; 5] =
 
 struct Parser<'t> {
     text: &'t str,
+    /// `at` is the index of the next one.
     tokens: Vec<Token<'t>>,
     at: usize,
     definition: Definition,
@@ -137,6 +138,7 @@ impl<'t> Parser<'t> {
             self.at += 2;
         }
         self.name()?;
+        // The first name was that of the database.
         if self.accept_sign(".") {
             self.name()?;
         }
@@ -169,6 +171,7 @@ impl<'t> Parser<'t> {
         }
     }
 
+    /// Parses the words after the column list.
     fn options(&mut self) {
         while let Some(token) = self.peek() {
             self.at += 1;
@@ -211,6 +214,7 @@ impl<'t> Parser<'t> {
         self.column_constraints()
     }
 
+    /// Parses the constraints of the last column, up to the end of its definition.
     fn column_constraints(&mut self) -> Result<(), String> {
         let index = self.definition.columns.len() - 1;
         while let Some(token) = self.peek() {
@@ -250,6 +254,7 @@ impl<'t> Parser<'t> {
                 };
                 self.definition.unique.push(vec![part]);
             } else if token.is("as") {
+                // The column is generated. Its expression does not affect storage.
                 self.skip_parentheses()?;
                 let stored = self.accept("stored");
                 self.definition.columns[index].generated = if stored {
@@ -276,6 +281,7 @@ impl<'t> Parser<'t> {
             collation: Collation::Unset,
             descending,
         }];
+        // Any key other than the rowid gets an automatic index.
         if self.definition.rowid_alias != Some(index) {
             self.definition.unique.push(self.definition.key.clone());
         }
@@ -307,6 +313,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
+    /// Parses one table constraint, or only its `CONSTRAINT name` prefix.
     fn table_constraint(&mut self) -> Result<(), String> {
         if self.accept("constraint") {
             self.name()?;

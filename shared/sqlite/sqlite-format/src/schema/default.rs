@@ -27,6 +27,7 @@ pub(super) fn constant(
     encoding: Encoding,
 ) -> Option<Value<'static>> {
     let tokens = tokens(sql)?;
+    // Outside parentheses, SQLite takes a word as a string.
     let bare = !tokens.first()?.is_sign("(");
     let mut expression = Expression {
         tokens: &tokens,
@@ -34,6 +35,7 @@ pub(super) fn constant(
         encoding,
     };
     let value = expression.term(affinity, bare, 0)?;
+    // Further tokens make it a compound expression, which is not evaluated.
     if expression.at != tokens.len() {
         return None;
     }
@@ -62,6 +64,7 @@ impl Term {
         }
     }
 
+    /// Returns the value as the database would store it.
     fn stored(self, encoding: Encoding) -> Value<'static> {
         match self {
             Term::Value(value) => value,
@@ -104,6 +107,7 @@ impl Term {
         }
     }
 
+    /// Applies a unary minus, which first converts text and blobs to numbers.
     fn negated(self) -> Term {
         let number = match self {
             Term::BytesOf(text) | Term::Value(Value::Text(text) | Value::Blob(text)) => {
@@ -112,6 +116,7 @@ impl Term {
             Term::Value(value) => value,
         };
         Term::Value(match number {
+            // The negation of the smallest integer overflows, and becomes a real.
             Value::Integer(value) => value
                 .checked_neg()
                 .map_or(Value::Real(-(value as f64)), Value::Integer),
@@ -168,6 +173,7 @@ impl<'t> Expression<'t> {
             Kind::Word if token.is("null") => Some(Value::Null),
             Kind::Word if token.is("true") => Some(affinity.apply(Value::Integer(1))),
             Kind::Word if token.is("false") => Some(affinity.apply(Value::Integer(0))),
+            // These depend on the clock, and so are no constants.
             Kind::Word if token.is_any(&["current_time", "current_date", "current_timestamp"]) => {
                 None
             }
@@ -218,9 +224,11 @@ impl<'t> Expression<'t> {
     }
 }
 
+/// Evaluates a number with its sign. Underscores may separate its digits.
 fn number_literal(text: &str, negative: bool, affinity: Affinity) -> Option<Value<'static>> {
     let text: String = text.chars().filter(|&c| c != '_').collect();
     if let Some(hex) = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
+        // A hexadecimal literal is a 64-bit integer in two's complement.
         let value = u64::from_str_radix(hex, 16).ok()? as i64;
         let value = if negative {
             value.wrapping_neg()
@@ -246,6 +254,7 @@ fn number_literal(text: &str, negative: bool, affinity: Affinity) -> Option<Valu
 }
 
 fn blob_literal(text: &str) -> Option<Value<'static>> {
+    // Leave out the leading `x'` and the closing quote.
     let digits = text.get(2..text.len().checked_sub(1)?)?.as_bytes();
     let pairs = digits.chunks(2).map(|pair| {
         let high = char::from(*pair.first()?).to_digit(16)?;

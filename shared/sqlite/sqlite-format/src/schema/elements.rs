@@ -29,6 +29,7 @@ impl<'t> TableText<'t> {
         let tokens = tokens(sql)?;
         let open = tokens.iter().position(|token| token.is_sign("("))?;
         let head = &tokens[..open];
+        // TABLE is the second word, or the third after TEMP or VIRTUAL.
         if !head.first()?.is("create") || !head.iter().take(3).any(|token| token.is("table")) {
             return None;
         }
@@ -60,6 +61,7 @@ impl<'t> TableText<'t> {
         None
     }
 
+    /// Adds one element of the list, which is a constraint or a column.
     fn add(&mut self, sql: &'t str, element: &[Token<'t>]) {
         match element {
             [] => {}

@@ -175,6 +175,7 @@ pub fn tokens(text: &str) -> Option<Vec<Token<'_>>> {
     Some(tokens)
 }
 
+/// Returns true if a byte can be part of a bare word, as every non-ASCII byte can.
 fn is_word(b: u8) -> bool {
     b.is_ascii_alphanumeric() || b == b'_' || b == b'$' || b >= 0x80
 }
@@ -191,9 +192,11 @@ fn end_of_quoted(bytes: &[u8], open: usize, quote: u8) -> Option<usize> {
     }
 }
 
+/// Returns the offset after a number. It is not validated.
 fn end_of_number(bytes: &[u8], start: usize) -> usize {
     let mut at = start;
     while let Some(&b) = bytes.get(at) {
+        // A sign after E belongs to the exponent, except in hexadecimal, where E is a digit.
         let exponent_sign = matches!(b, b'+' | b'-')
             && matches!(bytes[at - 1], b'e' | b'E')
             && !bytes[start..].starts_with(b"0x")

@@ -69,6 +69,7 @@ impl ModuleCall {
 }
 
 impl ModuleArgument {
+    /// Interprets the tokens of one argument, which has a value if its second token is `=`.
     fn new(sql: &str, tokens: &[Token<'_>]) -> ModuleArgument {
         let name = tokens
             .first()

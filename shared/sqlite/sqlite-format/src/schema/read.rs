@@ -1,4 +1,7 @@
 //! Reads `sqlite_schema`, the table whose b-tree starts at page 1.
+//!
+//! A "shadow table" stores the content of a virtual table, and is named after it with a suffix that
+//! depends on its module, such as `notes_data` for an FTS5 table `notes`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -44,6 +47,7 @@ impl Module {
             call.option("content").is_some() && call.option("contentless_unindexed") != Some("1")
         });
         Module {
+            // FTS3 has no such option, and takes it as a column.
             has_no_content: has_option && !name.eq_ignore_ascii_case("fts3"),
             name,
         }
@@ -57,6 +61,7 @@ impl Module {
 
     /// Returns true if the virtual table has a shadow table whose name ends with `suffix`.
     fn has_shadow(&self, suffix: &str) -> bool {
+        // `##` in a name stands for two digits.
         let matches = |name: &&str| match name.strip_suffix("##") {
             Some(stem) => suffix
                 .strip_prefix(stem)
@@ -293,6 +298,7 @@ pub(super) fn table(
     })
 }
 
+/// Decides from a table's name whether it is virtual, internal, a shadow table or ordinary.
 fn table_kind(name: &str, modules: &Modules) -> TableKind {
     let lower = name.to_ascii_lowercase();
     if let Some(module) = modules.get(&lower) {
@@ -349,6 +355,7 @@ pub(super) fn row_at(db: &Database<'_>, rowid: i64) -> Result<Option<SchemaRow>,
     Ok(Some(row))
 }
 
+/// Like `read_row`, but invalid column values are an error too.
 fn schema_row(
     db: &Database<'_>,
     layout: &RowLayout,
@@ -390,6 +397,7 @@ fn read_row(
     };
     let root = root.unwrap_or_default();
     if let Some(reason) = reason {
+        // An object of an unknown type counts as a table, so that it is reported.
         let is_table = !["index", "view", "trigger"].contains(&kind.as_deref().unwrap_or_default());
         return Ok(Err(InvalidSchemaRow {
             rowid: cell.rowid,

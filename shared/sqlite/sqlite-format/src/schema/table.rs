@@ -1,4 +1,7 @@
 //! Table definitions and their record layout.
+//!
+//! A record is SQLite's stored form of a row. An "automatic index" is one that SQLite creates for a
+//! PRIMARY KEY or UNIQUE constraint.
 
 use maniac_base::PageNo;
 
@@ -95,6 +98,7 @@ impl Table {
             sql: sql.to_string(),
         };
         if matches!(table.kind, TableKind::Virtual { .. }) {
+            // Its module defines the columns, and it has no records.
             return Ok(table);
         }
         let definition = parse(sql)?;
@@ -127,6 +131,8 @@ impl Table {
             && let Some((index, parts)) = index_of(&table.key, &unique)
         {
             table.key_index = Some(index);
+            // The index may have been made for an earlier UNIQUE constraint, whose sort order it
+            // has.
             table.key = parts.to_vec();
         }
 
@@ -270,5 +276,6 @@ fn index_of<'a>(key: &[KeyPart], unique: &'a [Vec<KeyPart>]) -> Option<(usize, &
             .any(|parts| same(parts, &unique[*index]))
     };
     let index = unique.iter().position(|parts| same(parts, key))?;
+    // Only the first of equal constraints has an index, so only those are counted.
     Some(((0..=index).filter(is_first).count(), &unique[index]))
 }
