@@ -1,4 +1,8 @@
 //! Lossless conversion of SQLite values to DuckDB column types.
+//!
+//! SQLite accepts any value in any column. A value "fits" if the column's DuckDB type can hold it
+//! exactly, and the conversions return `None` otherwise. A decimal's "unscaled" value is its digits
+//! without the point.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -94,6 +98,7 @@ pub fn fit_into<'a, S: Store<'a>>(
     destination: S,
 ) -> Option<S::Stored> {
     use ColumnType as T;
+    // Only the two arms for times yield a number here. All others return at once.
     let cell = match (column, value) {
         (_, Value::Null) => return Some(destination.store(Fitted::Cell(Cell::Null))),
         (T::BigInt, Value::Integer(number)) => {
@@ -128,9 +133,11 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
             decimal(value, width, scale)?
         }
         (T::HugeInt, Value::Integer(_) | Value::Real(_)) => {
+            // A HUGEINT is a decimal without fractional digits.
             Cell::Wide(Decimal::of(value)?.unscaled(MAX_WIDTH, 0)?)
         }
         (T::Blob, Value::Blob(bytes)) => Cell::Bytes(bytes),
+        // Strip GeoPackage's header from a geometry. Any other blob stays as it is.
         (T::Wkb, Value::Blob(bytes)) => Cell::Bytes(geopackage::wkb(bytes).unwrap_or(bytes)),
         (T::Vector(element), Value::Blob(bytes)) if bytes.len().is_multiple_of(element.size()) => {
             Cell::Bytes(bytes)
@@ -142,6 +149,7 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
         (T::Timestamp, Value::Integer(_) | Value::Real(_)) => {
             Cell::Integer(time::timestamp_of_number(number(value)?)?)
         }
+        // Core Data counts seconds since 2001.
         (T::CoreDataTime, _) => Cell::Integer(time::timestamp_of_core_data(number(value)?)?),
         (T::Date, Value::Integer(_) | Value::Real(_)) => {
             Cell::Integer(time::date_of_number(number(value)?)?)
@@ -179,7 +187,9 @@ fn number(value: &Value<'_>) -> Option<f64> {
 
 /// Returns true if the value is in the canonical form of the type. Distinct canonical values stay
 /// distinct in the mirror.
+/// For example, a date in another spelling is not canonical, because it converts to the same day.
 pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
+    // Convert the value and format it again. A canonical text comes back unchanged.
     let canonical_text = |text: fn(i64) -> Option<String>| match fit(value, column)? {
         Fitted::Cell(Cell::Integer(time)) => text(time).map(String::into_bytes),
         _ => None,
@@ -194,6 +204,7 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
         (ColumnType::Timestamp, Value::Text(text)) => {
             canonical_text(time::timestamp_text).as_deref() == Some(text)
         }
+        // Any other value is canonical only if the type never merges two values.
         _ => column.is_injective(),
     }
 }

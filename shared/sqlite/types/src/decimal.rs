@@ -1,5 +1,8 @@
 //! Numbers as the decimals that SQLite shows: integers with all their digits, reals with 15
 //! significant ones.
+//!
+//! A DECIMAL(`width`, `scale`) has `width` digits, of which `scale` follow the point. Its
+//! "unscaled" value is those digits as an integer.
 
 use maniac_base::Value;
 
@@ -35,6 +38,7 @@ impl Decimal {
         }
     }
 
+    /// Rounds a real to the digits that SQLite shows. Returns `None` unless it is finite.
     fn of_real(number: f64) -> Option<Decimal> {
         if !number.is_finite() {
             return None;
@@ -62,6 +66,7 @@ impl Decimal {
     }
 
     fn new(negative: bool, mut digits: u64, mut exponent: i32) -> Decimal {
+        // Zero has one form, without a sign or an exponent.
         if digits == 0 {
             return Decimal {
                 negative: false,
@@ -121,6 +126,7 @@ impl Decimal {
     /// Returns the unscaled value for DECIMAL(`width`, `scale`), or `None` if the number does not
     /// fit exactly.
     pub fn unscaled(self, width: u8, scale: u8) -> Option<i128> {
+        // A negative power means more fractional digits than the scale has.
         let power = u32::try_from(self.exponent + i32::from(scale)).ok()?;
         let unscaled = 10i128
             .checked_pow(power)?
@@ -135,6 +141,7 @@ impl Decimal {
 pub(crate) fn plain_unscaled(number: f64, width: u8, scale: u8) -> Option<i64> {
     let power = *EXACT_POWERS.get(usize::from(scale))?;
     let unscaled = (number * power).round();
+    // The division confirms that the rounding has lost nothing.
     let fits = unscaled.abs() < EXACT_POWERS[usize::from(width).min(DISPLAYED_DIGITS)]
         && unscaled / power == number;
     fits.then_some(unscaled as i64)
@@ -159,6 +166,7 @@ pub fn has_short_text(number: f64) -> bool {
 pub fn unscaled_text(unscaled: i128, scale: u8) -> String {
     let sign = if unscaled < 0 { "-" } else { "" };
     let scale = usize::from(scale);
+    // Pad with zeroes, so that a digit precedes the point.
     let digits = format!("{:0>1$}", unscaled.unsigned_abs(), scale + 1);
     let (whole, fraction) = digits.split_at(digits.len() - scale);
     let point = if scale > 0 { "." } else { "" };

@@ -19,6 +19,7 @@ fn has_lone_surrogate(json: &str) -> bool {
     let mut rest = json;
     while let Some(at) = rest.find('\\') {
         let length = match code_unit(&rest[at..]) {
+            // A high surrogate followed by a low one is a valid pair.
             Some(0xd800..0xdc00) if is_low_surrogate(&rest[at + UNICODE_ESCAPE_LEN..]) => {
                 2 * UNICODE_ESCAPE_LEN
             }

@@ -30,6 +30,8 @@ const FIRST_SIZE_CODE: u8 = 12;
 pub(crate) fn to_text(mut jsonb: &[u8]) -> Option<String> {
     let mut text = String::new();
     write_element(&mut jsonb, &mut text, 0)?;
+    // Bytes after the one element mean that the blob is not JSONB. The check of the text also
+    // rejects, for example, a key that is no string.
     (jsonb.is_empty() && is_json(&text)).then_some(text)
 }
 
@@ -70,6 +72,7 @@ fn write_element(input: &mut &[u8], out: &mut String, depth: usize) -> Option<()
             }
             out.push_str(&quoted);
         }
+        // This text is not escaped yet.
         TEXTRAW => out.push_str(&Value::from(str::from_utf8(payload).ok()?).to_string()),
         ARRAY | OBJECT if depth < MAX_DEPTH => {
             let is_object = code == OBJECT;

@@ -154,6 +154,7 @@ pub fn timestamp_of_number(number: f64) -> Option<i64> {
     } else {
         number * 1000.0 + UNIX_EPOCH_JULIAN_MS
     };
+    // Adding a half rounds to the nearest millisecond, as SQLite does.
     let micros = ((julian_ms + 0.5) as i64)
         .saturating_sub(UNIX_EPOCH_JULIAN_MS as i64)
         .checked_mul(1000)?;
@@ -230,6 +231,7 @@ fn offset(zone: &str) -> Option<i64> {
         if !is_go {
             return None;
         }
+        // Rewrite the offset as `+HH:MM`, and ignore the zone's name.
         return offset(&format!("{}:{}", &number[..3], &number[3..]));
     }
     let bytes = zone.as_bytes();
@@ -271,9 +273,12 @@ pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + DAYS_FROM_MARCH_0;
     let era = days.div_euclid(DAYS_PER_ERA);
     let day_of_era = days.rem_euclid(DAYS_PER_ERA);
+    // Leave out the era's leap days so far: one in four years, less one in a century, plus one at
+    // its end.
     let year_of_era =
         (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    // From March on, the months' lengths repeat every five months, or 153 days.
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 {
@@ -281,6 +286,7 @@ pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     } else {
         month_from_march - 9
     };
+    // January and February belong to the next calendar year.
     (era * 400 + year_of_era + i64::from(month <= 2), month, day)
 }
 

@@ -63,6 +63,8 @@ impl ColumnType {
     /// affinity rules apply (datatype3.html, section 3.1). An unknown name, such as `STRING`, gives
     /// `Untyped`, as no name does.
     pub fn of_declared(declared: &str) -> ColumnType {
+        // A mirror marks the type of a generated column with this suffix, which does not affect its
+        // values.
         let declared = declared.strip_suffix(Generated::SUFFIX).unwrap_or(declared);
         let upper = declared.trim().to_ascii_uppercase();
         if let Some(element) = Element::of_declared(&upper) {
@@ -209,6 +211,7 @@ impl FromStr for ColumnType {
                     .strip_prefix("DECIMAL(")
                     .and_then(|rest| rest.strip_suffix(')'))
                     .ok_or(())?;
+                // `decimal` falls back to DOUBLE for invalid arguments, which is an error here.
                 match Self::decimal(arguments) {
                     decimal @ ColumnType::Decimal { .. } => decimal,
                     _ => return Err(()),
