@@ -1,4 +1,7 @@
 //! The branch that a connection has open, and the calls to its VFS that SQL cannot express.
+//!
+//! The VFS is the layer through which SQLite reads and writes a store. In a cluster, a commit is
+//! "pending", or "acknowledged early", if it was reported as successful before a quorum had it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +77,7 @@ impl Branch {
     ) -> Result<BranchWriter> {
         let timeout: u32 = db.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
         let timeout = Duration::from_millis(timeout.into());
+        // The writer must build on the commits that this machine has already acknowledged.
         self.store.cluster_node().wait_for_pending()?;
         Ok(BranchWriter::lock(
             self.vfs.process(),

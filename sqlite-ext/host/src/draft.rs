@@ -1,4 +1,7 @@
 //! Runs SQL on a private copy of a snapshot.
+//!
+//! Such a copy is a "draft". It keeps only the pages that differ from the snapshot, and nothing is
+//! committed to the store.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,6 +36,7 @@ impl DraftFile {
         let file = DraftFile(Arc::new(Mutex::new(Draft::new(snapshot))));
         OPENING.set(Some(file.clone()));
         let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
+        // The path is a placeholder, because the VFS takes the draft from `OPENING`.
         let db = Connection::open_with_flags("file:/draft?vfs=maniac", flags);
         OPENING.set(None);
         Ok((db?, file))
@@ -54,6 +58,7 @@ pub fn edit_draft<E: From<HostError>>(
     edit(&db)?;
     db.execute_batch("COMMIT").map_err(HostError::from)?;
     drop(db);
+    // The pages are behind a shared mutex, so swap an empty draft in to take them out.
     let draft = std::mem::replace(&mut *file.pages(), Draft::new(snapshot));
     Ok(draft.finish())
 }

@@ -34,6 +34,7 @@ impl From<rusqlite::Error> for HostError {
         let text = error.to_string();
         let (kind, message) = match Kind::split_label(&text) {
             Some(labelled) => labelled,
+            // Any other error is classified by its result code, if it has one.
             None => (
                 error.sqlite_error().map_or(Kind::Input, kind_of),
                 text.as_str(),

@@ -1,4 +1,7 @@
 //! Reads the foreign keys that a database declares.
+//!
+//! The query reads `pragma_foreign_key_list`. A key that names no columns of its parent refers to
+//! the parent's primary key, whose columns are looked up by position.
 
 use maniac_sqlite_format::quote_identifier;
 use rusqlite::{Connection, Result};

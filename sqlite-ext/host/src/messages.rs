@@ -41,6 +41,7 @@ impl Cause {
         } else if text.starts_with("cannot modify") {
             Some(Cause::ReadOnlyView)
         } else if text.starts_with("malformed database schema") && !text.contains("rootpage") {
+            // A message about a root page is left out, because it means real corruption.
             Some(Cause::UnknownSyntax)
         } else if text.contains("tokenizer") {
             Some(Cause::MissingTokenizer)
@@ -81,6 +82,7 @@ pub fn is_constraint(error: &rusqlite::Error) -> bool {
 
 /// Returns true if SQLite rejected a statement for its text or a constraint, rather than for an I/O
 /// or locking problem.
+/// The low byte of an extended result code is its primary code.
 pub fn is_refusal(error: &rusqlite::Error) -> bool {
     error.sqlite_error().is_some_and(|error| {
         matches!(

@@ -1,4 +1,7 @@
 //! Opens the extension's own connections to a store that this process has open already.
+//!
+//! A "draft" is a private copy of a snapshot, whose changes are never committed to the store. The
+//! "shadow tables" of a virtual table store its content.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +74,9 @@ fn disable_actions(db: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
+/// Opens an existing branch with one more URI parameter.
 fn open(store: &Arc<Store>, branch: BranchId, parameter: &str) -> Result<Connection> {
+    // A shared cache would mix the pages of different branches.
     let flags = OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE)
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
     let uri = format!("{}&{parameter}", branch_uri(store, branch)?);

@@ -76,6 +76,7 @@ impl<'c> Atomic<'c> {
         let Atomic { db, vfs, .. } = self;
         vfs.set_restored(db, Some(earlier.version()))?;
         let committed = self.commit();
+        // Clear the mark even after a failure, or the connection's next commit would carry it.
         vfs.set_restored(db, None)?;
         committed
     }
