@@ -1,4 +1,10 @@
 //! Decides where one execution of a statement runs, and runs it if that is a mirror.
+//!
+//! The engines are SQLite, called the "store", and DuckDB on a mirror. A "rule" keeps a statement
+//! in SQLite whatever it costs, and a "hint" is a comment that asks for an engine. A "shape" is a
+//! hash that is equal for statements that differ only in their literals. A "tier" says whether the
+//! mirror's tables are native to DuckDB, in a lake, or both. Costs are pairs of milliseconds, in
+//! SQLite and in the mirror.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,10 +59,12 @@ pub struct Decision {
     pub(crate) tier: Option<Tier>,
     pub(crate) is_hinted: bool,
     shape: u64,
+    /// The version that the connection sees, which the mirror's result must include.
     version: Version,
 }
 
 impl Decision {
+    /// Returns the decision to stay in SQLite. `costs` is `None` unless they were estimated.
     fn by_rule(reason: &str, costs: Option<[f64; 2]>) -> Decision {
         Decision {
             choice: Choice::store(reason, costs),
@@ -89,6 +97,7 @@ impl Decision {
             ));
         }
         if router.is_writing {
+            // No mirror has uncommitted writes. That holds only for now, so `work` is not `None`.
             return Ok(Decision {
                 work: Some(Work::default()),
                 ..Decision::by_rule("it is in a write transaction", None)
@@ -112,16 +121,19 @@ impl Decision {
         let shape = text.shape();
         let is_hinted = text.hint().is_some();
         let mut state = router.state.lock();
+        // A lookup by unique keys is faster in SQLite than any request to a mirror.
         if program.is_point_read() && !is_hinted {
             return Ok(Decision::by_rule(
                 "it is a point read",
                 state.estimator.choose(shape, &work).costs,
             ));
         }
+        // This is `None` if no mirror is up.
         let tier = state.client.tier();
         if let Some(tier) = tier {
             state.estimator.set_tier(tier);
         }
+        // Another connection of the process may have found this query slower than estimated.
         if let Some(ratio) = store_times::excess(shape, &work) {
             state.estimator.adopt(shape, &work, ratio);
         }
@@ -155,6 +167,8 @@ impl Decision {
     }
 
     /// Sends the query to the mirror if that is the choice. A refusal changes the choice.
+    /// Returns `None` if SQLite must run the query. With `is_dry_run`, the mirror only checks that
+    /// it could.
     ///
     /// # Errors
     /// `Sql` if the wait for the mirror is interrupted.
@@ -195,6 +209,7 @@ impl Decision {
                     ..answer
                 })
             }
+            // The inner error is a reason why only this connection can answer.
             Ok(Err(reason)) => Err(Refusal::Unsupported(reason.into())),
             Err(error) => Err(Refusal::Unsupported(error.to_string())),
         };
@@ -207,6 +222,7 @@ impl Decision {
         let is_unsupported = matches!(refusal, Refusal::Unsupported(_));
         let (Refusal::Unavailable(reason) | Refusal::Unsupported(reason)) = refusal;
         self.choice = Choice::store(&reason, self.choice.costs);
+        // An interrupt is reported as unsupported too, but says nothing about the query.
         if is_unsupported && !is_dry_run && !router.vfs.is_interrupted(db) {
             let retry_at = start + start.elapsed() * RETRY_FACTOR;
             router
@@ -232,6 +248,7 @@ impl Decision {
         } else {
             Duration::from_secs_f64(half_gain_ms / 1e3)
         };
+        // A hint asks for the mirror however long it takes.
         let time_limit = if self.is_hinted || is_dry_run {
             None
         } else {
@@ -257,6 +274,7 @@ impl Decision {
         engine_time: Option<Duration>,
     ) {
         let mut state = router.state.lock();
+        // The estimator learns only while a mirror is up, and only from complete runs.
         if self.tier.is_some()
             && let Some(work) = self.work
             && let Some(time) = engine_time
@@ -285,6 +303,7 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
     } else {
         while_reading(router.db, decide)
     }?;
+    // `true` makes it a dry run.
     decision.ask_mirror(router, sql, parameters, true)?;
     let Choice {
         engine,
@@ -305,6 +324,7 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
 
 /// Returns the statement's plan, which is compiled again only after the schema has changed.
 fn cached_program(router: &Router<'_>, sql: &str, pages: &Database<'_>) -> Result<Arc<Program>> {
+    // The last two arguments only give the location that an error reports.
     let header = pages
         .page(PageNo(1), PageNo(1), 0)
         .map_err(HostError::from)?;
@@ -315,6 +335,7 @@ fn cached_program(router: &Router<'_>, sql: &str, pages: &Database<'_>) -> Resul
         return Ok(cached.program.clone());
     }
 
+    // For the costs, the plan without parameter values suffices.
     let (program, _) = compile(router.db, sql, &[])?;
     let program = Arc::new(program);
     let cached = CachedProgram {

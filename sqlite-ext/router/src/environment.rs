@@ -1,4 +1,7 @@
 //! Asks the connection for a statement's plan, and for the state on which its result depends.
+//!
+//! A mirror must return exactly what SQLite would. That depends on this SQLite's rounding, on the
+//! application's functions, and on the order in which the plan produces rows.
 
 #![allow(unsafe_code)]
 
@@ -55,6 +58,7 @@ pub(crate) fn holds_snapshot(db: &Connection) -> bool {
             .filter(|statement| ffi::sqlite3_stmt_busy(*statement) != 0)
             .count()
     };
+    // The calling statement is one of those that run.
     running > 1 || !db.is_autocommit()
 }
 
@@ -145,6 +149,7 @@ pub(crate) fn describe(
     if let Some(reason) = program.store_rule() {
         return Ok(Err(reason));
     }
+    // A temporary object is not in the mirror, and may hide a table that is.
     if texts(db, "SELECT name FROM temp.sqlite_master")?
         .iter()
         .any(|name| text.mentions(name))
@@ -154,6 +159,7 @@ pub(crate) fn describe(
 
     // Turn the query's constants into parameters, whose values SQLite computes. The same statement
     // checks that NOCASE still ignores the case of ASCII letters only.
+    // SQLite reads a name in double quotes as a string if no such column exists.
     let standard = text.with_standard_strings(|sql| {
         !db.prepare(sql)
             .is_err_and(|error| is_missing_column(&error))
@@ -172,6 +178,7 @@ pub(crate) fn describe(
         return Ok(Err("the connection has its own definition of NOCASE"));
     };
     let mut parameters = parameters.to_vec();
+    // Unbound parameters are NULL. The constants follow them, from the row's second column on.
     parameters.resize(names.len(), Cell::Null);
     parameters.extend((1..=constants.len()).map(|column| cell_of(row.get_ref_unwrap(column))));
 
@@ -211,6 +218,7 @@ pub(crate) fn describe(
 
 /// Django binds the name of a zone directly before that of the database's zone. The mirror refuses
 /// a query whose zone is missing here, so that SQLite reports the error.
+/// Returns the transitions of each time zone that the parameters name.
 fn time_zones(db: &Connection, parameters: &[Cell]) -> BTreeMap<String, String> {
     let describe = |pair: &[Cell]| {
         let zone = pair[0].value();

@@ -1,4 +1,8 @@
 //! Rewrites a query into one that is routed whenever it is executed.
+//!
+//! To route is to choose between SQLite, called the "store", and a mirror. The new statement is a
+//! SELECT from a virtual table, whose arguments are the query, the signature of its columns, and
+//! its parameters packed into one blob.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -43,6 +47,7 @@ pub fn rewrite<'c>(
         return None;
     }
     let rewritten = while_reading(db, || {
+        // The parameters have no values yet.
         let decision = Decision::new(&router()?, &text, &[])?;
         if belongs_in_sqlite(&decision) {
             Ok(None)
@@ -58,6 +63,7 @@ pub fn rewrite<'c>(
 
 /// Returns true if routing the statement at each execution is not worth its cost.
 fn belongs_in_sqlite(decision: &Decision) -> bool {
+    // A rule keeps the statement in SQLite, whatever the mirror's state.
     let Some(work) = &decision.work else {
         return true;
     };
@@ -65,6 +71,7 @@ fn belongs_in_sqlite(decision: &Decision) -> bool {
     let is_cheap = choice
         .costs
         .is_some_and(|[store_ms, _]| store_ms < MIN_ROUTED_MS);
+    // A speculative cost assumes that a LIMIT ends a long scan early, so it may be far too low.
     if is_cheap && !decision.is_hinted && !work.is_speculative() {
         return true;
     }
@@ -111,10 +118,12 @@ fn select_from_table(
 }
 
 /// Returns a hash of the names and the declared types of a statement's columns.
+/// The virtual table compares it at each execution, to notice that the columns have changed.
 pub fn signature(statement: &Statement<'_>) -> i64 {
     let mut hasher = DefaultHasher::new();
     for column in statement.columns() {
         (column.name(), column.decl_type()).hash(&mut hasher);
     }
+    // Drop a bit, so that the hash is a non-negative integer of SQL.
     (hasher.finish() >> 1) as i64
 }

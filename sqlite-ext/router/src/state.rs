@@ -1,4 +1,7 @@
 //! Holds what the router remembers for one connection.
+//!
+//! The router chooses between SQLite and a mirror for each query. A "shape" is a hash that is equal
+//! for statements that differ only in their literals.
 
 use std::collections::VecDeque;
 use std::num::NonZero;
@@ -58,6 +61,7 @@ impl RouterState {
     /// # Errors
     /// Fails if the store's directory cannot be examined.
     pub fn new(store: &Store, branch: BranchId) -> std::io::Result<RouterState> {
+        // The directory's device and inode distinguish a copy of the store, which has the same id.
         let directory = store.disk().stat(store.path())?.identity;
         Ok(RouterState {
             client: MirrorClient::new(Address::new(
@@ -65,6 +69,7 @@ impl RouterState {
                 directory,
                 branch.0,
             )),
+            // The tier is corrected once a mirror is found.
             estimator: Estimator::new(Tier::Native),
             programs: LruCache::new(CACHED_STATEMENTS),
             refusals: LruCache::new(CACHED_STATEMENTS),

@@ -1,5 +1,8 @@
 //! Shares the times of queries in SQLite among a process's connections. A web application opens
 //! one for each request, and would otherwise repeat each estimate that is too low.
+//!
+//! The "formula" estimates a query's time from its `Work`. A "shape" is a hash that is equal for
+//! statements that differ only in their literals.
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
