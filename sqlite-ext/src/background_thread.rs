@@ -41,10 +41,12 @@ pub(crate) struct BackgroundThread {
 }
 
 impl BackgroundThread {
+    /// Starts a thread. A panic in `run` ends it, and becomes its last error.
     pub(crate) fn spawn(
         name: &str,
         run: impl FnOnce(&Control) + Send + 'static,
     ) -> VfsResult<BackgroundThread> {
+        // The thread runs SQL, so a fork must not copy one of SQLite's mutexes while it holds it.
         host_mutexes::hold_during_forks();
         let control = Arc::<Control>::default();
         let shared = control.clone();

@@ -1,4 +1,6 @@
 //! Finds the store that a connection has open, and presents it to merges, migrations and routing.
+//!
+//! A `Session` is the state that the VFS keeps for one open store of a connection.
 
 #![allow(unsafe_code)]
 
@@ -27,8 +29,11 @@ pub(crate) fn with_session<T>(
     // SAFETY: a `Connection` is not shared between threads, and no statement runs inside `call`, so
     // there is no other reference to the session.
     let session = unsafe { session_of(file_of(db, &schema_of(db)?)) }.ok_or_else(no_store)?;
+    // This fails in a forked child of the process that opened the store.
     session.database.store().check_process()?;
+    // An empty store is replaced when it joins a cluster.
     session.database.switch_to_replacement()?;
+    // A function must see the commits that were acknowledged before their quorum.
     session.database.store().cluster_node().wait_for_pending()?;
     call(session)
 }
@@ -152,6 +157,7 @@ impl Vfs for StoreVfs {
                 || ffi::sqlite3_prepare_v2(
                     db.handle(),
                     c" ".as_ptr(),
+                    // -1 means that the text ends at its NUL.
                     -1,
                     &mut statement,
                     null_mut(),

@@ -1,5 +1,8 @@
 //! `sqlite3_maniac_init`: called when the extension is loaded, and again for each connection opened
 //! afterwards.
+//!
+//! The "host" is the SQLite library that loads the extension, and passes it a table of its
+//! functions.
 
 #![allow(unsafe_code)]
 
@@ -44,6 +47,7 @@ pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
         // SAFETY: SQLite hands over its own function table, which lives as long as the library.
         let host = unsafe { (*api).malloc }
             .map_or(std::ptr::null_mut(), |function| function as *mut c_void);
+        // `sqlite3_is_interrupted` is newer than the bindings, so it is looked up by its position.
         // SAFETY: as above.
         if let Some(version) = unsafe { (*api).libversion_number } {
             // SAFETY: the version was read from this function table.
@@ -75,6 +79,7 @@ pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
 
 /// Returns an error message if the host is too old to have all functions that the extension calls.
 fn too_old(version: c_int) -> Option<CString> {
+    // SQLite encodes the version X.Y.Z as X * 1,000,000 + Y * 1,000 + Z.
     let dotted = |number: c_int| {
         format!(
             "{}.{}.{}",
@@ -138,6 +143,7 @@ unsafe fn set_error(
 fn set_up(connection: Connection) -> rusqlite::Result<bool> {
     maniac_logging::init();
     vfs::register()?;
+    // An interrupt then also ends the wait for a page that is being downloaded.
     maniac_remote::set_interrupt_check(vfs::is_reader_interrupted);
     // SAFETY: only the handle's address is used.
     let registration = Registration::new(unsafe { connection.handle() });

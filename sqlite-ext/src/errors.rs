@@ -35,6 +35,7 @@ impl VfsError {
     pub fn new(kind: Kind, message: impl Display) -> VfsError {
         VfsError {
             kind,
+            // The pair has the code's name and its number.
             code: kind.codes().sqlite.1,
             message: message.to_string(),
         }

@@ -1,4 +1,7 @@
 //! Keeps a connection that was opened with `follow=` as current as its file.
+//!
+//! The file is a plain SQLite database. A "capture" reads its commits and records them in the
+//! store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,6 +24,7 @@ pub(crate) struct Freshness(Instant);
 impl Freshness {
     /// Starts a capture, and waits until the store has the file's content.
     pub(crate) fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
+        // `false` refuses a store that has other content, instead of replacing that.
         let capture =
             FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
         let freshness = Freshness::catch_up(store, &capture)?;
@@ -36,7 +40,9 @@ impl Freshness {
     }
 
     fn catch_up(store: &Store, capture: &FileCapture) -> VfsResult<Freshness> {
+        // The store will have everything that was committed before the wait began.
         let start = Instant::now();
+        // The callback for progress never cancels the wait.
         capture
             .catch_up(TIMEOUT, &mut |_, _| true)
             .map_err(|error| not_current(store, &error))?;

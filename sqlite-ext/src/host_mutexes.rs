@@ -30,6 +30,7 @@ thread_local! {
 pub(crate) fn hold_during_forks() {
     static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
     if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
+        // `acquire` runs before the fork, and `release` after it in the parent and in the child.
         maniac_disk::os::at_fork(acquire, release, release);
     }
 }

@@ -3,6 +3,8 @@
 //! Most errors are recorded per connection. Errors in opening a database or deleting a
 //! super-journal are recorded per thread, because SQLite does not identify the connection there.
 //! `maniac_last_error()` returns the more recent of the two.
+//!
+//! A super-journal is the file by which SQLite commits several databases atomically.
 
 #![allow(unsafe_code)]
 
@@ -55,6 +57,7 @@ impl ErrorSlot {
     /// # Safety
     /// `connection` is null or points to a connection handle.
     pub(crate) unsafe fn of(connection: *mut *mut ffi::sqlite3) -> ErrorSlot {
+        // No connection has the address 0, so that selects the thread's slot.
         let handle = if connection.is_null() {
             0
         } else {
@@ -83,6 +86,7 @@ impl ErrorSlot {
         self.0.lock().busy = None;
     }
 
+    /// Returns the most recent error. A busy one is newer, because `record` clears it.
     fn get(&self) -> Option<Failure> {
         let failures = self.0.lock();
         failures.busy.as_ref().or(failures.last.as_ref()).cloned()

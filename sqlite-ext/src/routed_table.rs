@@ -2,6 +2,9 @@
 //!
 //! Drivers convert values by their declared types, so a connection gets one table for each list of
 //! types. Its arguments are the query, the signature of its columns, and its packed parameters.
+//!
+//! A routed query runs in SQLite or in a mirror, as the router decides at each execution. The
+//! "signature" is a hash of the columns' names and types when the query was rewritten.
 
 #![allow(unsafe_code)]
 
@@ -39,6 +42,8 @@ pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String
     // A function cannot be registered again while a statement runs, so register it only if it is
     // missing.
     if db.prepare(&format!("SELECT {PACK}()")).is_err() {
+        // -1 allows any number of arguments. The first is the blob to which the others are
+        // appended.
         db.create_scalar_function(
             PACK,
             -1,
@@ -54,6 +59,7 @@ pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String
     }
 
     let name = format!("_maniac_routed_{}", COUNT.fetch_add(1, Ordering::Relaxed));
+    // An eponymous table exists under its module's name, without a CREATE VIRTUAL TABLE.
     db.create_module(
         name.as_str(),
         const { &Module::<Table>::eponymous_only_module() },
@@ -86,6 +92,7 @@ unsafe impl<'t> VTab<'t> for Table {
         _: &[u8],
         _: &[&[u8]],
     ) -> Result<(Cow<'static, CStr>, Self)> {
+        // Views and triggers must not use the table, because it runs the SQL that it is given.
         db.config(VTabConfig::DirectOnly)?;
         let types = types.map_or(&[][..], Vec::as_slice);
         let column = |(index, declared_type): (usize, &String)| {
@@ -121,6 +128,7 @@ unsafe impl<'t> VTab<'t> for Table {
                 return Ok(false);
             };
             let mut usage = info.constraint_usage(index);
+            // The arguments of `filter` are numbered from 1, and SQLite need not check them again.
             usage.set_argv_index(column + 1);
             usage.set_omit(true);
         }
@@ -151,6 +159,7 @@ struct StoreRun<'t> {
     rows: Option<Rows<'t>>,
     statement: *mut Statement<'t>,
     router: Router<'t>,
+    /// The decision and the query's text, until they are logged.
     pending_entry: Option<(Decision, String)>,
     /// The time for the decision and any attempt in the mirror.
     overhead: Duration,
@@ -204,6 +213,7 @@ impl Drop for StoreRun<'_> {
         if let Some((decision, sql)) = self.pending_entry.take() {
             // The query has its result already, so a missing log entry is no error.
             drop(catch_panic(|| {
+                // Only a query that was read to its end shows how long SQLite needs.
                 decision.record(
                     &self.router,
                     sql,
@@ -237,6 +247,7 @@ impl<'t> Cursor<'t> {
     ) -> VfsResult<Execution<'t>> {
         let start = Instant::now();
         let text = StatementText::new(&sql);
+        // The schema may have changed since the query was rewritten.
         if signature(&statement) != arguments.get::<i64>(1)?
             || statement.column_count() != self.columns
         {
@@ -253,6 +264,7 @@ impl<'t> Cursor<'t> {
         let parameters = Cell::unpack(&arguments.get::<Vec<u8>>(2)?).ok_or_else(not_rewritten)?;
         let router = router_of(self.db)?;
         let mut decision = Decision::new(&router, &text, &parameters)?;
+        // `false` means no dry run. Without an answer, SQLite runs the query.
         if let Some(answer) = decision.ask_mirror(&router, &sql, &parameters, false)? {
             if answer.columns != self.columns {
                 return Err(VfsError::new(
@@ -260,6 +272,7 @@ impl<'t> Cursor<'t> {
                     "the mirror has returned other columns: add the hint /*+ store */",
                 ));
             }
+            // The time that the mirror needed to catch up does not count as the query's cost.
             decision.record(
                 &router,
                 sql,
@@ -290,6 +303,7 @@ unsafe impl VTabCursor for Cursor<'_> {
             }
         };
         let sql: String = arguments.get(0)?;
+        // The rewriter never routes such a text, which may not even be a query.
         if StatementText::new(&sql).store_rule().is_some() {
             return Err(to_sqlite_error(not_rewritten()));
         }

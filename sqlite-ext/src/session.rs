@@ -1,4 +1,7 @@
 //! Holds a connection's database together with the state of its SQL functions.
+//!
+//! A "capture" records the commits of a plain SQLite file in the store's main branch. The "router"
+//! chooses between SQLite and a mirror for each query.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -63,6 +66,7 @@ impl Session {
     }
 
     /// Raises the lock level. A new transaction first waits for the capture of `follow=`.
+    /// `level` is an `SQLITE_LOCK_*` value, and `connection` the address of SQLite's connection.
     pub(crate) fn lock(
         &mut self,
         level: i32,

@@ -1,4 +1,7 @@
 //! Implements the functions that run and change a cluster. `catalog` describes each of them.
+//!
+//! A "node" is a store that belongs to a cluster. A "learner" is a node that receives the log, but
+//! does not vote. A commit is "in doubt" if it is unknown whether it has reached a quorum.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +19,7 @@ use crate::vfs::{Database, finish_uploads};
 /// How often `maniac_serve` checks for an interrupt.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Checks a node's settings and TLS files without starting it.
 pub(crate) fn check(call: &Call<'_>) -> VfsResult<Null> {
     Config::parse(&call.get::<String>(0)?)?.check_files()?;
     Ok(Null)
@@ -46,6 +50,7 @@ fn with_named_store<T>(
     with_session(&named, |session| work(&mut session.database))
 }
 
+/// Writes the node's whole log to a standalone store at the path in the first argument.
 pub(crate) fn recover(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
     let mut report = call.progress("recovered");
@@ -89,6 +94,7 @@ pub(crate) fn transfer_leader(call: &Call<'_>) -> VfsResult<i64> {
 }
 
 /// Applies a change to the node whose number or name is the first argument.
+/// `address` is empty unless the node is being added. Only an existing node can be named.
 fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
     let id: i64 = match call.get::<Value>(0)? {
         Value::Text(name) if address.is_empty() => {
@@ -104,6 +110,7 @@ fn change(call: &Call<'_>, kind: ChangeKind, address: &str) -> VfsResult<i64> {
     Ok(id)
 }
 
+/// Returns the version of an in-doubt commit, or NULL if it has not committed so far.
 pub(crate) fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let text: String = call.get(0)?;
     let not_an_id = || {
@@ -117,6 +124,7 @@ pub(crate) fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
         // quorum.
         database.version()?;
         let store = database.store();
+        // An age of zero waits until this node has everything that was committed before the call.
         store.replication_target().read_within(Duration::ZERO)?;
         let version = store.cluster_node().committed_as(id)?;
         Ok(version.map(|version| version.0 as i64))
@@ -126,12 +134,14 @@ pub(crate) fn committed(call: &Call<'_>) -> VfsResult<Option<i64>> {
 pub(crate) fn stop(call: &Call<'_>) -> VfsResult<bool> {
     let expects_restart = call.flag(0, "restart")?;
     let store = &call.store()?;
+    // Let the leader finish its uploads while it is still part of the cluster.
     if store.cluster_node().is_leader() {
         finish_uploads(store);
     }
     Ok(maniac_cluster::stop(store, expects_restart)?)
 }
 
+/// Blocks until the statement is interrupted, so that the process's node keeps running.
 pub(crate) fn serve(call: &Call<'_>) -> VfsResult<Option<i64>> {
     if !maniac_cluster::is_started(&*call.store()?) {
         return Err(VfsError::input(

@@ -1,4 +1,9 @@
 //! Implements `maniac_verify`, the restore drill. See docs/design/services.md#verification.
+//!
+//! A drill proves that the copies are usable. It compares the store with the plain SQLite file that
+//! it follows, if any, and with a store that it restores from the bucket into a temporary
+//! directory. `report` shows completed and total bytes, and returns false after an interrupt.
+//! `report(0, 0)` only checks for one.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +25,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 const PAGES_PER_REPORT: u32 = 4096;
 
 pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
+    // The copy goes into this directory, or else into the store's own.
     let directory: Option<String> = call.optional(0)?;
     let report = call.progress("verified");
     let store = &call.store()?;
@@ -48,6 +54,7 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
             )?;
             restore_and_compare(store, &remote.url, &remote.options, &scratch.copy, &report)?
         }
+        // Without a bucket there is nothing to restore, so report the head and no compared pages.
         None => (store.refresh()?, 0),
     };
 
@@ -71,6 +78,7 @@ fn restore_and_compare(
     let mut originals = Vec::new();
     for branch in branches {
         match store.snapshot(branch.id, version) {
+            // The branch was dropped after it was listed.
             Err(StoreError::BranchDropped { .. }) => {}
             snapshot => originals.push((branch.name, snapshot?)),
         }
@@ -87,6 +95,7 @@ fn restore_and_compare(
         report,
     )
     .map_err(|error| match VfsError::from(error) {
+        // A missing or damaged object means that the backup is corrupt.
         error if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
             let message = format!("the restore has failed: {}", error.message);
             VfsError::new(Kind::Corrupt, message)
@@ -95,6 +104,7 @@ fn restore_and_compare(
     })?;
 
     // Compare every page of every branch.
+    // The copy is encrypted like the store, so open it with the same key.
     let key = store
         .log()
         .keys()
@@ -133,6 +143,7 @@ fn first_difference(
             return Ok(Some(no));
         }
         if no % PAGES_PER_REPORT == 0 {
+            // Drop the mapped pages, so that memory stays bounded.
             original.release();
             copy.release();
             check_interrupt(report(bytes(no), bytes(count)))?;
@@ -165,6 +176,7 @@ pub(crate) fn remove_abandoned_copy(store: &Store) -> VfsResult<bool> {
     let copy = copy_in(store.path(), store);
     if disk.stat(&copy).is_ok() {
         let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
+        // A running drill locks byte 0 of this file.
         if !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
             return Ok(false);
         }
@@ -183,6 +195,7 @@ struct Scratch<'s> {
 
 impl<'s> Scratch<'s> {
     /// Waits for other drills of the store, and checks that the copy leaves `min_free`.
+    /// `min_free` is the store's setting for the disk space that must stay free.
     fn new(store: &'s Arc<Store>, parent: &Path, report: Progress<'_>) -> VfsResult<Scratch<'s>> {
         let disk = store.disk();
         let path = store.path().join("VERIFY");
@@ -203,6 +216,7 @@ impl<'s> Scratch<'s> {
         let space = disk
             .space(parent)
             .map_err(StoreError::io(parent, "use the directory"))?;
+        // The reserve is at most 5% of the disk.
         let needed = status.pack_bytes
             + status.log_bytes
             + status.history.min_free_bytes.min(space.total / 20);

@@ -1,4 +1,8 @@
 //! Implements `maniac_erase`, and lists the places that may still hold erased data.
+//!
+//! A "holder" is a branch or a tag through which older data outlives the erasure. A "diverged
+//! history" is a separate folder of the bucket, with commits that the main history lacks. A
+//! "followed file" is a plain SQLite file whose commits the store records.
 
 use std::sync::Arc;
 
@@ -30,6 +34,7 @@ pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
     }
     call.with_database(|database| {
         let store = database.store();
+        // This is the oldest version that is kept. For all history, that is the head.
         let first = match before {
             None => store.refresh()?,
             Some(VersionRef::Version(version)) => version,
@@ -44,6 +49,7 @@ pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
             let remedy = "delete this folder if you need none of its commits";
             remaining.push(item("diverged history", url, remedy));
         }
+        // `maniac_verify` restores a copy into the store's directory, which has the old history.
         if !dry_run && !remove_abandoned_copy(store)? {
             let remedy = "its copy is removed when it ends";
             remaining.push(item("verification", "running", remedy));
@@ -76,6 +82,7 @@ fn holder(holder: &Holder) -> Value {
 }
 
 /// Lists the places in the store, and beside its followed file, that may still hold erased data.
+/// `first` is the oldest version that is kept.
 fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
     let snapshot = store.snapshot(BranchId::MAIN, first)?;
     let mut free_pages = [0; 4];
@@ -118,6 +125,7 @@ fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
         .map_err(StoreError::io(&log, "list"))?;
     for name in &names {
         let path = log.join(name);
+        // A file with this extension is a write that was never completed.
         if path.extension().is_some_and(|extension| extension == "new") {
             items.push(item(
                 "unfinished write",
@@ -133,6 +141,7 @@ fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
 fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
     let mut items = Vec::new();
     match (store.upload_state().remote()?, store.upload_state().last_url()?) {
+        // A bucket in the file system keeps no old versions of its objects.
         (Some(remote), _) if remote.url.starts_with("file:") => (),
         (Some(remote), _) => items.push(item(
             "object versions",
@@ -152,6 +161,7 @@ fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
             "erase the store that uploads there, or delete it",
         ));
     }
+    // This file exists if the store has an origin, to which it pushes as a clone.
     if store.disk().stat(&store.path().join("SYNC")).is_ok() {
         items.push(item(
             "origin",

@@ -1,4 +1,6 @@
 //! Implements `maniac_follow` and `_maniac_store_of`, the functions for plain SQLite files.
+//!
+//! A store "follows" such a file if a "capture" records the file's commits in its main branch.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the path of the store beside a plain file, or NULL if there is none. The file itself
 /// need not exist, so that the store of a lost file is found. A path that is not UTF-8 is a blob.
 pub(crate) fn store_of(call: &Call<'_>) -> VfsResult<Value> {
+    // With `new`, the path is returned even if no store exists there yet.
     let is_new = call.flag(1, "new")?;
     let file = path_from_bytes(call.raw(0).as_bytes().map_err(VfsError::input)?);
     let store = maniac_follow::default_store(file);
@@ -45,6 +48,7 @@ fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
         // Drop the bar of an earlier phase, which erases it.
         current.take_if(|(earlier, _)| *earlier != phase);
         let (_, bar) = current.get_or_insert_with(|| (phase, ProgressDisplay::new(verb)));
+        // This phase has no known total.
         if phase == Phase::Recording {
             bar.report_elapsed()
         } else {
@@ -54,6 +58,7 @@ fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
     }
 }
 
+/// Starts following the file in the first argument, or stops for NULL. Returns main's version.
 pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
     let path: Option<String> = call.get(0)?;
     // The command passes this word for a file that it has just exported from the store.
@@ -70,11 +75,13 @@ pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
         if let Some(path) = &path {
             check_is_path(path)?;
             if is_deferred {
+                // Only record the file as followed. The next capture reads it.
                 FileCapture::assign(&store, Path::new(path))?;
                 return Ok(store.branch_head(BranchId::MAIN)?.0 as i64);
             }
             let capture = match session.capture.take() {
                 Some(capture) if capture.follows(Path::new(path)) => capture,
+                // `replaces` accepts a main branch with other content, which stays in the history.
                 previous => match FileCapture::start(&store, Path::new(path), replaces) {
                     Ok(capture) => {
                         drop(previous);
@@ -92,6 +99,7 @@ pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
                 .insert(capture)
                 .catch_up(TIMEOUT, &mut report)?;
         } else {
+            // End this connection's capture first, because `unfollow` refuses while one runs.
             session.capture = None;
             maniac_follow::unfollow(&store)?;
         }

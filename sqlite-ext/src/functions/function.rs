@@ -106,6 +106,7 @@ impl Function {
             Access::Read | Access::DirectOnly => Ok(()),
             Access::Setting if call.arguments.is_empty() => Ok(()),
             Access::Write | Access::Setting => call.check_writable(),
+            // The store is the main database, so the connection is writable only if the store is.
             Access::Copy if !call.is_store_attached()? => call.check_writable(),
             Access::WriteExternal | Access::Copy => call.check_connection_writable(),
         }

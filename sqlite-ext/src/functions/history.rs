@@ -41,9 +41,11 @@ pub(crate) fn wait_commit(call: &Call<'_>) -> VfsResult<i64> {
             let is_over = store.wait_until(Some(time_left.min(SLICE)), has_commit)?
                 || time_left <= SLICE
                 || !should_continue();
+            // A replica's store may have been discarded, so switch to the one that replaces it.
             if is_over || !store.is_in_place() {
                 database.refresh_store()?;
             }
+            // This fails if the branch was renamed or dropped, or the store has moved.
             database.check_name()?;
             if is_over {
                 return Ok(database.store().branch_head(database.branch())?.0 as i64);
@@ -71,6 +73,7 @@ pub(crate) fn branch(call: &Call<'_>) -> VfsResult<String> {
     })
 }
 
+/// Creates a branch from the named parent, or else from this connection's branch.
 pub(crate) fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
     let name: String = call.get(0)?;
     check_not_reserved(&name)?;
@@ -108,6 +111,7 @@ pub(crate) fn tag(call: &Call<'_>) -> VfsResult<i64> {
     call.with_database(|database| {
         let at = match at {
             Some(at) => at,
+            // Tag the version that this connection sees, which may be older than the head.
             None => VersionRef::Version(database.version()?),
         };
         let refs = database.store().refs();

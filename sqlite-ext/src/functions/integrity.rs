@@ -35,6 +35,7 @@ pub(crate) fn check_restored(path: &str) -> VfsResult<()> {
 /// Returns a message for each table that needs a collation, function or module of the application.
 fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     let db = to_snapshot(snapshot)?;
+    // The argument 1 stops at the first problem. `None` means that the check has passed.
     if integrity_check(&db, "1")?.is_none() {
         return Ok(Vec::new());
     }
@@ -65,6 +66,8 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
 }
 
 /// Returns the reason if SQLite cannot compile the check.
+/// `argument` is the largest number of problems to report, or a table's name. Returns `None` if the
+/// check passes, and fails with `Corrupt` if it finds a problem.
 fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>> {
     let sql = format!("PRAGMA integrity_check({argument})");
     let error = match db.query_row(&sql, [], |row| row.get::<_, String>(0)) {
@@ -74,6 +77,7 @@ fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>>
     };
     let primary_code = error.sqlite_error().map(|error| error.extended_code & 0xff);
     let reason = error.to_string();
+    // A generic error, unlike corruption or an I/O error, means that the check does not compile.
     if matches!(primary_code, None | Some(ffi::SQLITE_ERROR)) {
         return Ok(Some(reason));
     }
@@ -92,6 +96,7 @@ fn read_tree(snapshot: &Snapshot, root: PageNo) -> Result<(), FormatError> {
     };
     let mut walk = TreeWalk::new(&database, root)?;
     while let Some(cell) = walk.next()? {
+        // Listing the chain reads each of its pages.
         chain(&database, &cell)?;
     }
     Ok(())

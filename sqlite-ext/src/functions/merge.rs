@@ -8,6 +8,7 @@ use super::call::Call;
 use crate::connection::{StoreVfs, schema_of, with_session};
 use crate::errors::{VfsError, VfsResult};
 
+/// Applies a changeset to the connection's store, and returns the number of changed rows.
 pub(crate) fn apply(call: &Call<'_>) -> VfsResult<i64> {
     let changeset = call
         .raw(0)
@@ -15,6 +16,7 @@ pub(crate) fn apply(call: &Call<'_>) -> VfsResult<i64> {
         .map_err(rusqlite::Error::from)?
         .unwrap_or_default();
     let on_conflict = call.optional(1)?.map(|word| word.to_ascii_lowercase());
+    // The changeset is "theirs", and the database is "ours".
     let policy = match on_conflict.as_deref() {
         None | Some("abort") => Policy::Abort,
         Some("replace") => Policy::Theirs,
@@ -33,6 +35,7 @@ pub(crate) fn apply(call: &Call<'_>) -> VfsResult<i64> {
     Ok(rows? as i64)
 }
 
+/// Merges the branch in the first argument into this connection's branch.
 pub(crate) fn merge(call: &Call<'_>) -> VfsResult<String> {
     let source: String = call.get(0)?;
     let words = call.optional(1)?;
@@ -80,6 +83,7 @@ pub(crate) fn set_conflicts(db: &Connection, conflicts: Vec<Conflict>) -> VfsRes
 
 /// Returns the fields of a merge's summary, and lists its conflicts. Fails if they prevented it.
 pub(crate) fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static str, Value)>> {
+    // This is an error if conflicts have rolled the merge back, and `None` after a fast-forward.
     let rows = merged.outcome();
     let count = merged.applied.conflicts.len();
     set_conflicts(db, merged.applied.conflicts)?;
@@ -92,6 +96,7 @@ pub(crate) fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static
         ("rows", json!(rows?)),
         ("conflicts", json!(count)),
     ];
+    // List the rows of either side that the merge has given new ids, as old and new id by table.
     let moved = [
         ("renumbered", &merged.applied.renumbered),
         ("renumbered_source", &merged.applied.renumbered_source),
@@ -103,6 +108,7 @@ pub(crate) fn report(db: &Connection, merged: Merged) -> VfsResult<Vec<(&'static
         }
         fields.push((name, tables));
     }
+    // These are the foreign keys that the merge could not check.
     if !merged.applied.unchecked.is_empty() {
         fields.push(("unchecked", json!(merged.applied.unchecked)));
     }

@@ -1,4 +1,7 @@
 //! Implements the functions for online migrations. `catalog` describes each of them.
+//!
+//! A migration runs its script on a branch of its own, and replays there what the application
+//! commits meanwhile. In the "cutover", the migrated branch takes that content.
 
 use maniac_history::migration::MigrationState;
 use maniac_migrate::{MigrateError, Migration, Observer};
@@ -32,6 +35,7 @@ fn observe<T>(
     Ok(result)
 }
 
+/// Creates a migration, runs it until it is ready for the cutover, and returns its state.
 pub(crate) fn start(call: &Call<'_>) -> VfsResult<String> {
     // Accept the script as a blob too, because the shell's readfile() returns one.
     let script = match call.raw(1).as_blob() {
@@ -62,6 +66,7 @@ pub(crate) fn rollback(call: &Call<'_>) -> VfsResult<i64> {
         let outcome = Migration::open(branch, name, observer)?.roll_back();
         match &outcome {
             Ok(_) => set_conflicts(db, Vec::new())?,
+            // The old schema cannot hold these rows, so let `maniac_conflicts` list them.
             Err(MigrateError::LostWrites(lost)) => set_conflicts(db, lost.clone())?,
             Err(_) => {}
         }

@@ -48,6 +48,7 @@ impl ProgressDisplay {
         self.update(ELAPSED_TEMPLATE, 0, 1);
     }
 
+    /// Moves the bar, which is created with `template` at the first call after the delay.
     fn update(&self, template: &str, completed: u64, total: u64) {
         if total == 0 || self.start.elapsed() < DELAY {
             return;

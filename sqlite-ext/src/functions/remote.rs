@@ -1,4 +1,9 @@
 //! Implements the functions for object storage. `catalog` describes each of them.
+//!
+//! A "prefix" is a store's folder in a bucket, and its "root" is the object that describes the
+//! uploaded history. A "lease" decides which instance may write to the prefix. A writer is "fenced"
+//! if the prefix has another writer, or commits that it lacks. A "diverged history" has such
+//! commits, and is kept in a folder of its own.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +20,7 @@ use super::call::Call;
 use super::integrity::check_restored;
 use crate::errors::{VfsError, VfsResult};
 
+/// Starts uploading to the URL, or stops for NULL. Returns the URL that is then in effect.
 pub(crate) fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
     let url: Option<String> = call.get(0)?;
     let options = call.optional(1)?.unwrap_or_default();
@@ -29,6 +35,7 @@ pub(crate) fn connect(call: &Call<'_>) -> VfsResult<Option<String>> {
     Ok(store.upload_state().remote()?.map(|remote| remote.url))
 }
 
+/// Performs an action on the lease of a prefix, and returns its status as JSON.
 pub(crate) fn lease(call: &Call<'_>) -> VfsResult<String> {
     let url: String = call.get(0)?;
     let store: String = call.get(1)?;
@@ -39,11 +46,15 @@ pub(crate) fn lease(call: &Call<'_>) -> VfsResult<String> {
     match (action.as_str(), Lease::find(&url, &store)) {
         ("acquire" | "request", _) => {
             let lease = Lease::open(&url, &call.optional(3)?.unwrap_or_default(), &store)?;
+            // A request also asks the holder to hand the lease over.
             lease.acquire(action == "request", &should_continue)?;
         }
         ("release", Some(lease)) => lease.release()?,
+        // Record that the store has just become the prefix's writer.
         ("confirm", Some(lease)) => lease.confirm_claim(&should_continue)?,
+        // Compare the root with what the store has uploaded.
         ("check", Some(lease)) => lease.check_root(&should_continue)?,
+        // Without a lease, there is only the status to report.
         ("release" | "confirm" | "check" | "status", _) => (),
         _ => {
             return Err(VfsError::input(
@@ -81,6 +92,7 @@ fn checksum_text(checksum: u64) -> String {
     format!("{checksum:016x}")
 }
 
+/// Uploads the store in place of the history whose root has the given checksum.
 pub(crate) fn replace_history(call: &Call<'_>) -> VfsResult<String> {
     let url: String = call.get(0)?;
     let root_checksum =
@@ -192,6 +204,7 @@ fn bucket(call: &Call<'_>) -> VfsResult<(String, String)> {
     Ok((call.get(0)?, call.optional(1)?.unwrap_or_default()))
 }
 
+/// Waits until a version, or for NULL the head, is uploaded. Returns the newest uploaded version.
 pub(crate) fn wait(call: &Call<'_>) -> VfsResult<i64> {
     let at = match call.raw(0) {
         ValueRef::Null => None,
@@ -208,6 +221,7 @@ pub(crate) fn wait(call: &Call<'_>) -> VfsResult<i64> {
         };
         if version > head {
             // Another node may have committed it, so catch up before refusing.
+            // An age of zero waits for everything that the cluster has committed before the call.
             store.replication_target().read_within(Duration::ZERO)?;
             let head = store.refresh()?;
             if version > head {
@@ -260,6 +274,7 @@ pub(crate) fn verify(call: &Call<'_>) -> VfsResult<String> {
     Ok(summary.to_string())
 }
 
+/// Shows the progress of the running upload or verification. Returns false after an interrupt.
 fn report_transfer(store: &Arc<Store>, report: maniac_remote::Progress<'_>) -> bool {
     let (done, total) = maniac_remote::transfer_progress(store);
     report(done, total)

@@ -1,4 +1,7 @@
 //! Implements `maniac_route` and `maniac_route_sql`.
+//!
+//! The router chooses between SQLite and a mirror for a query. The first function explains its
+//! choice, and the second returns a statement that makes the choice at each execution.
 
 use maniac_route::protocol::Cell;
 use serde_json::Value;
@@ -25,6 +28,7 @@ pub(crate) fn explain(call: &Call<'_>) -> VfsResult<String> {
 
 pub(crate) fn rewrite(call: &Call<'_>) -> VfsResult<Option<String>> {
     let db = call.db;
+    // The new statement reads from a virtual table whose columns have the query's declared types.
     let table_for = |types| Ok(routed::for_types(db, types)?);
     Ok(maniac_router::rewrite(
         db,

@@ -8,10 +8,12 @@ use serde_json::json;
 use super::call::Call;
 use crate::errors::{VfsError, VfsResult};
 
+/// Writes a checkpoint, and returns its version, or NULL if none was needed.
 pub(crate) fn checkpoint(call: &Call<'_>) -> VfsResult<Option<i64>> {
     let should_continue = call.should_continue();
     let store = &call.store()?;
     let checkpoint = store.checkpointer().run_blocking(&should_continue)?;
+    // Finish any change of the key, by rewriting the files that still use an older one.
     store.key_rotation().reencrypt()?;
     store.checkpointer().compress_history(&should_continue)?;
     Ok(checkpoint.map(|checkpoint| checkpoint.version.0 as i64))
@@ -37,6 +39,7 @@ pub(crate) fn gc(call: &Call<'_>) -> VfsResult<String> {
     Ok(json!({"bytes": garbage.bytes, "files": files}).to_string())
 }
 
+/// Sets the retention and the size limits that are given, and describes those now in effect.
 pub(crate) fn retain(call: &Call<'_>) -> VfsResult<String> {
     let retention = text_argument(call, 0)?
         .map(|text| Retention::parse(&text))
@@ -92,6 +95,7 @@ fn size_argument(call: &Call<'_>, index: usize, name: &str) -> VfsResult<Option<
     Ok(Some(Some(bytes)))
 }
 
+/// Sets the compression if arguments are given, and returns the one in effect.
 pub(crate) fn compress(call: &Call<'_>) -> VfsResult<String> {
     let compression = match call.arguments.len() {
         0 => None,

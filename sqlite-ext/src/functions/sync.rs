@@ -1,4 +1,7 @@
 //! Implements the functions for clones. `catalog` describes each of them.
+//!
+//! A clone is a store that pulls from and pushes to an "origin" in object storage. `words` are the
+//! options of a merge, such as its policy for conflicts.
 
 use std::time::Duration;
 
@@ -85,6 +88,7 @@ pub(crate) fn push(call: &Call<'_>) -> VfsResult<String> {
     let mut warnings = Vec::new();
     if url.is_some() {
         warnings = maniac_merge::sync_check(&main.head()?)?;
+        // Save the location as the store's origin, which fails if it has other content.
         origin.adopt()?;
     }
 
@@ -102,6 +106,7 @@ pub(crate) fn push(call: &Call<'_>) -> VfsResult<String> {
     Ok(to_json(summary))
 }
 
+/// Starts or replaces this connection's sync thread, or stops it for a NULL interval.
 pub(crate) fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
     let interval = call.optional(0)?;
     let words = call.optional(1)?;
@@ -153,6 +158,7 @@ fn start(
             let error =
                 maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue())
                     .err();
+            // Another clone has pushed since the pull, which the next round resolves.
             let is_race = matches!(error, Some(MergeError::Sync(SyncError::PullFirst { .. })));
             if is_race {
                 tracing::debug!("another clone has pushed first; retrying");

@@ -110,6 +110,7 @@ pub(crate) fn export(call: &Call<'_>) -> VfsResult<i64> {
     let path = &call.get::<String>(0)?;
     let store = call.store()?;
     check_is_path(path)?;
+    // Joining gives a bare file name a parent too.
     let folder = Path::new(".")
         .join(path)
         .parent()
@@ -124,6 +125,7 @@ pub(crate) fn export(call: &Call<'_>) -> VfsResult<i64> {
         return Err(VfsError::new(Kind::Exists, message));
     }
     check_has_not_written(call)?;
+    // SQLite would take the log of an earlier database of this name for the new file's.
     let leftovers = ["-wal", "-shm", "-journal"].map(|suffix| format!("{path}{suffix}"));
     if let Some(leftover) = leftovers
         .iter()
@@ -183,6 +185,7 @@ pub(crate) fn check_is_path(path: &str) -> VfsResult<()> {
     Ok(())
 }
 
+/// Opens a plain file for reading. It names the platform's VFS, in case ours is the default.
 fn open_file(path: &str) -> VfsResult<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     Connection::open_with_flags_and_vfs(path, flags, vfs::platform_name().as_c_str())
@@ -214,6 +217,7 @@ fn copy(
         match backup.step(PAGES_PER_STEP)? {
             StepResult::Done => return Ok(()),
             StepResult::More => {}
+            // One of the two databases is locked.
             _ if began.elapsed() < timeout => std::thread::sleep(BUSY_RETRY_INTERVAL),
             _ => {
                 let message =

@@ -1,4 +1,8 @@
 //! Implements `maniac_undo` and the checks with which the command prepares it.
+//!
+//! An undo reverses versions, either in a branch or in a "followed file": a plain SQLite file whose
+//! commits a "capture" records in the store. A "resync" is a version of such a file that may stand
+//! for several of its transactions.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -25,6 +29,7 @@ pub(crate) fn writable_file(call: &Call<'_>) -> VfsResult<String> {
     Ok(file.display().to_string())
 }
 
+/// Returns true if the request would undo a resync without confirming that.
 pub(crate) fn needs_confirmation(call: &Call<'_>) -> VfsResult<bool> {
     let undo = Undo::parse(&call.branch()?, &call.get::<String>(0)?);
     Ok(matches!(undo, Err(MergeError::Unconfirmed(_))))
@@ -65,9 +70,12 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
     }
 
     // The undo is computed from the store, so the store must have all commits of the file.
+    // `false` refuses a store that has other content, instead of replacing that.
     let capture = FileCapture::start(&store, &file, false)?;
     let catch_up = || {
         let start = Instant::now();
+        // An open transaction means that the undo holds the file's write lock, which blocks the
+        // application.
         let is_late = || !db.is_autocommit() && start.elapsed() > LOCKED_TIMEOUT;
         match capture.catch_up(TIMEOUT, &mut |_, _| {
             !is_late() && !StoreVfs.is_interrupted(db)
@@ -89,6 +97,7 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
         store,
         id,
     };
+    // The undo catches up again by itself. `locked` is how long it has held the write lock.
     let (merged, locked) =
         Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];

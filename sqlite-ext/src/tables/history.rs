@@ -1,4 +1,8 @@
 //! The tables that read a branch's history: its versions, changes, events, differences and schema.
+//!
+//! A "point" is an argument that names a branch, version, time or tag. `filters` are conditions of
+//! the WHERE clause that SQLite passes in, each as a column's index and an operator. They only save
+//! work, since SQLite checks them again.
 
 use maniac_base::Version;
 use maniac_history::relations::{self, ChangesOf, EventsOf, LogOf, Point, Rows};
@@ -85,6 +89,7 @@ pub(crate) const CHANGES: TableFunction = TableFunction {
         ("to_version", "INTEGER"),
         ("branch", "TEXT"),
     ],
+    // Column 2 is `table_name`.
     filters: {
         let [equal, at_least, above, at_most, below] = VERSION_FILTERS;
         &[
@@ -158,6 +163,7 @@ pub(crate) const DIFF: TableFunction = TableFunction {
         ("only_key", ""),
     ],
     required: 1,
+    // Column 0 is `table_name`.
     filters: &[(0, SQLITE_INDEX_CONSTRAINT_EQ)],
     ..TableFunction::new(relations::DIFF, diff)
 };
@@ -180,6 +186,7 @@ fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot
     };
     let to = arguments.point("to_version")?;
     // As in Git, A...B compares B with the merge base of both, which may be on any branch.
+    // A branch whose own name contains three dots takes precedence.
     if let Point::Text(text) = &from
         && let Some((left, right)) = text.split_once("...")
         && session.database.store().refs().branch(text).is_err()
@@ -217,6 +224,7 @@ fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
             key,
         )?);
     }
+    // Without the argument, a condition on `table_name` narrows the comparison too.
     let (only, is_filter) = match (arguments.text("only_table")?, &arguments.filters()[0]) {
         (None, Value::Text(table)) => (Some(table.clone()), true),
         (only, _) => (only, false),

@@ -1,4 +1,7 @@
 //! `maniac_origin` and `maniac_sync_check`, which describe a store as a clone.
+//!
+//! A clone pulls from and pushes to an "origin" in object storage. Its "tracking branch" has the
+//! origin's commits, as far as they have been fetched.
 
 use maniac_base::BranchId;
 use maniac_history::relations::{Field, Relation, Rows, Type};
@@ -25,6 +28,7 @@ pub(crate) const ORIGIN: TableFunction = TableFunction::new(RELATION, origin);
 
 fn origin(session: &mut Session, _: &Arguments) -> VfsResult<Rows> {
     let store = session.database.store();
+    // Without a tracking branch, the store is no clone, and the table is empty.
     let Some(tracking) = Tracking::read(store)? else {
         return Ok(Box::new(std::iter::empty()));
     };

@@ -1,4 +1,6 @@
 //! `maniac_merge_diff`, `maniac_undo_diff` and `maniac_undo_sql`: what a merge or an undo would do.
+//!
+//! These tables are not "innocuous", so SQLite does not let views and triggers use them.
 
 use maniac_history::relations::{DIFF, Relation, Rows, Type};
 use maniac_merge::{Merged, Options, Undo};
@@ -61,6 +63,7 @@ fn merge_diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let source = arguments.text("source")?.unwrap_or_default();
     let options = Options::parse(arguments.text("on_conflict")?.as_deref())?
         .with_renames(arguments.text("renames")?.as_deref())?;
+    // Foreign keys are enforced unless the argument is 0.
     let checks_keys = arguments.integer("foreign_keys")? != Some(0);
     let (merged, rows) =
         maniac_merge::merge_diff(&branch_of(session), &source, &options, checks_keys)?;
@@ -95,6 +98,7 @@ fn branch_of(session: &Session) -> Branch {
 
 /// Makes `maniac_conflicts` list the conflicts, and returns the rows if the merge succeeds.
 fn report(session: &mut Session, merged: Merged, rows: Rows) -> VfsResult<Rows> {
+    // This is an error if conflicts would roll the merge back.
     let outcome = merged.outcome();
     session.conflicts = merged.applied.conflicts;
     outcome?;

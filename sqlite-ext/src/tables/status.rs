@@ -46,8 +46,10 @@ fn fsck(Session { database, .. }: &mut Session, _: &Arguments) -> VfsResult<Rows
 /// Checks a store by path, because a corrupt store may fail to open.
 fn fsck_path(arguments: &Arguments) -> VfsResult<Option<Rows>> {
     let Some(path) = arguments.text("path")? else {
+        // Without a path, `fsck` checks the connection's own store.
         return Ok(None);
     };
+    // `Ambient` takes the key of the process, or else of the environment.
     let report = maniac_store::fsck(
         Path::new(&path),
         maniac_remote::open_options(),

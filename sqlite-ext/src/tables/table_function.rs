@@ -1,4 +1,7 @@
 //! Adapts functions that return rows to SQLite's virtual table interface.
+//!
+//! SQLite passes a table-valued function its arguments as equality constraints on hidden columns. A
+//! "slot" is the place of one argument or filter among the values of a call.
 
 #![allow(unsafe_code)]
 
@@ -84,6 +87,7 @@ pub(crate) fn register(
     connection: &Connection,
     error_slot: &ErrorSlot,
 ) -> Result<()> {
+    // An eponymous table exists under its module's name, without a CREATE VIRTUAL TABLE.
     let module = const { &Module::<Table>::eponymous_only_module() };
     connection.create_module(
         function.relation.name,
@@ -205,6 +209,7 @@ unsafe impl<'t> VTab<'t> for Table {
             }
         }
         info.set_idx_num(plan);
+        // A plan with more values is cheaper, so that SQLite prefers it.
         info.set_estimated_cost(1_000_000.0 / f64::from(used + 1));
         Ok(true)
     }
@@ -236,6 +241,7 @@ struct Cursor<'t> {
 
 // SAFETY: the struct is `repr(C)` and begins with the base, as the trait requires.
 unsafe impl VTabCursor for Cursor<'_> {
+    /// `plan` is the index number of `best_index`, whose bits say which slots have a value.
     fn filter(&mut self, plan: c_int, _: Option<&str>, values: &Filters<'_>) -> Result<()> {
         let function = self.table.function;
         let mut values = values.iter();
@@ -277,6 +283,7 @@ unsafe impl VTabCursor for Cursor<'_> {
     fn column(&self, context: &mut Context, index: c_int) -> Result<()> {
         let index = index as usize;
         let columns = self.table.function.relation.columns.len();
+        // A hidden column returns the argument that was passed.
         if let Some(argument) = index.checked_sub(columns) {
             return context.set_result(self.arguments.values.get(argument).unwrap_or(&Value::Null));
         }
@@ -311,6 +318,7 @@ pub(crate) const VERSION_FILTERS: [(usize, IndexConstraintOp); 5] = [
 
 /// Converts the values of `VERSION_FILTERS` to an exclusive lower and an inclusive upper bound.
 pub(crate) fn versions_within(filters: &[Value]) -> (Option<Version>, Option<Version>) {
+    // Only an integer narrows the range. SQLite itself checks any other value.
     let bound = |n: usize| match filters[n] {
         Value::Integer(version) => Some(Version(version.max(0) as u64)),
         _ => None,

@@ -64,6 +64,7 @@ impl Committer for BusyCommitter {
         let Some(first) = commits.first() else {
             return Ok(Vec::new());
         };
+        // The handler sleeps, and returns nonzero if the wait should go on.
         let keeps_waiting = || {
             let BusyHandler { function, argument } = COMMITTING.get();
             // SAFETY: a handler is set only within `during`, whose caller guarantees that it is

@@ -1,4 +1,10 @@
 //! Presents a connection to a store as an SQLite database file.
+//!
+//! A "node" is a store that belongs to a cluster, and its "read level" says how far behind a read
+//! may be. A "replica" is a local, read-only copy of the store at a bucket's or a cluster's URL.
+//! `Store::is_replica`, however, is true for the stores of a cluster. A commit is "pending" if it
+//! was acknowledged before a quorum had it. A store is "in place" unless its directory has been
+//! deleted, moved or replaced.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -99,6 +105,8 @@ fn resolve_current_target(
     if !store.is_replica() {
         return target;
     }
+    // A missing name may yet arrive, and so may commits before a recent time. Without locks, the
+    // target is the current head, which later commits move.
     let is_final = match (&target, &request.at) {
         (Err(error), _) => error.kind != Kind::NotFound,
         (Ok(_), Some(VersionRef::Time(time_ms))) => *time_ms < store.last_time_ms(),
@@ -205,6 +213,8 @@ impl Database {
                 };
                 match maniac_cluster::ClusterUrl::parse(&url)? {
                     Some(cluster) => {
+                        // `true` selects the replica that starts at the oldest checkpoint, and so
+                        // has the history.
                         return Ok(maniac_cluster::open_read_replica(
                             &cluster,
                             &request.key,
@@ -215,6 +225,8 @@ impl Database {
                 }
             }
             None => {
+                // With `stays_idle`, a closed store keeps its files briefly, so that reopening is
+                // cheap.
                 let options = OpenOptions {
                     create: request.create,
                     is_joining: request.is_joining,
@@ -226,8 +238,11 @@ impl Database {
             }
         };
 
+        // A build without the cluster feature refuses a node's store.
         maniac_cluster::check_supported(&store)?;
+        // Send commits through the cluster whenever the store is a node.
         maniac_cluster::attach(&store);
+        // Let readers reach the retained versions that only the bucket has.
         maniac_remote::use_archive(&store);
         if let Err(error) = maniac_remote::resume(&store) {
             tracing::error!(%error, "cannot start the uploader");
@@ -261,6 +276,8 @@ impl Database {
             replica.check(&store)?;
         }
         if request.at.is_some() || request.has_no_locks {
+            // The version is fixed now, so it must include the commits that were already
+            // acknowledged.
             store.cluster_node().wait_for_pending()?;
         }
 
@@ -324,6 +341,7 @@ impl Database {
         if let Err(error) = store.cluster_node().wait_for_pending() {
             tracing::warn!(%error, "closing with commits that have not reached a quorum");
         }
+        // A short-lived process would otherwise never complete a checkpoint.
         store.checkpointer().run_before_close();
         if !PROCESS.has_open(&store) {
             finish_uploads(&store);
@@ -455,6 +473,7 @@ impl Database {
         }
         if !store.is_in_place() {
             let request = &replica.request;
+            // The replica was discarded. Note its last commit, and open its successor.
             let bookmark = Bookmark::at_head(store, self.connection.branch())?;
             let reopened = Database::open(Database::open_store(request)?, request)?;
             // SQLite identifies its cached pages and schema by counters that another history
@@ -467,6 +486,7 @@ impl Database {
                     format!("{url} now contains a different store or history: open it again");
                 return Err(VfsError::new(Kind::Unavailable, message));
             }
+            // Keep the staleness bound, which a pragma may have changed.
             *self = Database {
                 replica: self.replica.take(),
                 ..reopened
@@ -583,6 +603,7 @@ fn durability(value: &str) -> Durability {
         digits.parse::<i32>().map(|level| level & 7),
         value.to_ascii_lowercase().as_str(),
     ) {
+        // SQLite adds 1 before it masks the level, so 7 wraps around to off.
         (Ok(0 | 7), _) | (_, "off" | "no" | "false") => Durability::Off,
         (Ok(2..), _) | (_, "full" | "extra") => Durability::Full,
         _ => Durability::Normal,

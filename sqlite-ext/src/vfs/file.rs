@@ -1,4 +1,8 @@
 //! Implements `sqlite3_io_methods` for a database and its journal.
+//!
+//! A file is a branch of a store, a rollback journal, or a "draft": a private copy of a snapshot. A
+//! store's commit does not happen in `xSync`, but in the file controls `SQLITE_FCNTL_SYNC` and
+//! `SQLITE_FCNTL_COMMIT_PHASETWO`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Once;
@@ -144,6 +148,7 @@ fn spill_error(error: std::io::Error) -> VfsError {
 pub(crate) static METHODS: ffi::sqlite3_io_methods = {
     // SAFETY: a zeroed method table is valid, with every method `None`.
     let mut methods: ffi::sqlite3_io_methods = unsafe { std::mem::zeroed() };
+    // Version 1 has no shared memory, so SQLite uses a rollback journal instead of a WAL.
     methods.iVersion = 1;
     methods.xClose = Some(close);
     methods.xRead = Some(read);
@@ -163,6 +168,7 @@ pub(crate) static METHODS: ffi::sqlite3_io_methods = {
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     // SAFETY: `file` was initialized by `open`.
     if unsafe { is_inherited(file) } {
+        // Leak the state, which a forked child must not drop.
         return ffi::SQLITE_OK;
     }
     contain(ErrorSlot::of_thread, || {
@@ -192,6 +198,7 @@ unsafe extern "C" fn read(
         on_file(file, |file| {
             let is_complete = match file {
                 OpenFile::Database(session) => {
+                    // A page may have to be downloaded, which an interrupt of this connection ends.
                     let read = waiting::read_for(connection, || {
                         session.database.connection.read(out, offset)
                     });
@@ -205,6 +212,7 @@ unsafe extern "C" fn read(
                 }
                 OpenFile::Journal(journal) => {
                     let count = journal.read(out, offset as usize).map_err(spill_error)?;
+                    // SQLite requires zeroes after a short read.
                     out[count..].fill(0);
                     count == out.len()
                 }
@@ -281,6 +289,7 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
     unsafe {
         let connection = connection_of(file);
         let code = on_file(file, |file| {
+            // Drafts and journals are private, and need no lock.
             if let OpenFile::Database(session) = file {
                 let locked = session.lock(
                     level,
@@ -318,6 +327,8 @@ unsafe extern "C" fn unlock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
+            // A ticket means that the write lock was refused. The busy handler's sleep then waits
+            // in the queue.
             if let OpenFile::Database(session) = file
                 && let Some(ticket) = session.database.unlock(level)
             {
@@ -370,6 +381,8 @@ unsafe extern "C" fn file_control(
         let busy_handler = (*file.cast::<FileHandle>()).busy_handler;
         on_file(file, |file| match (file, op) {
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_SYNC) => {
+                // This is the first phase of a commit. It names a super-journal if several
+                // databases commit together.
                 let super_journal = argument.cast::<c_char>().cast_const();
                 let super_journal =
                     (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());

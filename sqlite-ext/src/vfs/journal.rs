@@ -7,6 +7,9 @@
 //! The journal hides the name of any super-journal from SQLite. Otherwise the first database to
 //! roll back would delete the super-journal, since it cannot see journals like this one, and the
 //! other databases would conclude that the transaction had committed.
+//!
+//! A super-journal is the file by which SQLite commits several databases atomically. It lists their
+//! journals, each of which ends with its name.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -70,6 +73,7 @@ impl Journal {
     /// Reads from `offset`, and returns the number of bytes read.
     pub(crate) fn read(&self, out: &mut [u8], offset: usize) -> io::Result<usize> {
         let count = out.len().min(self.length.saturating_sub(offset));
+        // Split the range into its part in memory, and its part in the file.
         let (in_memory, spilled) =
             out[..count].split_at_mut(count.min(Self::MEMORY.saturating_sub(offset)));
         let mut done = 0;
@@ -111,6 +115,7 @@ impl Journal {
             let length = (in_memory.len() - done).min(Self::BLOCK - at);
             let bytes = &in_memory[done..done + length];
             let block = self.extend_to(block, at);
+            // Overwrite the bytes that the block already has, and append the rest.
             let overwritten = length.min(block.len() - at);
             block[at..at + overwritten].copy_from_slice(&bytes[..overwritten]);
             block.extend_from_slice(&bytes[overwritten..]);
@@ -137,10 +142,13 @@ impl Journal {
         let Some(name) = self.super_journal.take() else {
             return;
         };
+        // Discard the databases that were waiting to commit under this name.
         PROCESS.close_group(&name);
         let Ok(journals) = fs::read(path_from_bytes(&name)) else {
+            // Normally the commit has already deleted it.
             return;
         };
+        // The file lists the names of the journals, each ended by a zero.
         let is_needed = journals
             .split(|byte| *byte == 0)
             .any(|journal| path_from_bytes(journal).exists());
@@ -180,6 +188,7 @@ impl Journal {
         if length == 0 {
             self.in_use.store(false, Ordering::Relaxed);
         }
+        // The file keeps its size, because `length` limits all reads.
         if self.length > Self::MEMORY {
             return;
         }

@@ -18,6 +18,8 @@ static NAMES: ProcessLocal<Mutex<BTreeSet<(usize, usize)>>> = ProcessLocal::new(
 pub(crate) struct JournalName((usize, usize));
 
 impl JournalName {
+    /// Records the address at which SQLite keeps the name of this database's journal.
+    ///
     /// # Safety
     /// The arguments are those of `xOpen` for a main database with a name.
     pub(crate) unsafe fn register(

@@ -1,4 +1,8 @@
 //! Implements `xDelete`, `xAccess` and `xFullPathname`.
+//!
+//! Each forwards to the "parent", the VFS that ours wraps. A super-journal is the file by which
+//! SQLite commits several databases atomically, and its deletion is the commit. The stores in such
+//! a transaction wait in a "group" of that name.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 
@@ -41,6 +45,7 @@ pub(crate) unsafe extern "C" fn delete(
         } else {
             PROCESS.commit_group(group)?;
         }
+        // A store's journal is not on disk, so there is nothing to delete.
         Ok(match (*parent(vfs)).xDelete {
             Some(delete) if !is_journal(vfs, name) => delete(parent(vfs), name, sync_dir),
             _ => ffi::SQLITE_OK,
@@ -60,6 +65,7 @@ pub(crate) unsafe extern "C" fn access(
         Ok(match (*parent(vfs)).xAccess {
             Some(access) if !is_journal(vfs, name) => access(parent(vfs), name, flags, out),
             _ => {
+                // A store's journal never exists on disk.
                 *out = 0;
                 ffi::SQLITE_OK
             }
@@ -80,6 +86,7 @@ pub(crate) unsafe extern "C" fn full_pathname(
             return Ok(ffi::SQLITE_CANTOPEN);
         };
         let name = CStr::from_ptr(name);
+        // Only `maniac-default` must tell stores from other files, and split off their parameters.
         let plain = if forwards_plain_files(vfs) {
             PlainName::parse(name.to_bytes())
         } else {
@@ -107,6 +114,7 @@ pub(crate) unsafe extern "C" fn full_pathname(
             (code, CStr::from_ptr(out).to_bytes())
         };
 
+        // The suffix keeps SQLite from sharing this connection's page cache.
         let suffix = if is_store {
             private_cache::suffix(name)
         } else {

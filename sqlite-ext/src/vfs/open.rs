@@ -1,4 +1,9 @@
 //! Implements `xOpen`: opens stores and their journals, and forwards other files to the parent VFS.
+//!
+//! The parent is the VFS that ours wraps. `maniac-default` is our second VFS, which opens only the
+//! names of stores itself. A "draft" is a private copy of a snapshot. A super-journal is the file
+//! by which SQLite commits several databases atomically, and the stores among them wait in a
+//! "group" of its name.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::PathBuf;
@@ -65,9 +70,11 @@ pub(crate) unsafe extern "C" fn open(
     // SAFETY: the arguments are SQLite's: `file` has szOsFile bytes, and `name` is null or a C
     // string, which has URI parameters if `flags` says so.
     unsafe {
+        // SQLite closes a file that has methods even if opening it has failed.
         (*file).pMethods = std::ptr::null();
 
         // Decide whether the file is ours, and note the start of a commit over several databases.
+        // A file without a name is temporary.
         let mut forwards = name.is_null() || flags & STORE_FILES == 0;
         let code = contain(ErrorSlot::of_thread, || {
             if flags & NEW_SUPER_JOURNAL == NEW_SUPER_JOURNAL && !name.is_null() {
@@ -101,11 +108,13 @@ pub(crate) unsafe extern "C" fn open(
             let is_database = flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
             let mut connection = std::ptr::null_mut();
             let opened = if let Some(draft) = DraftFile::take_opening() {
+                // A draft has no path, but the record of the resolved name must still be reset.
                 private_cache::opened(b"");
                 OpenFile::Draft(draft)
             } else if is_database {
                 OpenFile::Database(Box::new(open_session(vfs, name, flags)?))
             } else {
+                // This is a rollback journal, which belongs to an open database.
                 let database = database_of(name)
                     .ok_or_else(unknown_journal)?
                     .cast::<FileHandle>();
@@ -159,6 +168,7 @@ unsafe fn open_session(
             None
         };
         let path = plain.as_ref().map_or(full_name, |plain| &plain.path);
+        // Remove the suffix that `xFullPathname` may have added against a shared cache.
         let path = PathBuf::from(path_from_bytes(private_cache::opened(path)));
 
         // SQLite's functions for parameters read before and after the name. As in its own VFS,
@@ -204,6 +214,7 @@ fn journal_for(database: &OpenFile) -> VfsResult<Journal> {
             session.database.store().clone(),
             session.database.connection.journalled(),
         ),
+        // A draft never commits together with other databases, so nothing reads its journal's flag.
         OpenFile::Draft(draft) => (draft.pages().base().store().clone(), Default::default()),
         OpenFile::Journal(_) => return Err(unknown_journal()),
     };

@@ -1,4 +1,7 @@
 //! Builds and registers the two `sqlite3_vfs` objects.
+//!
+//! `maniac` opens every database as a store. `maniac-default` opens only the names of stores, and
+//! leaves all others to the VFS that it wraps.
 
 use std::ffi::{CStr, c_int};
 
@@ -22,6 +25,7 @@ pub(crate) fn register() -> rusqlite::Result<()> {
         if !ffi::sqlite3_vfs_find(NAME.as_ptr()).is_null() {
             return Ok(());
         }
+        // A null name returns the default VFS.
         let platform = ffi::sqlite3_vfs_find(std::ptr::null());
         if platform.is_null() {
             return Err(rusqlite::Error::SqliteFailure(
@@ -30,6 +34,7 @@ pub(crate) fn register() -> rusqlite::Result<()> {
             ));
         }
         set_platform(platform);
+        // `false` leaves the default VFS as it is.
         add(make(NAME, platform), false)
     }
 }
@@ -61,6 +66,7 @@ unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::
     // SAFETY: guaranteed by the caller.
     let parent_vfs = unsafe { &*parent };
     vfs.iVersion = 2;
+    // A forwarded file uses the same memory for the parent's handle.
     vfs.szOsFile = parent_vfs.szOsFile.max(size_of::<FileHandle>() as c_int);
     vfs.mxPathname = parent_vfs.mxPathname;
     vfs.zName = name.as_ptr();

@@ -1,4 +1,7 @@
 //! Finds out why SQLite asks for a lock, from the statements that its connection is running.
+//!
+//! A node of a cluster that may be behind treats reads, writes and the loading of the schema
+//! differently. The hash of a write's text lets it recognize the statement's retries.
 
 #![allow(unsafe_code)]
 
@@ -40,6 +43,7 @@ pub(crate) unsafe fn lock_purpose(connection: *mut ffi::sqlite3) -> LockPurpose 
     } else if is_running {
         LockPurpose::Read
     } else {
+        // No statement runs, so SQLite is loading the schema in order to compile one.
         LockPurpose::Schema
     }
 }

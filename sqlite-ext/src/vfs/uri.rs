@@ -1,4 +1,7 @@
 //! Parses a database name into a store path and options.
+//!
+//! `maniac-default` is the VFS for hosts that cannot select one. It must recognize stores by their
+//! names.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -111,6 +114,7 @@ impl Request {
             }
             _ => None,
         };
+        // The parameter takes precedence over a branch in the URL.
         let branch = parameter("branch").or(url.and_then(|url| url.branch));
 
         // Only the extension itself may write to the branches of migrations and clones.
@@ -132,6 +136,7 @@ impl Request {
 
         let key = KeyChoice::of_parameter(parameter("keyfile").as_deref());
         let compression = match parameter("compression") {
+            // `None` selects the method's default level.
             Some(method) => Some(Compression::parse(&method, None).map_err(VfsError::input)?),
             None => None,
         };
