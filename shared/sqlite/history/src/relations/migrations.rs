@@ -1,4 +1,7 @@
 //! `maniac_migrations`: a row per online migration.
+//!
+//! A migration runs its script on a "work branch", and replays there the transactions that the
+//! migrated branch, its "source", commits meanwhile.
 
 use std::sync::Arc;
 
@@ -44,6 +47,7 @@ pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
 fn lag_of(record: &Record, work: &Snapshot) -> Option<(usize, Option<i64>)> {
     let replayed = record.replayed(work).ok()?;
     let stream = Stream::new(&record.store, record.source);
+    // `usize::MAX` counts all of them.
     stream.pending(replayed.version(), usize::MAX).ok()
 }
 
