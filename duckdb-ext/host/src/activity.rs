@@ -1,4 +1,7 @@
 //! Shows other threads what a session is working on, and lets them interrupt it.
+//!
+//! A session is one of the extension's connections to DuckDB. An activity is a piece of its work
+//! that has been announced with a label, through `Session::announce`.
 
 #![allow(unsafe_code)]
 
@@ -38,6 +41,8 @@ unsafe impl Send for Running {}
 pub struct ActivityGuard(Arc<Activity>);
 
 impl Activity {
+    /// Publishes `label` as the running work, until the guard is dropped.
+    ///
     /// # Safety
     /// `connection` stays open until `end` is called.
     pub(super) unsafe fn begin(
@@ -98,12 +103,14 @@ impl Activity {
 
     /// Returns the time since the last progress, if a working session should have made more.
     pub fn overdue(&self) -> Option<Duration> {
+        // Announced work gets the longer limit too, even without a guard of `bulk_work`.
         let is_bulk = Arc::strong_count(&self.bulk) > 1 || self.running.lock().is_some();
         let max = if is_bulk {
             MAX_BULK_STATEMENT_TIME
         } else {
             MAX_STATEMENT_TIME
         };
+        // A session that has never started a statement cannot be overdue.
         let last_progress = (*self.last_progress.lock())?;
         let silence = last_progress.elapsed();
         (silence > max).then_some(silence)

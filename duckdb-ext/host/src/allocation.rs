@@ -1,6 +1,9 @@
 //! Vector operations that allocate memory. At DuckDB's `memory_limit` they throw a C++ exception,
 //! which must not unwind through Rust. `allocation.cpp` catches it, and this module raises
 //! `AllocationError`, which `contain` turns into the query's error.
+//!
+//! `contain`, in `table_function.rs`, is the wrapper that catches panics in DuckDB's callbacks. The
+//! host is the DuckDB that has loaded the extension.
 
 #![allow(unsafe_code)]
 
@@ -108,5 +111,6 @@ unsafe fn check(thrown: *const c_char) {
         (Some(kind), Some(message)) => format!("{kind} Error: {message}"),
         _ => thrown.into_owned(),
     };
+    // Unlike `panic!`, this does not run the panic hook, which would report a defect.
     resume_unwind(Box::new(AllocationError(message)))
 }

@@ -7,7 +7,8 @@ use libduckdb_sys as ffi;
 use super::owned::take_text;
 use maniac_model::source::Value;
 
-/// Returns the named fields of a struct, the items of a list, or the scalar itself.
+/// Returns the named fields of a struct, the items of a list, or the scalar itself. Only a field
+/// has a name, and the others get an empty one.
 ///
 /// # Safety
 /// `value` is alive.
@@ -90,6 +91,7 @@ unsafe fn convert_scalar(value: ffi::duckdb_value) -> Value {
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_HUGEINT
             | ffi::DUCKDB_TYPE_DUCKDB_TYPE_UHUGEINT => match text().parse() {
                 Ok(whole) => Value::Integer(whole),
+                // The number has a fraction, or does not fit into 64 bits.
                 Err(_) => Value::Real(ffi::duckdb_get_double(value)),
             },
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => {

@@ -1,4 +1,8 @@
 //! Runs a statement on a connection and a thread of its own.
+//!
+//! `busy()` returns a guard that delays the exit of the process, and that a background thread must
+//! hold while it calls DuckDB. It returns `None` once the process is exiting. A `Lease` is a
+//! connection that has been borrowed from the pool.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -15,6 +19,7 @@ use parking_lot::Mutex;
 /// A statement that runs in the background. Dropping it interrupts the statement, runs the cleanup,
 /// and waits for the thread.
 pub struct BackgroundStatement {
+    /// Set once the work has ended. It holds the error, if there is one that has not been taken.
     outcome: Arc<OnceLock<Mutex<Option<Error>>>>,
     is_cancelled: Arc<AtomicBool>,
     /// The thread runs the cleanup when this is dropped.
@@ -48,6 +53,7 @@ impl BackgroundStatement {
             let _ = released.recv();
             match busy() {
                 Some(_busy) => {
+                    // No caller waits for the result of the cleanup, so its error is dropped.
                     drop(session.run(&cleanup));
                     drop(session);
                 }
@@ -87,6 +93,7 @@ fn run_and_commit(session: &Lease, statements: &[Sql], is_cancelled: &AtomicBool
     });
     let outcome = caught.map_err(Error::source).flatten();
     if outcome.is_err() {
+        // The first error is the one to report, so that of the rollback is dropped.
         drop(session.run("ROLLBACK"));
     }
     outcome
@@ -95,6 +102,7 @@ fn run_and_commit(session: &Lease, statements: &[Sql], is_cancelled: &AtomicBool
 impl Drop for BackgroundStatement {
     fn drop(&mut self) {
         self.is_cancelled.store(true, Ordering::Release);
+        // Dropping the sender lets the thread continue to its cleanup.
         self.in_use = None;
         if let Some(thread) = self.thread.take() {
             drop(thread.join());

@@ -15,6 +15,7 @@ pub type TextRow = Vec<Option<String>>;
 pub struct CatalogCache(Arc<Mutex<HashMap<String, Arc<[TextRow]>>>>);
 
 impl CatalogCache {
+    /// Returns the cached rows of `sql`, or else calls `run` and caches its rows.
     pub(crate) fn get_or_run(
         &self,
         sql: &str,

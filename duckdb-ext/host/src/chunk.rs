@@ -1,4 +1,7 @@
 //! Bulk inserts through DuckDB's appender, from data chunks that are filled in place.
+//!
+//! A data chunk is DuckDB's batch of rows, with one vector for each column. A `Storage` says how a
+//! vector lays out its values, and a `Cell` is one value that has been converted for its column.
 
 #![allow(unsafe_code)]
 
@@ -73,6 +76,7 @@ impl TableWriter {
             let mut types: Vec<_> = (0..columns)
                 .map(|column| ffi::duckdb_appender_column_type(writer.appender.0, column))
                 .collect();
+            // This is `None` if any column has a type that `ColumnVector` cannot write.
             let storages: Option<Vec<Storage>> =
                 types.iter().map(|logical| storage_of(*logical)).collect();
             writer.chunk.0 = ffi::duckdb_create_data_chunk(types.as_mut_ptr(), columns);
@@ -133,6 +137,7 @@ impl TableWriter {
         }
     }
 
+    /// Passes the rows of the chunk to the appender, and empties the chunk.
     fn append(&mut self) -> Result<()> {
         // The position is reset even if the append fails.
         let filled = std::mem::take(&mut self.filled);
@@ -152,6 +157,8 @@ impl TableWriter {
         Ok(())
     }
 
+    /// Looks up the buffers of the chunk's vectors.
+    ///
     /// # Safety
     /// The chunk is alive.
     unsafe fn refresh_vectors(&mut self) {
@@ -165,6 +172,7 @@ impl TableWriter {
         }
     }
 
+    /// Returns the error for a row with `given` cells, which is not the number of columns.
     fn arity_error(&self, given: usize) -> Error {
         let message = format!(
             "the table has {} columns, and a row of {given} was given",
@@ -173,6 +181,7 @@ impl TableWriter {
         database_error(&message, &self.name)
     }
 
+    /// Returns the appender's last error.
     fn error(&self) -> Error {
         // SAFETY: a failed appender still returns its error message, which is copied at once.
         let message = unsafe {

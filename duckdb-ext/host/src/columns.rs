@@ -20,6 +20,7 @@ pub fn columns(
     schema: &str,
     table: &str,
 ) -> Option<Vec<(String, Option<ColumnType>)>> {
+    // A name with a NUL byte cannot be passed to the C API, so its table counts as missing.
     let catalog = CString::new(catalog).ok()?;
     let schema = CString::new(schema).ok()?;
     let table = CString::new(table).ok()?;
@@ -36,6 +37,7 @@ pub fn columns(
             table.as_ptr(),
             &mut description.0,
         );
+        // DuckDB cannot describe a table that does not exist.
         if state != ffi::duckdb_state_DuckDBSuccess {
             return None;
         }

@@ -1,5 +1,9 @@
 //! Brackets each DDL statement of a transaction with a check, and aborts the transaction if that
 //! fails.
+//!
+//! The check is for DuckLake, whose transactions do not own the cached schema to which they refer.
+//! The guard keeps that schema alive from a second connection, and verifies afterwards that it has
+//! not been reloaded. See docs/design/lakes.md#schema-pins.
 
 use std::cell::{Cell, RefCell};
 
@@ -39,6 +43,7 @@ impl<S> GuardSlot<S> {
 
     /// Replaces the guard. Fails if the previous one has aborted its transaction.
     pub(crate) fn replace(&self, guard: Option<Box<dyn DdlGuard<S>>>) -> Result<()> {
+        // Asking whether a COMMIT may run yields the error of an aborted transaction.
         let outcome = self.check("COMMIT");
         self.is_aborted.set(false);
         drop(self.guard.replace(guard));
@@ -79,6 +84,7 @@ impl<S> GuardSlot<S> {
         outcome
     }
 
+    /// Runs the statement between the two checks. After each, `check` turns an abort into an error.
     fn run_guarded<T>(
         &self,
         guard: &mut dyn DdlGuard<S>,
@@ -93,6 +99,7 @@ impl<S> GuardSlot<S> {
         let value = run()?;
 
         let has_held = guard.after(session);
+        // A check that fails with an error aborts the transaction too.
         self.is_aborted.set(!matches!(has_held, Ok(true)));
         has_held?;
         self.check(sql)?;
@@ -106,6 +113,7 @@ fn is_ddl(sql: &str) -> bool {
     if !matches!(words.next(), Some("CREATE" | "ALTER" | "DROP" | "COMMENT")) {
         return false;
     }
+    // Four words reach past `OR REPLACE` and the kind of object, to the object's name.
     let is_temporary = words
         .take(4)
         .any(|word| matches!(word, "TEMP" | "TEMPORARY") || word.starts_with("temp."));

@@ -48,6 +48,7 @@ pub unsafe fn load(
             "maniac: the extension panicked while it was loaded; this is a defect".to_string()
         }
     };
+    // A C string cannot contain NUL.
     let text = CString::new(message.replace('\0', " ")).unwrap_or_default();
     // SAFETY: as above; DuckDB copies the message.
     unsafe {
@@ -58,6 +59,8 @@ pub unsafe fn load(
     false
 }
 
+/// Does the work of `load`. The error is the message for the loader.
+///
 /// # Safety
 /// As `load`.
 unsafe fn try_load(
@@ -91,7 +94,9 @@ unsafe fn try_load(
             .ok_or("maniac: this DuckDB does not tell its version")?;
         let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
         check_host(&version)?;
+        // Fill the function table through which all other calls of `ffi` go.
         ffi::duckdb_rs_extension_api_init(info, access, "v1.2.0").map_err(str::to_string)?;
+        // These two functions can throw, so `allocation` calls them through a C++ wrapper.
         allocation::learn(
             (*api).duckdb_vector_assign_string_element_len,
             (*api).duckdb_list_vector_reserve,
@@ -108,6 +113,8 @@ unsafe fn try_load(
             }
             Some(Session::adopt(connection, handles.clone()))
         };
+        // Each connection adds a reference to the instance. Watching that reveals where the
+        // reference count is, which later shows whether the application has closed the instance.
         let (references, sessions) = References::locate(database, connections, || {
             (0..connections).map(connect).collect::<Option<Vec<_>>>()
         });
@@ -117,6 +124,7 @@ unsafe fn try_load(
             session.references = references;
         }
 
+        // Install the hooks that stop the extension's threads when the process or Python exits.
         exit::watch();
         python::watch();
         start(sessions, handles).map_err(|error| format!("maniac: {error}"))

@@ -8,7 +8,8 @@ use maniac_model::error::{DatabaseCause, Error, ErrorClass};
 /// Returns the classified error for a `message` of DuckDB about `statement`. Every message of
 /// DuckDB and its extensions enters here, and loses its passwords and keys.
 pub fn database_error(message: &str, statement: &str) -> Error {
-    // The statement may have failed in one of our own functions, which has labelled the message.
+    // The statement may have failed in one of our own functions, whose messages have the label
+    // `maniac: KIND: `. The kind is then kept, and the label is removed.
     let labelled = message
         .split_once(" Error: ")
         .and_then(|(prefix, detail)| Some((prefix, Kind::split_label(detail)?)));
@@ -57,6 +58,7 @@ pub fn without_statement(error: &Error) -> String {
     let Error::Database { message, .. } = error else {
         return error.to_string();
     };
+    // DuckDB's quotation of the statement begins with a line such as `LINE 1: SELECT`.
     let message = message.split("\nLINE ").next().unwrap_or_default();
     message
         .trim()
@@ -91,12 +93,14 @@ pub fn quoted_catalog(error: &Error) -> Option<(String, String)> {
     (dot == "." && end == ">").then_some((database, schema))
 }
 
+/// Returns a message without its leading class, such as `Binder Error: `.
 fn detail(message: &str) -> &str {
     message
         .split_once("Error: ")
         .map_or(message, |(_, detail)| detail)
 }
 
+/// Returns the class that a message names before the word `Error`.
 fn class(message: &str) -> ErrorClass {
     match message.split_once(" Error").map_or("", |(class, _)| class) {
         "INTERRUPT" => ErrorClass::Interrupt,
@@ -118,6 +122,7 @@ const LOST_COMMITS: [&str; 5] = [
     "could not serialize",
 ];
 
+/// Recognizes the failures to which a caller reacts specifically. Returns `None` for all others.
 fn cause(message: &str) -> Option<DatabaseCause> {
     let has = |phrase| message.contains(phrase);
     let column = detail(message)
@@ -130,6 +135,8 @@ fn cause(message: &str) -> Option<DatabaseCause> {
     } else if has("has been invalidated") && !message.starts_with("Constraint Error") {
         DatabaseCause::Invalidated
     } else if has("maximum retry count of 0 ") && LOST_COMMITS.into_iter().any(has) {
+        // DuckLake's own retries are turned off for a mirror, so a commit that has lost to another
+        // client's reports a retry count of 0.
         DatabaseCause::SnapshotTaken
     } else if has("violates primary key constraint") {
         DatabaseCause::DuplicateKey

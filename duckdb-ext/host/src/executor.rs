@@ -44,6 +44,7 @@ impl Executor for Lease {
     }
 
     fn query_separately(&self, query: &Sql) -> Result<Vec<TextRow>> {
+        // If the pool has no free connection, the query runs on this one.
         self.another().as_ref().unwrap_or(self).query(query)
     }
 }

@@ -79,11 +79,13 @@ pub(crate) fn is_awaited() -> bool {
 /// Waits for the running calls into DuckDB, and refuses new ones.
 pub(crate) fn end() {
     ENDING.store(true, Ordering::SeqCst);
+    // A forked child has none of the threads that hold the gate, so it must not wait for them.
     if HOLDER.load(Ordering::SeqCst) == std::process::id() {
         drop(GATE.try_write_for(TIMEOUT));
     }
 }
 
+/// Calls `end` when the main thread's thread-local values are destroyed.
 struct Hook;
 
 impl Drop for Hook {

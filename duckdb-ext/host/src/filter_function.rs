@@ -2,6 +2,9 @@
 //!
 //! DuckDB pushes such a function into a scan, which then reads the other columns of matching rows
 //! only.
+//!
+//! A filter is an object in memory, to which the SQL refers by a number, its handle. The handle is
+//! a constant of the statement, so it is read from the first row.
 
 #![allow(unsafe_code)]
 
@@ -83,6 +86,7 @@ struct Registered<F: ?Sized + 'static> {
 }
 
 impl<F: ?Sized> Registered<F> {
+    /// Returns the filter with this handle. If there is none, a user has called the function.
     fn resolve(&self, handle: i64) -> Result<Arc<F>> {
         let FilterFunction { name, filter } = self.function;
         filter(&self.handles, handle)

@@ -48,6 +48,7 @@ impl Handle {
         let number = match unused {
             Some(number) => number,
             None => {
+                // `fetch_add` returns the previous value, so the first number is 1.
                 let new = handles.last.fetch_add(1, Ordering::Relaxed) + 1;
                 numbers.push(new);
                 new

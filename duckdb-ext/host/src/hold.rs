@@ -16,6 +16,7 @@ use maniac_model::sql::sql;
 
 /// The barrier at which parked workers block.
 pub(crate) struct Barrier {
+    /// The time at which the workers resume even if they have not been released.
     until: Instant,
     waiting: Mutex<Waiting>,
     changed: Condvar,
@@ -36,12 +37,14 @@ impl Barrier {
         }
     }
 
+    /// Waits until `workers` threads are in `wait`, or until the timeout.
     fn await_arrivals(&self, workers: usize, timeout: Duration) {
         let mut waiting = self.waiting.lock();
         self.changed
             .wait_while_for(&mut waiting, |waiting| waiting.arrived < workers, timeout);
     }
 
+    /// Blocks a worker until `release` is called or the time is up.
     pub(super) fn wait(&self) {
         let mut waiting = self.waiting.lock();
         waiting.arrived += 1;
@@ -63,6 +66,7 @@ impl Barrier {
 /// Keeps DuckDB's workers parked until it is dropped.
 pub(crate) struct Hold {
     barrier: Arc<Barrier>,
+    /// The query in whose tasks the workers block.
     pending: Option<Pending>,
     _handle: Handle,
     _session: Box<dyn Deref<Target = Session> + Send>,
@@ -84,6 +88,7 @@ impl Hold {
         // The setting counts the calling thread too.
         let workers = threads.unwrap_or(1).saturating_sub(1);
         let barrier = Arc::new(Barrier::new(Instant::now() + limit));
+        // The query finds the barrier by this handle's number.
         let handle = session.register(barrier.clone());
         let pending = session.start(&sql!(
             "SELECT count(*) FROM _maniac_hold({})",

@@ -1,4 +1,6 @@
 //! `_maniac_hold`, a scan that blocks every worker that joins it. See `hold`.
+//!
+//! Its argument is a handle: the number under which a `Barrier` is registered.
 
 use super::handles::HandleRegistry;
 use super::hold::Barrier;
@@ -19,6 +21,7 @@ pub fn bind_hold(handles: &HandleRegistry, args: &Args) -> Result<ScanPlan> {
     let producer = move || -> Producer {
         let barrier = barrier.clone();
         Box::new(move |_, _| {
+            // Block until the barrier is released. Returning zero rows then ends the scan.
             barrier.wait();
             Ok(0)
         })

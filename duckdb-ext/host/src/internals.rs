@@ -16,6 +16,7 @@ const WORD: usize = size_of::<usize>();
 /// The part of a client context that is searched, in bytes.
 const CONTEXT_BYTES: usize = 1024;
 
+/// Reads a pointer through the kernel. Returns `None` if the address is not mapped.
 fn pointer_at(address: usize) -> Option<usize> {
     peek(address).map(usize::from_ne_bytes)
 }
@@ -32,8 +33,8 @@ impl Caller {
         Caller(unsafe { info.cast::<usize>().read() })
     }
 
-    /// Returns the offsets that may hold the auto-commit flag: those after a pointer to the
-    /// context.
+    /// Returns the offsets that may hold the auto-commit flag, which is false while the connection
+    /// is in an explicit transaction. They are those after a pointer to the context.
     pub fn flag_offsets(self) -> impl Iterator<Item = usize> {
         (WORD..CONTEXT_BYTES)
             .step_by(WORD)
@@ -51,7 +52,8 @@ impl Caller {
 pub(crate) struct References(usize);
 
 impl References {
-    /// Locates the count by watching it while `connect` opens `connections` connections.
+    /// Locates the count by watching it while `connect` opens `connections` connections. Returns
+    /// its address, or `None` if that is not confirmed, and the result of `connect`.
     pub(super) fn locate<T>(
         database: ffi::duckdb_database,
         connections: usize,
@@ -74,6 +76,7 @@ impl References {
         let before = count();
         let connected = connect();
         let after = count();
+        // Each connection holds one reference, so the right word has grown by exactly their number.
         let is_confirmed = before.is_some_and(|before| after == Some(before + connections));
         if !is_confirmed {
             return (None, connected);

@@ -51,9 +51,11 @@ impl Scalar for ListFunction {
                     write_number::<f64>(output, row, None);
                     continue;
                 }
+                // The items of all rows are in one child vector, of which each row names a range.
                 let ffi::duckdb_list_entry { offset, length } = *entries.add(row);
                 items.clear();
                 for index in offset..offset + length {
+                    // The mask marks the NULL items. A vector without any may have no mask.
                     if mask.is_null() || ffi::duckdb_validity_row_is_valid(mask, index) {
                         let item = *slots.add(index as usize);
                         items.push((i128::from(item.upper) << 64) | i128::from(item.lower));

@@ -48,6 +48,7 @@ pub fn register_lookup<C: Context>(
     unsafe {
         let name = c_string(function.name);
         let mut set = ffi::duckdb_create_scalar_function_set(name.as_ptr());
+        // Register one overload for each type of the second argument.
         for point in POINT_TYPES {
             let parameters = [
                 logical_type(Kind::Text),
@@ -63,6 +64,8 @@ pub fn register_lookup<C: Context>(
                 logical_type(Kind::Integer),
                 body,
             );
+            // The result depends on more than the arguments, so DuckDB must not fold it to a
+            // constant.
             ffi::duckdb_scalar_function_set_volatile(scalar.0);
             ffi::duckdb_add_scalar_function_to_set(set, scalar.0);
         }
@@ -84,12 +87,14 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
                 let point = match kind {
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text(1).into_owned(),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => arguments.integers(1)[row].to_string(),
+                    // Both kinds of timestamp are stored as microseconds since 1970.
                     _ => timestamp_text(arguments.integers(1)[row])
                         .ok_or_else(|| Error::input("the time is out of range"))?,
                 };
                 (self.function.find)(&self.context, &text(0), &point)
             };
             for row in 0..arguments.rows {
+                // A NULL in either argument gives a NULL result.
                 let result = if arguments.is_valid(0, row) && arguments.is_valid(1, row) {
                     Some(find(row)?)
                 } else {

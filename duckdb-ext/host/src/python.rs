@@ -55,6 +55,8 @@ pub(crate) fn watch() {
     });
 }
 
+/// Registers `at_end` with Python's `atexit`. Returns `None` if the process has no running Python.
+///
 /// # Safety
 /// The process's Python, if there is one, has the stable ABI of Python 3.9 or later.
 unsafe fn register() -> Option<()> {
@@ -93,6 +95,7 @@ unsafe fn register() -> Option<()> {
             decref(add);
             decref(module);
         }
+        // A failed call above must not leave an exception pending in the application.
         clear_error();
         release(lock);
         Some(())
@@ -117,8 +120,10 @@ unsafe extern "C" fn at_end(_: Object, _: Object) -> Object {
         let restore: unsafe extern "C" fn(*mut c_void) = mem::transmute(restore);
         let build: unsafe extern "C" fn(std::ffi::c_long) -> Object = mem::transmute(build);
         let state = save();
+        // This waits for the extension's running calls into DuckDB, and refuses new ones.
         exit::end();
         restore(state);
+        // A callback must return an object, for which `True` serves.
         build(1)
     }
 }

@@ -3,6 +3,10 @@
 //! The query first runs at bind time, on the caller's thread, because its column types may depend
 //! on the data. Each execution runs it again, so that a prepared statement sees current rows. Only
 //! an immutable result is reused, by the first execution.
+//!
+//! DuckDB calls `bind` when it prepares a statement, `init` at the start of each execution, and
+//! `produce` for each chunk of rows. In these callbacks, `contain` turns an error or a panic into
+//! the query's error, and `watch` installs the hook that stops the extension's threads at exit.
 
 #![allow(unsafe_code)]
 
@@ -52,6 +56,7 @@ pub struct QueryResult {
     result: ResultGuard,
     /// Names and types.
     columns: Vec<(String, String)>,
+    /// True if the result has all its rows, and running the query again would return the same.
     is_final: bool,
 }
 
@@ -153,6 +158,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             }
 
             let columns = answer.columns.clone();
+            // Any other result may lack rows or become stale, so it is dropped.
             let answer = Mutex::new(answer.is_final.then_some(answer));
             let bound = BindData {
                 query,
@@ -180,6 +186,7 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
                 Some(answer) => answer,
                 None => bound.query.execute(Fetch::Rows)?,
             };
+            // DuckDB allocates the output vectors for the types that `bind` has declared.
             if answer.columns != bound.columns {
                 return Err(Error::input(
                     "the query has other columns, or other types, than when the statement was prepared: prepare it again",
@@ -209,6 +216,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             let result = answer.result.raw();
             let fetched = DataChunk(ffi::duckdb_fetch_chunk(*result));
             let chunk = fetched.0;
+            // The result is exhausted. An empty chunk tells DuckDB that the scan has ended.
             if chunk.is_null() {
                 ffi::duckdb_data_chunk_set_size(output, 0);
                 return Ok(());
@@ -218,6 +226,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             for column in 0..ffi::duckdb_column_count(result) {
                 let from = ffi::duckdb_data_chunk_get_vector(chunk, column);
                 let to = ffi::duckdb_data_chunk_get_vector(output, column);
+                // The copy fails only for a type whose layout `copy_vector` does not know.
                 if copy_vector(from, to, rows as usize) {
                     continue;
                 }

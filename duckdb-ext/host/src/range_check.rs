@@ -1,4 +1,8 @@
 //! The scalar function that checks the magnitude of a DOUBLE.
+//!
+//! It takes a value and a limit, and returns the value if its magnitude is below the limit.
+//! Translated SQLite queries call it where DuckDB's arithmetic could otherwise differ from
+//! SQLite's.
 
 #![allow(unsafe_code)]
 
@@ -27,8 +31,10 @@ impl Scalar for RangeCheck {
         unsafe {
             let data = |vector| ffi::duckdb_vector_get_data(vector).cast::<f64>();
             let values = std::slice::from_raw_parts(data(arguments.vector(0)), rows);
+            // The limit is a constant, so it is read from the first row.
             let limit = *data(arguments.vector(1));
             let is_too_large = |(row, value): (usize, &f64)| {
+                // NaN fails this comparison, so it is rejected too. The slot of a NULL is ignored.
                 let is_in_range = value.abs() < limit;
                 !is_in_range && arguments.is_valid(0, row)
             };
@@ -41,6 +47,7 @@ impl Scalar for RangeCheck {
             // Return the argument unchanged, with its NULLs.
             data(output).copy_from(values.as_ptr(), rows);
             let mask = ffi::duckdb_vector_get_validity(arguments.vector(0));
+            // The mask has one bit for each row, in 64-bit words.
             if !mask.is_null() {
                 ffi::duckdb_vector_ensure_validity_writable(output);
                 ffi::duckdb_vector_get_validity(output).copy_from(mask, rows.div_ceil(64));

@@ -27,6 +27,8 @@ pub(super) unsafe fn columns_of(result: *mut ffi::duckdb_result) -> Vec<(String,
     }
 }
 
+/// Returns the type's numeric id, followed by its parameters or the descriptions of its children.
+///
 /// # Safety
 /// The type is alive; it is destroyed here.
 unsafe fn describe_type(mut logical: ffi::duckdb_logical_type) -> String {

@@ -26,6 +26,7 @@ pub fn query_values(session: &Session, sql: &Sql, max_bytes: usize) -> Result<Ve
         // SAFETY: the result is valid, and each chunk is read before it is destroyed.
         unsafe {
             let chunk = DataChunk(ffi::duckdb_fetch_chunk(*result.raw()));
+            // A null chunk marks the end of the result.
             if chunk.0.is_null() {
                 return Ok(values);
             }
@@ -42,6 +43,8 @@ pub fn query_values(session: &Session, sql: &Sql, max_bytes: usize) -> Result<Ve
     )))
 }
 
+/// Appends the values of a chunk to `values`, row by row.
+///
 /// # Safety
 /// `chunk` belongs to `result`, and both are alive.
 unsafe fn read_chunk(
@@ -80,6 +83,7 @@ unsafe fn read_chunk(
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => Value::Text(bytes()),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BLOB => Value::Blob(bytes()),
                     _ => {
+                        // The empty text stands for the statement, which is not known here.
                         return Err(internal_error(
                             format!("column {column} has the unexpected type {kind}"),
                             "",

@@ -69,6 +69,7 @@ impl Session {
     /// # Errors
     /// Returns DuckDB's error.
     pub fn rows(&self, query: &Sql) -> Result<Vec<Row>> {
+        // `query` reads only text, so every column is cast. `Row` parses the texts.
         let rows = self.query(&sql!("SELECT COLUMNS(*)::VARCHAR FROM ({query})"))?;
         Ok(rows.into_iter().map(Row::from).collect())
     }

@@ -19,6 +19,7 @@ pub struct ArgumentRow<const N: usize> {
 }
 
 impl<const N: usize> ArgumentRow<N> {
+    /// Returns the address of argument `index` in the current row.
     fn slot<T>(&self, index: usize, expected: ColumnType) -> *mut T {
         let (column_type, data) = self.columns[index];
         assert!(column_type == expected);
@@ -152,6 +153,8 @@ where
             });
             let data = ffi::duckdb_vector_get_data(output);
             for row in 0..arguments.rows {
+                // A mask has one bit for each row, which is 0 for NULL. A vector without NULLs may
+                // have no mask.
                 let is_valid = masks
                     .iter()
                     .all(|mask| mask.is_null() || (*mask.add(row / 64) >> (row % 64)) & 1 == 1);
@@ -162,6 +165,7 @@ where
                 };
                 match result {
                     Ok(Some(value)) => value.write(output, data, row),
+                    // Writing a NULL touches only the mask, so the type of the slot is irrelevant.
                     Ok(None) => write_number::<()>(output, row, None),
                     Err(reason) => return Err(Error::input(reason)),
                 }

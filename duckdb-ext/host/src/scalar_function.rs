@@ -1,4 +1,7 @@
 //! The registration and the callback that the scalar functions share.
+//!
+//! DuckDB passes each argument as a vector, which has a slot for each row of a chunk. Its validity
+//! mask has a bit for each row, which is 0 for NULL.
 
 #![allow(unsafe_code)]
 
@@ -127,6 +130,8 @@ unsafe extern "C" fn call<T: Scalar>(
     chunk: ffi::duckdb_data_chunk,
     output: ffi::duckdb_vector,
 ) {
+    // Install the exit hook on this thread. `contain` then turns an error or a panic into the
+    // query's error.
     watch();
     // SAFETY: `create` has set the extra info. DuckDB flattens the vectors before the call.
     unsafe {

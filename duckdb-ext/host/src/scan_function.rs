@@ -4,6 +4,11 @@
 //! ```text
 //!   bind(arguments) ── ScanPlan ── start(columns asked for) ── Scan ── a Producer per thread
 //! ```
+//!
+//! DuckDB calls `bind` when it prepares a statement, `init` for each execution, `local_init` for
+//! each of its threads, and `produce` for each chunk of rows. In these callbacks, `contain` turns
+//! an error or a panic into the query's error, and `watch` installs the hook that stops the
+//! extension's threads at exit.
 
 #![allow(unsafe_code)]
 
@@ -156,6 +161,8 @@ impl Columns {
         rows: &[(usize, usize)],
         joined: &[u8],
     ) -> Result<()> {
+        // The write concerns several rows, so the errors below name row 0, or the first one beyond
+        // the capacity.
         let Some((limit, column)) = self.0.get_mut(index) else {
             return Err(invalid_cell(index, 0, "texts"));
         };
@@ -174,6 +181,8 @@ impl Columns {
         }
     }
 
+    /// Returns `rows` slots of column `index` from row `first` on. `storage` must be the layout of
+    /// `T`.
     fn elements<T>(
         &mut self,
         index: usize,
@@ -284,6 +293,7 @@ unsafe extern "C" fn init(info: ffi::duckdb_init_info) {
             let mut projection = Vec::new();
             for at in 0..ffi::duckdb_init_get_column_count(info) {
                 let index = ffi::duckdb_init_get_column_index(info, at);
+                // An index beyond the plan's columns is that of the virtual column.
                 let is_real = index < plan.columns.len() as u64;
                 is_real_column.push(is_real);
                 if is_real {
@@ -336,6 +346,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
             let limit = ffi::duckdb_vector_size() as usize;
             let mut columns = Vec::with_capacity(running.is_real_column.len());
             for (at, is_real) in running.is_real_column.iter().enumerate() {
+                // The producer was not asked for the virtual column, so it gets no vector for it.
                 if !is_real {
                     continue;
                 }

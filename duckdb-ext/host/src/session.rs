@@ -1,4 +1,8 @@
 //! One connection to the database: statements, text results, row counts.
+//!
+//! A statement is prepared into a `Statement`, started as a `Pending`, and finished into a
+//! `ResultGuard`. An instance is one open DuckDB database, with all its connections. A handle is a
+//! number by which SQL refers to an object in memory.
 
 #![allow(unsafe_code)]
 
@@ -56,8 +60,11 @@ pub struct Session {
     numbers: RefCell<Vec<i64>>,
     /// The cached plans, by the text of their statement.
     plans: RefCell<HashMap<String, CachedPlan>>,
+    /// The checks around the current transaction's DDL statements. After a failed one, it refuses
+    /// every statement but ROLLBACK.
     guard: GuardSlot<Session>,
     pub(super) catalog_cache: Option<CatalogCache>,
+    /// The location of the instance's reference count, if it has been found.
     pub(super) references: Option<References>,
     pub(super) activity: Arc<Activity>,
 }
@@ -168,6 +175,8 @@ impl Session {
         is_cancelled: &(dyn Fn() -> bool + Sync),
     ) -> Result<u64> {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        // A private activity lets the polling thread interrupt the connection, and leaves the
+        // session's announced one as it is. It needs no label, since nothing else sees it.
         let activity = Arc::<Activity>::default();
         // SAFETY: the guard ends the activity before this method returns.
         let _running = unsafe { activity.begin("", self.connection) };
@@ -195,6 +204,7 @@ impl Session {
     pub fn run_recurring(&self, sql: impl AsSql) -> Result<u64> {
         let sql = sql.as_sql();
         refuse_at_exit(sql)?;
+        // A cached plan bypasses `prepare`, which would check for an aborted transaction.
         self.guard.check(sql)?;
 
         // The plan is taken out of the cache, so that it is discarded if the statement fails.
@@ -208,11 +218,13 @@ impl Session {
         };
         let pending = Pending {
             query: plan.statement.start(sql)?,
+            // The plan keeps its statement, so that it can be cached again.
             _statement: None,
             connection: Some(self.connection),
         };
         let changed = pending.finish(sql)?.rows_changed();
 
+        // A full cache is emptied, and the statements that still recur fill it again.
         if self.plans.borrow().len() == PLANS {
             self.forget_plans();
         }
@@ -318,12 +330,15 @@ impl Session {
             // ROLLBACK fails if the transaction has already ended, which is harmless.
             drop(self.run("ROLLBACK"));
         }
+        // If the DDL guard has aborted the transaction, its error replaces the outcome, so that the
+        // caller knows that it can try again.
         self.release_guard()?;
         outcome
     }
 
     /// Has `guard` check each DDL statement, until [`Session::release_guard`].
     pub fn guard_ddl(&self, guard: Box<dyn DdlGuard<Session>>) {
+        // An error would concern the previous transaction, which has ended.
         drop(self.guard.replace(Some(guard)));
     }
 
@@ -357,6 +372,7 @@ impl Session {
         Ok(())
     }
 
+    /// Runs a statement to its end, between the guard's checks if it is DDL.
     fn execute(&self, sql: impl AsSql) -> Result<ResultGuard> {
         self.guard
             .around(self, sql.as_sql(), || self.start(sql)?.finish(sql.as_sql()))
@@ -368,6 +384,7 @@ impl Session {
         self.start_with(sql, || self.prepare(sql))
     }
 
+    /// Starts the statement that `prepare` returns. `sql` is its text for errors.
     fn start_with(
         &self,
         sql: &str,
@@ -388,6 +405,7 @@ impl Session {
     }
 
     fn prepare(&self, sql: &str) -> Result<Statement> {
+        // This fails if the DDL guard has aborted the transaction.
         self.guard.check(sql)?;
         self.activity.record_progress();
         let text =
@@ -422,6 +440,7 @@ impl Prepared<'_> {
     /// # Errors
     /// Fails like [`Session::query`].
     pub fn value(&self) -> Result<Option<String>> {
+        // `self` keeps the statement. Without a connection, the query is not interrupted at exit.
         let pending = Pending {
             query: self.statement.start(self.sql)?,
             _statement: None,
@@ -431,6 +450,7 @@ impl Prepared<'_> {
     }
 }
 
+/// Fails if the process is exiting and waits for this thread to leave DuckDB.
 fn refuse_at_exit(sql: &str) -> Result<()> {
     if exit::is_awaited() {
         Err(statement_error(sql, "the process is ending"))
@@ -445,6 +465,7 @@ fn only_value(rows: Vec<TextRow>) -> Option<String> {
 }
 
 impl Statement {
+    /// Begins an execution. `sql` is the statement's text for errors.
     fn start(&self, sql: &str) -> Result<Query> {
         let mut query = Query(ptr::null_mut());
         // SAFETY: the statement is valid. Dropping `query` destroys the pending result, which
@@ -511,6 +532,7 @@ impl Pending {
         // statement failed.
         unsafe {
             loop {
+                // The process is exiting and waits for this thread, so the statement is cut short.
                 if let Some(connection) = self.connection
                     && exit::is_awaited()
                 {
@@ -530,12 +552,14 @@ impl Pending {
                 // starves that thread on a machine with few cores, so this one sleeps.
                 if state == ffi::duckdb_pending_state_DUCKDB_PENDING_NO_TASKS_AVAILABLE {
                     thread::sleep(pause);
+                    // The pause grows by an eighth each time.
                     pause = MAX_TASK_PAUSE.min(pause + pause / 8);
                 } else {
                     pause = MIN_TASK_PAUSE;
                 }
             }
 
+            // All tasks are done, so this only collects the result.
             let mut result = ResultGuard(mem::zeroed());
             if ffi::duckdb_execute_pending(self.query.0, &mut result.0)
                 != ffi::duckdb_state_DuckDBSuccess
@@ -574,6 +598,7 @@ impl ResultGuard {
         Ok(rows)
     }
 
+    /// Passes each row to `visit`. Fails unless all columns are VARCHAR.
     fn for_each_row(
         mut self,
         sql: &str,
@@ -594,9 +619,11 @@ impl ResultGuard {
 
             loop {
                 let mut chunk = ffi::duckdb_fetch_chunk(self.0);
+                // A null chunk marks the end of the result.
                 if chunk.is_null() {
                     return Ok(());
                 }
+                // DuckDB stores a chunk by column, so it is transposed into rows.
                 let size = ffi::duckdb_data_chunk_get_size(chunk);
                 let mut rows: Vec<TextRow> = (0..size)
                     .map(|_| Vec::with_capacity(columns as usize))
@@ -630,6 +657,8 @@ impl Drop for ResultGuard {
     }
 }
 
+/// Returns the bytes of a VARCHAR or BLOB value.
+///
 /// # Safety
 /// `string` points to a string of a chunk that is alive during `'a`.
 #[inline]

@@ -1,4 +1,7 @@
 //! The connection pool of one database instance, and the locks that coordinate its mirrors.
+//!
+//! A session is one connection, and a lake is an attached DuckLake. `busy()` returns a guard that
+//! delays the exit of the process, or `None` once it is exiting, when DuckDB must not be called.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,7 +33,7 @@ pub struct Sessions {
     lakes: DashMap<String, Arc<Mutex<()>>>,
     /// The checkpoint state of each database that has had a mirror.
     checkpoints: DashMap<String, Arc<Mutex<Checkpoints>>>,
-    /// Held for reading by each transaction of a mirror.
+    /// Held for reading by each transaction of a mirror. Holding it for writing pauses all mirrors.
     quiet: RwLock<()>,
     /// Transactions of mirrors that are open now.
     open: AtomicU32,
@@ -84,7 +87,7 @@ impl Sessions {
         }
     }
 
-    /// Adds a connection to the idle ones.
+    /// Adds a connection to the idle ones, or drops it if the pool is closed.
     pub fn keep(&self, session: Session) {
         if let Idle::Open(idle) | Idle::Suspended(idle) = &mut *self.idle.lock() {
             idle.push(session);
@@ -197,6 +200,7 @@ impl Sessions {
         drop_unless_exiting(connections);
     }
 
+    /// Replaces the pool's state, and wakes the callers that wait in `lease`.
     fn exchange(&self, exchange: impl FnOnce(Idle) -> Idle) {
         let mut idle = self.idle.lock();
         *idle = exchange(std::mem::replace(&mut *idle, Idle::Closed));
@@ -209,6 +213,7 @@ impl Lease {
     /// `duckdb_tables()`, need this: DuckLake 1.5.5 is not safe against concurrent schema changes
     /// (docs/design/lakes.md#schema-pins). The caller must not hold `Sessions::work`.
     pub fn with_writers_paused<T>(&self, work: impl FnOnce(&Session) -> T) -> T {
+        // If the pool is gone, there is no lock to take.
         let sessions = self.sessions.upgrade();
         let _quiet = sessions.as_ref().map(|sessions| sessions.quiet.write());
         work(self)
@@ -226,6 +231,7 @@ impl Lease {
         if sessions.lakes.is_empty() {
             return work(self);
         }
+        // The pause takes the same lock for writing, so it would wait for this guard forever.
         drop(no_pause);
         self.with_writers_paused(work)
     }
@@ -278,6 +284,7 @@ impl Lease {
                 drop(sender.send(session.value(&query)));
                 drop(session);
             }
+            // The process is exiting, so even closing the connection must not call DuckDB.
             None => std::mem::forget(session),
         };
         threads::spawn("maniac check", ask).map_err(Error::source)?;
@@ -298,6 +305,7 @@ impl Deref for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        // The next borrower must inherit neither cached results nor cached plans.
         self.set_catalog_cache(None);
         if let (Some(session), Some(sessions)) = (self.session.take(), self.sessions.upgrade()) {
             session.forget_plans();

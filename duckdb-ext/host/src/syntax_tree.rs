@@ -41,14 +41,17 @@ pub fn parse_queries(
 /// # Errors
 /// Fails if the tree is invalid.
 pub fn print_query(executor: &dyn Executor, statement: &Json) -> Result<Sql> {
+    // DuckDB expects the same envelope that `json_serialize_sql` returns.
     let tree = json!({"error": false, "statements": [statement]}).to_string();
     let text = executor.value(&sql!(
         "SELECT json_deserialize_sql({}::JSON)",
         literal(&tree)
     ))?;
+    // The text needs no quoting, because DuckDB has printed it as SQL.
     Ok(Sql::unchecked(text.unwrap_or_default()))
 }
 
+/// Takes the trees or the error from the result of `json_serialize_sql`.
 fn statements_of(mut answer: Json) -> std::result::Result<Vec<Json>, SyntaxError> {
     if let Some(message) = answer["error_message"].as_str() {
         return Err(SyntaxError {

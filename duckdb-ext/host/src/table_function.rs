@@ -3,6 +3,11 @@
 //! A function names its parameters and its result fields, and `start`s into an iterator of rows. It
 //! starts when the query runs, not when it is bound: PREPARE and EXPLAIN have no effects. A panic
 //! inside becomes the query's error.
+//!
+//! DuckDB calls `bind` when it prepares a statement, `init` at the start of each execution, and
+//! `produce` for each chunk of rows. The type `C` is the extension's state for one database
+//! instance. To park DuckDB's worker threads is to block them briefly, so that the caller's thread
+//! gets the call (see `caller.rs`).
 
 #![allow(unsafe_code)]
 
@@ -102,6 +107,8 @@ pub struct Args {
 }
 
 impl Args {
+    /// Copies the arguments of the call that is being bound.
+    ///
     /// # Safety
     /// `info` is a valid bind info of a function with these parameters.
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
@@ -123,6 +130,7 @@ impl Args {
                     Parameter::Named(name, kind) => {
                         let c_name = c_string(name);
                         let value = ffi::duckdb_bind_get_named_parameter(info, c_name.as_ptr());
+                        // A null pointer means that the call has omitted the argument.
                         if value.is_null() {
                             continue;
                         }
@@ -397,6 +405,7 @@ unsafe extern "C" fn produce<C: Context>(
     info: ffi::duckdb_function_info,
     output: ffi::duckdb_data_chunk,
 ) {
+    // Install the hook that stops the extension's threads at exit.
     watch();
     // SAFETY: registration, `bind` and `init` have set the extra info, the bind data and the
     // init data, which outlive the call. The chunk has the columns that `bind` added and
@@ -442,6 +451,8 @@ unsafe extern "C" fn produce<C: Context>(
     }
 }
 
+/// Writes one field of a result row. Panics if the field does not have the column's kind.
+///
 /// # Safety
 /// `row` is within the vector's capacity, and the vector's type is the one of `kind`.
 unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field) {
@@ -479,6 +490,8 @@ unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field)
     }
 }
 
+/// Converts an argument of the given kind, and destroys it. A null pointer becomes NULL.
+///
 /// # Safety
 /// `value` is null or a value that the caller owns.
 pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Field {
@@ -488,6 +501,8 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
     // SAFETY: guaranteed by the caller; the text that DuckDB allocates is copied and freed.
     unsafe {
         let field = match kind {
+            // This precedes the test for NULL, so that an explicit NULL differs from an omitted
+            // argument.
             Kind::Any => Field::Values(values_of(value)),
             _ if ffi::duckdb_is_null_value(value) => Field::Null,
             Kind::Integer | Kind::Timestamp => Field::Integer(ffi::duckdb_get_int64(value)),
@@ -512,6 +527,7 @@ pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Fie
     }
 }
 
+/// Returns the DuckDB type with which a parameter or a column of this kind is declared.
 pub(super) fn logical_type(kind: Kind) -> LogicalType {
     let id = match kind {
         Kind::Text | Kind::Texts => ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR,
@@ -519,6 +535,7 @@ pub(super) fn logical_type(kind: Kind) -> LogicalType {
         Kind::Double => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DOUBLE,
         Kind::Boolean => ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN,
         Kind::Timestamp => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
+        // These accept arguments of several types, which `take_value` converts.
         Kind::Any | Kind::Duration | Kind::Version => ffi::DUCKDB_TYPE_DUCKDB_TYPE_ANY,
     };
     // SAFETY: the guards own the new types, and a list copies the type of its items.
@@ -543,7 +560,9 @@ pub(super) unsafe fn contain<I>(
 ) {
     let message = match catch_unwind(AssertUnwindSafe(callback)) {
         Ok(Ok(())) => return,
+        // `label` gives a message the form `maniac: KIND: MESSAGE`.
         Ok(Err(error)) => error.kind().label(error),
+        // DuckDB has reached its memory limit, which is not a defect.
         Err(ref panic) if let Some(AllocationError(message)) = panic.downcast_ref() => {
             maniac_base::Kind::Unavailable.label(message)
         }
@@ -567,6 +586,7 @@ pub(super) unsafe extern "C" fn destroy<T>(data: *mut c_void) {
     let _ = catch_unwind(AssertUnwindSafe(|| drop(owned)));
 }
 
+/// Converts a text for the C API. NUL bytes become spaces.
 pub(super) fn c_string(text: &str) -> CString {
     CString::new(text.replace('\0', " ")).unwrap_or_default()
 }

@@ -1,5 +1,7 @@
 //! `_maniac_text(key, handle)` looks up a string by an integer key, or returns NULL. It passes
 //! values into a statement more cheaply than a join or literals.
+//!
+//! The handle is the number under which the map of strings is registered.
 
 #![allow(unsafe_code)]
 
@@ -63,6 +65,8 @@ impl Scalar for TextLookup {
                     .is_valid(index, row)
                     .then(|| arguments.integers(index)[row])
             };
+            // The handle is a constant of the statement, so any row has it. If it names no map, a
+            // user has called the function.
             let handle = (0..arguments.rows).find_map(|row| integer(1, row));
             let Some(texts) = handle.and_then(|number| self.0.get::<ByNumber>(number)) else {
                 return Err(Error::input(format!("{NAME} is an internal function")));

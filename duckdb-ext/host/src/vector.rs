@@ -1,4 +1,8 @@
 //! One column of a data chunk, written value by value in the form that its type stores.
+//!
+//! A data chunk is DuckDB's batch of rows, with one vector for each column. A `Cell` is a value
+//! that has been converted for its column: `Wide` has 128 bits, and `Bytes` is a text, a blob or
+//! the packed elements of a list.
 
 #![allow(unsafe_code)]
 
@@ -37,6 +41,7 @@ pub(super) struct Inlined {
 }
 
 impl Inlined {
+    /// Returns `None` if the text is too long to be stored inline.
     #[inline(always)]
     fn new(text: &[u8]) -> Option<Inlined> {
         let mut bytes = [0; INLINED];
@@ -127,6 +132,7 @@ impl ColumnVector {
         unsafe {
             let data = self.data;
             match (self.storage, cell) {
+                // A NULL list also gets an empty entry, so that its slot holds a valid range.
                 (Storage::List(element), Cell::Null) => {
                     self.write_list(row, element, &[]);
                     self.write_null(row);
@@ -168,9 +174,12 @@ impl ColumnVector {
         true
     }
 
+    /// Appends the elements to the list's child vector, and points the row at them.
+    ///
     /// # Safety
     /// As for `write`. The vector is a list of `element`, and `bytes` holds whole elements.
     unsafe fn write_list(&mut self, row: usize, element: Element, bytes: &[u8]) {
+        // The elements are little-endian, and are copied without conversion.
         const { assert!(cfg!(target_endian = "little")) };
         // SAFETY: guaranteed by the caller. The child's buffer is looked up after it has grown.
         unsafe {
@@ -234,6 +243,7 @@ impl ColumnVector {
             let mut start = 0;
             for (row, length) in rows {
                 let text = &joined[start..start + length];
+                // DuckDB keeps the first four bytes beside the pointer, for fast comparisons.
                 let prefix = [text[0], text[1], text[2], text[3]];
                 strings.add(*row).write(Pointed {
                     length: *length as u32,
@@ -274,6 +284,7 @@ pub(super) fn logical_type_of(column: ColumnType) -> LogicalType {
         ColumnType::Time => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME,
         ColumnType::Timestamp | ColumnType::CoreDataTime => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
         ColumnType::Uuid => ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID,
+        // This is the type of the elements, which is wrapped in a list below.
         ColumnType::Vector(Element::Float) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT,
         ColumnType::Vector(Element::TinyInt) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TINYINT,
     };
@@ -330,6 +341,8 @@ pub(super) unsafe fn column_type_of(logical: ffi::duckdb_logical_type) -> Option
     }
 }
 
+/// Returns the layout of a type's values, or `None` if `ColumnVector` cannot write them.
+///
 /// # Safety
 /// `logical` is a live logical type.
 pub(super) unsafe fn storage_of(logical: ffi::duckdb_logical_type) -> Option<Storage> {
@@ -348,6 +361,7 @@ pub(super) unsafe fn storage_of(logical: ffi::duckdb_logical_type) -> Option<Sto
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID => Storage::Uuid,
         // SAFETY: the type is a list.
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => Storage::List(unsafe { element_of(logical) }?),
+        // DuckDB stores a DECIMAL in the smallest integer that holds its number of digits.
         // SAFETY: the type is a DECIMAL, which has a width.
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_DECIMAL => match unsafe { ffi::duckdb_decimal_width(logical) }
         {
@@ -360,6 +374,8 @@ pub(super) unsafe fn storage_of(logical: ffi::duckdb_logical_type) -> Option<Sto
     })
 }
 
+/// Returns the type of a list's elements, or `None` if no mirror has such a list.
+///
 /// # Safety
 /// `list` is a live list type.
 unsafe fn element_of(list: ffi::duckdb_logical_type) -> Option<Element> {

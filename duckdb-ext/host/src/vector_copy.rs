@@ -44,6 +44,8 @@ pub(super) unsafe fn copy_vector(
             return false;
         }
 
+        // Copy the NULLs. The mask has one bit for each row, in 64-bit words, and may be absent if
+        // no row is NULL.
         let validity = ffi::duckdb_vector_get_validity(from);
         if !validity.is_null() && rows > 0 {
             ffi::duckdb_vector_ensure_validity_writable(to);
@@ -65,6 +67,8 @@ pub(super) unsafe fn copy_vector(
                 );
                 true
             }
+            // A long string points into memory that `from` owns, so each string is copied by
+            // DuckDB.
             Form::Bytes => {
                 for row in 0..rows {
                     if validity.is_null() || ffi::duckdb_validity_row_is_valid(validity, row as u64)
@@ -79,6 +83,7 @@ pub(super) unsafe fn copy_vector(
                 true
             }
             Form::List => {
+                // The offsets stay valid, because the whole child vector is copied.
                 let entries = source.cast::<ffi::duckdb_list_entry>();
                 ptr::copy_nonoverlapping(
                     entries,
@@ -109,6 +114,8 @@ pub(super) unsafe fn copy_vector(
     }
 }
 
+/// Returns the layout of a vector, or `None` for an unsupported type.
+///
 /// # Safety
 /// The vector is live.
 unsafe fn form_of(vector: ffi::duckdb_vector) -> Option<Form> {
@@ -146,6 +153,7 @@ unsafe fn form_of(vector: ffi::duckdb_vector) -> Option<Form> {
     }
 }
 
+/// Returns the layout of a type whose values have a fixed size, and otherwise `None`.
 fn size_of_type(id: ffi::duckdb_type) -> Option<Form> {
     Some(Form::Fixed(match id {
         ffi::DUCKDB_TYPE_DUCKDB_TYPE_BOOLEAN

@@ -43,6 +43,7 @@ impl Scalar for FloatVector {
                 }
                 let bytes = bytes_of(arguments.strings(0).add(row));
                 let length = bytes.len();
+                // The write fails if the blob is not a whole number of floats.
                 if !output.write(row, &Cell::Bytes(bytes)) {
                     return Err(Error::input(format!(
                         "{NAME} needs 4 bytes for each float, and a blob has {length}"
