@@ -1,4 +1,11 @@
 //! Translates the date and time functions (<https://sqlite.org/lang_datefunc.html>).
+//!
+//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
+//! to SQLite, and that the mirror answers instead. A `Value` is a translated expression, and its
+//! `Class` is the type that it has in SQLite. `Class::Time` is a text there, in a known format, and
+//! a DATE or TIMESTAMP here. `Instant` is one whose fraction has an unknown number of digits, and
+//! `Ordered` is one of unknown format. A translating function returns `None` if it has no exact
+//! translation.
 
 use maniac_model::schema::{ColumnType, TimeFormat};
 use maniac_model::sql::{Sql, literal, sql};
@@ -31,6 +38,7 @@ pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> O
         "datetime" => ("%Y-%m-%d %H:%M:%S", arguments),
         "unixepoch" => ("%s", arguments),
         "julianday" => ("%J", arguments),
+        // This is `strftime`, whose first argument is the format, and must be a constant.
         _ => (arguments.first()?.constant_text()?, &arguments[1..]),
     };
     let (time, modifiers) = arguments.split_first()?;
@@ -38,6 +46,8 @@ pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> O
 
     // A routed query reports how its version of SQLite behaves. A view follows current versions.
     let truncates = routed.is_none_or(|query| query.truncates_times);
+    // Without modifiers, SQLite's rounding to milliseconds can be reproduced. Otherwise, `evaluate`
+    // makes a routed query fail where that rounding could matter.
     let rounds = name == "julianday"
         && modifiers.is_empty()
         && !is_now(time)
@@ -67,6 +77,7 @@ pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> O
         ),
         ("unixepoch", _) => Value::new(Class::Integer, seconds()),
         (_, "%s") => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
+        // The Julian day is SQLite's count of milliseconds, divided by those of a day.
         ("julianday", _) => Value::new(
             Class::Real,
             sql!(
@@ -94,18 +105,21 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
     let is_epoch = |modifier: &Value| modifier.constant_text() == Some("unixepoch");
     let sql = &time.sql;
     let is_routed = time.is_routed;
+    // Convert the argument to a time. `steps` are the modifiers that remain to be applied.
     let (mut parsed, has_fraction, steps) = match (time.class, modifiers) {
         (_, steps) if is_now(time) => (Sql::new(view_clock::NOW), false, steps),
         (Class::Ordered(ColumnType::Date | ColumnType::Timestamp) | Class::Instant, steps) => {
             (sql.clone(), true, steps)
         }
         (Class::Time(format), steps) => (sql.clone(), format.has_fraction(), steps),
+        // The modifier `unixepoch` says that the number is seconds since 1970.
         (Class::Integer, [first, steps @ ..]) if is_epoch(first) => (
             range_check(time)(&sql!("make_timestamp({sql} * 1000000)")),
             false,
             steps,
         ),
         (Class::Real | Class::Numeric, [first, steps @ ..]) if is_epoch(first) => {
+            // Round to whole milliseconds since Julian day 0, as SQLite does.
             let julian = sql!("CAST(trunc({sql} * 1000 + {UNIX_EPOCH} + 0.5) AS BIGINT)");
             let from_epoch =
                 range_check(time)(&sql!("make_timestamp(({julian} - {UNIX_EPOCH}) * 1000)"));
@@ -113,6 +127,7 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
             // so the fraction counts only if modifiers follow.
             (from_epoch, !steps.is_empty(), steps)
         }
+        // `parse` does not read the clock, so an expression that mentions `'now'` is refused.
         (Class::Text | Class::Json, steps) if !sql.to_ascii_lowercase().contains("'now'") => {
             (parse(&time.text().ok()?, is_routed), true, steps)
         }
@@ -123,6 +138,7 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
         && has_fraction
         && let Some(may_round) = rounding_risk(format, &parsed, time.class, steps, truncates)
     {
+        // `unless` raises an error for such a time, after which SQLite runs the query.
         parsed = guard::unless(
             &may_round,
             "SQLite may round a fraction of a second",
@@ -146,17 +162,22 @@ fn rounding_risk(
     steps: &[Value],
     truncates: bool,
 ) -> Option<Sql> {
+    // The Julian day shows the fraction itself, so any fraction is a risk.
     if format == "%J" {
         return Some(sql!("microsecond({time}) % 1000000 <> 0"));
     }
+    // This SQLite never rounds up to the next second. Only a text remains a risk, because it may
+    // have more digits than DuckDB's microseconds.
     if truncates && !matches!(class, Class::Text | Class::Json) {
         return None;
     }
 
+    // From this number of microseconds on, SQLite may reach the next second.
     let limit = if truncates { 999_999 } else { 999_499 };
     let discards_clock = steps.first().and_then(start_of).is_some();
     let involves_clock = format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock);
     let may_change_second = format == "%s" || (!steps.is_empty() && involves_clock);
+    // If the result does not show the second, only rounding up across midnight can change it.
     if may_change_second && !discards_clock {
         Some(sql!("microsecond({time}) % 1000000 >= {limit}"))
     } else {
@@ -171,8 +192,10 @@ fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
         Class::Time(_)
         | Class::Instant
         | Class::Ordered(ColumnType::Date | ColumnType::Timestamp) => time.sql.clone(),
+        // A view is parsed in plain SQL, and a routed query by the extension's function.
         Class::Text | Class::Json if !time.is_routed => parse(&time.text().ok()?, false),
         Class::Text | Class::Json => {
+            // DuckDB keeps six digits of a fraction, so a longer text makes the query fail.
             let text = time.text().ok()?;
             let is_finer = sql!("strlen({text}) > {}", "YYYY-MM-DD HH:MM:SS.SSSSSS".len());
             guard::unless(
@@ -183,9 +206,11 @@ fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
         }
         _ => return None,
     };
+    // A truncating SQLite caps the fraction at 0.999, so that it cannot round up to a second.
     let limit = if truncates { 999_000 } else { 999_999 };
     let fraction = sql!("CAST(least(microsecond({time}) % 1000000, {limit}) AS DOUBLE) / 1000000");
     let milliseconds = sql!("CAST(trunc((second({time}) + {fraction}) * 1000 + 0.5) AS BIGINT)");
+    // Replace the seconds and their fraction, which `microsecond` returns together.
     Some(sql!(
         "make_timestamp(epoch_us({time}) - microsecond({time}) + {milliseconds} * 1000)"
     ))
@@ -200,6 +225,7 @@ fn range_check(time: &Value) -> fn(&Sql) -> Sql {
     }
 }
 
+/// Returns true if a modifier may add hours, minutes or seconds. One that is not constant may.
 fn shifts_clock(modifier: &Value) -> bool {
     modifier.constant_text().is_none_or(|text| {
         ["hour", "minute", "second"]
@@ -208,6 +234,7 @@ fn shifts_clock(modifier: &Value) -> bool {
     })
 }
 
+/// Returns the unit of a constant modifier such as `start of month`.
 fn start_of(modifier: &Value) -> Option<&str> {
     modifier
         .constant_text()?
@@ -235,7 +262,8 @@ fn modified(time: &Sql, modifier: &Value) -> Option<Sql> {
         if !modifier.is_routed {
             return view_clock::modified(time, text);
         }
-        // Refuse a constant modifier now if it would fail at run time.
+        // Refuse a constant modifier now if it would fail at run time. The start of 1970 serves as
+        // the time to try it on.
         if modify(0, text).is_err() {
             return None;
         }

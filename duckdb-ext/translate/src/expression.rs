@@ -1,4 +1,11 @@
 //! Translates operators, literals and subquery expressions (<https://sqlite.org/lang_expr.html>).
+//!
+//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
+//! to SQLite, and that the mirror answers instead. A `Scope` has the names that are visible at one
+//! point of the statement. A `Value` is a translated expression, and its `Class` is its storage
+//! class in SQLite. `Class::Numeric` mixes integers and reals, and may have a flag: a second
+//! expression that is true in the rows in which the value is an integer. The functions of `guard`
+//! add checks that fail at run time where DuckDB's result could differ.
 
 use maniac_model::schema::REJECTS_TABLE;
 use maniac_model::source::Value as Constant;
@@ -16,6 +23,8 @@ impl Scope<'_> {
     /// Translates an expression that a query computes with.
     pub(crate) fn value(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let value = self.result(expression)?;
+        // The mirror holds NULL in place of values that do not fit the column's type, so a
+        // computation would differ from SQLite's.
         if value.class == Class::Incomplete {
             return Err(Untranslatable(format!(
                 "it computes with {expression}, some of whose values are NULL in the mirror: see {REJECTS_TABLE}"
@@ -30,6 +39,7 @@ impl Scope<'_> {
             Some(key) => Ok(key),
             None => self.translate(expression),
         };
+        // The budget bounds the depth and the size of the translation.
         let value = self.budget.nested(translate, Value::size)?;
         Ok(Value {
             is_routed: self.is_routed(),
@@ -43,11 +53,14 @@ impl Scope<'_> {
         if !self.is_routed() || grouping.keys.is_empty() {
             return None;
         }
+        // The keys were translated for single rows, so the expression is too, and the texts are
+        // compared.
         let ungrouped = Scope {
             grouping: None,
             ..*self
         };
         let value = ungrouped.translate(expression).ok()?;
+        // The flag describes a single row, so it does not apply to a group.
         grouping
             .keys
             .contains(&value.sql)
@@ -71,6 +84,7 @@ impl Scope<'_> {
     fn translate(&self, expression: &Expr<'_>) -> Outcome<Value> {
         let unsupported = || Untranslatable(format!("it has no exact translation of {expression}"));
         match expression {
+            // These keywords are calls without DISTINCT, arguments, FILTER or OVER.
             Expr::Literal(Literal::CurrentDate) => self.call("date", None, &[], None),
             Expr::Literal(Literal::CurrentTime) => self.call("time", None, &[], None),
             Expr::Literal(Literal::CurrentTimestamp) => self.call("datetime", None, &[], None),
@@ -83,6 +97,7 @@ impl Scope<'_> {
             Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => {
                 self.column(Some(table.0), name.0)
             }
+            // Several expressions in parentheses are a row value, which is not translated.
             Expr::Parenthesized(inner) if inner.len() == 1 => self.value(&inner[0]),
             Expr::Collate(inner, name) => {
                 let collation = Some(Collation::named(&unquote(name)));
@@ -92,11 +107,13 @@ impl Scope<'_> {
                     ..self.value(inner)?
                 })
             }
+            // A unary plus only removes the operand's affinity.
             Expr::Unary(UnaryOperator::Positive, inner) => Ok(Value {
                 affinity: None,
                 ..self.value(inner)?
             }),
             Expr::Unary(UnaryOperator::Not, inner) => Ok(negated(&self.value(inner)?.condition()?)),
+            // A negated integer constant stays a constant. Anything else is subtracted from zero.
             Expr::Unary(UnaryOperator::Negative, inner) => match self.value(inner)? {
                 Value {
                     constant: Some(Constant::Integer(number @ 0..)),
@@ -139,6 +156,7 @@ impl Scope<'_> {
             }
             Expr::Subquery(query) => {
                 let (column, from) = self.single_column(query, Role::Scalar)?;
+                // A scalar subquery keeps the affinity of its column, but not the collation.
                 let sql = sql!("(SELECT {} FROM {from})", column.sql);
                 Ok(Value {
                     sql,
@@ -192,10 +210,12 @@ impl Scope<'_> {
         Some(parameter.value().into_owned())
     }
 
+    /// Translates a reference to a column, whose names may still be quoted.
     fn column(&self, table: Option<&str>, name: &str) -> Outcome<Value> {
         if let Some(resolved) = self.resolve(table.map(unquote).as_deref(), &unquote(name)) {
             return resolved;
         }
+        // SQLite reads TRUE and FALSE as constants only if no column has that name.
         match name.to_ascii_lowercase().as_str() {
             word @ ("true" | "false") if table.is_none() => {
                 Ok(Value::new(Class::Boolean, sql!("{}", word == "true")))
@@ -234,6 +254,8 @@ impl Scope<'_> {
             Operator::GreaterEquals => compare(">="),
             Operator::Is | Operator::IsNot => {
                 let operand = self.value(right)?.sql;
+                // `IS TRUE` and `IS FALSE` test the truth of a value, instead of comparing it with
+                // 1 or 0.
                 let test = match operand.as_str() {
                     "NULL" => sql!("{} IS NULL", self.value(left)?.sql),
                     "true" | "false" => sql!("{} IS {operand}", self.value(left)?.condition()?),
@@ -252,6 +274,7 @@ impl Scope<'_> {
             Operator::BitwiseOr => join(Class::Integer, Value::integer, "|"),
             Operator::Concat => join(Class::Text, Value::text, "||"),
             Operator::ArrowRightShift => {
+                // An application can redefine this operator as a function.
                 self.require_builtin("->>")?;
                 return Ok(json_function::call(
                     "->>",
@@ -267,6 +290,7 @@ impl Scope<'_> {
         self.value(left)?.compare(sign, &self.value(right)?)
     }
 
+    /// Translates `left IN (items)`. The affinity and the collation of `left` apply to all items.
     fn in_list(&self, left: &Expr<'_>, items: &[Expr<'_>]) -> Outcome<Sql> {
         let left = self.value(left)?;
         let items = items
@@ -275,6 +299,7 @@ impl Scope<'_> {
             .collect::<Outcome<Vec<_>>>()?;
         let class = common_class(items.iter().chain([&left]))?;
         let key = |value: &Value| value.collated(class, left.collation.as_ref());
+        // SQLite allows an empty list, which is false even for NULL.
         Ok(if items.is_empty() {
             "false".into()
         } else {
@@ -282,6 +307,7 @@ impl Scope<'_> {
         })
     }
 
+    /// Translates a subquery with one column. Returns that column, and the text that follows FROM.
     fn single_column(&self, query: &Select<'_>, role: Role) -> Outcome<(Value, Sql)> {
         let relation = self.query(query, role)?;
         match relation.columns.as_slice() {
@@ -303,6 +329,7 @@ impl Scope<'_> {
         } else {
             "like"
         };
+        // SQLite implements both operators as functions, which an application can redefine.
         self.require_builtin(function)?;
         let pattern = self.value(pattern)?;
         let left = self.value(text)?.text()?;
@@ -321,11 +348,13 @@ impl Scope<'_> {
         match (operator, escape) {
             (LikeOperator::Like, None) => Ok(Some(like)),
             (LikeOperator::Like, Some(escape)) => {
+                // None of these characters is a wildcard, or is changed by the folding of case.
                 let is_supported = |text: &&str| text.len() == 1 && "\\!#^|/$@~".contains(*text);
                 let character = escape.constant_text().filter(is_supported);
                 Ok(character.map(|character| sql!("{like} ESCAPE {}", literal(character))))
             }
             (LikeOperator::Glob, None) => {
+                // Only a constant pattern whose sole wildcard is `*` is translated.
                 let is_simple = pattern
                     .constant_text()
                     .is_some_and(|pattern| !pattern.contains(['?', '[', '\\']));
@@ -335,6 +364,7 @@ impl Scope<'_> {
         }
     }
 
+    /// Translates CASE. With a `base`, each WHEN is a value that is compared with it.
     fn case(
         &self,
         base: Option<&Expr<'_>>,
@@ -379,6 +409,7 @@ fn negated_if(is_negated: bool, sql: &Sql) -> Value {
     }
 }
 
+/// Returns the value of a literal, or `None` for one that is not translated, such as a blob.
 fn constant(token: &Literal<'_>) -> Option<Constant> {
     match token {
         Literal::Null => Some(Constant::Null),
@@ -398,10 +429,13 @@ fn coerced(value: &Value) -> Outcome<Value> {
     }
     let number = match value.constant_text().map(number::parse) {
         Some(Some(number)) => Value::of_constant(number)?,
+        // The constant is not a number that all versions of SQLite read alike, so `number` refuses
+        // it.
         Some(None) => return value.number(),
         // The text of a column is often no integer. A view cannot fall back to SQLite for such a
         // row, so it refuses the conversion.
         None if !value.is_routed && value.collation.is_some() => return value.number(),
+        // This function fails at run time unless the text is an integer.
         None => Value::new(Class::Integer, sql!("{}({})", number::INTEGER, value.sql)),
     };
     Ok(Value {
@@ -416,6 +450,7 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
     let is_routed = right.is_routed;
     let left = coerced(left)?;
     let right = coerced(right)?;
+    // SQLite's result is a real if either operand is.
     let class = if [left.class, right.class].contains(&Class::Real) {
         Class::Real
     } else {
@@ -437,6 +472,8 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
             // Each row's storage classes decide between integer and real division.
             let real = sql!("{x} / nullif({y}, 0)");
             let flag = are_integers();
+            // Where the storage classes are unknown, the query fails unless the result is NULL
+            // anyway.
             let unknown = guard::unless(&sql!("{real} IS NOT NULL"), &refusal, &"NULL".into());
             sql!(
                 "CASE {flag} WHEN false THEN {real} WHEN true THEN trunc({real}) ELSE {unknown} END"
@@ -447,6 +484,8 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
         _ => sql!("({x} {sign} {y})"),
     };
 
+    // SQLite has NULL in place of NaN, and its integers stay exact beyond a double's range. A
+    // routed query fails in those cases.
     let sql = match class {
         Class::Real if is_routed => guard::finite(&sql),
         Class::Numeric if is_routed => guard::exact_in_double(&sql),
@@ -455,12 +494,15 @@ fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value>
     Ok(Value::new(class, sql).with_flag(are_integers))
 }
 
+/// Translates a CAST to one of the common type names, and refuses the others.
 fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
     let (class, sql) = match type_name.to_ascii_uppercase().as_str() {
         "INT" | "INTEGER" | "BIGINT" if value.class.is_text() && value.is_routed => (
             Class::Integer,
             sql!("{}({})", number::LEADING_INTEGER, value.text()?),
         ),
+        // A view must work without the extension. The pattern keeps the sign and the leading
+        // digits, and inserts a 0 so that a text without digits becomes zero.
         "INT" | "INTEGER" | "BIGINT" if value.class.is_text() => (
             Class::Integer,
             sql!(
@@ -468,6 +510,7 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
                 value.text()?
             ),
         ),
+        // SQLite truncates a real, whereas DuckDB's cast would round it.
         "INT" | "INTEGER" | "BIGINT" => (
             Class::Integer,
             sql!("CAST(trunc({}) AS BIGINT)", value.number()?.sql),
@@ -495,6 +538,7 @@ fn cast(value: &Value, type_name: &str) -> Outcome<Value> {
             )));
         }
     };
+    // A CAST has the affinity of its type, which later comparisons apply.
     let affinity = Some(match class {
         Class::Integer => Affinity::Integer,
         Class::Real => Affinity::Real,

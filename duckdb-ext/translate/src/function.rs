@@ -1,4 +1,10 @@
 //! Translates calls of scalar, aggregate and window functions.
+//!
+//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
+//! to SQLite, and that the mirror answers instead. A `Value` is a translated expression, and its
+//! `Class` is its storage class in SQLite. A value that mixes integers and reals may have a flag: a
+//! second expression that is true in the rows in which it is an integer. `without_flag` drops that
+//! where the value comes from another row. `guard::unless` adds a check that fails at run time.
 
 use maniac_model::sql::{Joined, Sql, literal, sql};
 use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Literal, Over};
@@ -45,6 +51,8 @@ impl Scope<'_> {
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
+        // A function that the application has defined is refused, except for the date functions of
+        // the ORMs Django and peewee, whose meaning is known.
         let django_name = if self.defines(orm_function::DJANGO_MARKER) {
             name.strip_prefix("django_")
         } else {
@@ -60,6 +68,7 @@ impl Scope<'_> {
             ))
         };
 
+        // With several arguments, `min` and `max` are scalar functions.
         let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
         let is_aggregate = is_extreme
             || ["count", "sum", "total", "avg", "group_concat", "string_agg"]
@@ -104,6 +113,7 @@ impl Scope<'_> {
             Some(filter) => Some(inner.value(filter)?.condition()?),
             None => None,
         };
+        // Tell the enclosing SELECT that it aggregates, and which `min` or `max` it calls.
         let group_aggregates = if is_grouped { self.aggregates } else { None };
         if let Some(aggregates) = group_aggregates {
             aggregates.any.set(true);
@@ -116,6 +126,7 @@ impl Scope<'_> {
         let is_distinct = distinct == Some(Distinctness::Distinct);
         let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
         let aggregate_with = |tail, partition| {
+            // With the rowid, a sum of reals can repeat SQLite's additions in their order.
             let rowid = match group_aggregates {
                 Some(aggregates) if !is_distinct && !is_compensated => aggregates.rowid.clone(),
                 _ => None,
@@ -147,8 +158,10 @@ impl Scope<'_> {
         if is_extreme && !filter.is_empty() && !frame.is_empty() {
             return Err(unsupported());
         }
+        // Rows can leave an explicit frame, so the checks of a sum must cover the whole partition.
         let partition = (!frame.is_empty()).then(|| sql!("{filter} OVER ({partition})"));
         let mut value = aggregate_with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
+        // These results depend on SQLite's order among rows that tie, so a tie fails the query.
         if self.is_routed() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
             let has_tie =
                 sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
@@ -168,6 +181,7 @@ impl Scope<'_> {
         })
     }
 
+    /// Translates an OVER clause, or the definition of the WINDOW clause that it names.
     fn window(&self, over: &Over<'_>) -> Outcome<Window> {
         let window = match over {
             Over::Window(window) => Some(*window),
@@ -177,6 +191,7 @@ impl Scope<'_> {
                 .find(|definition| definition.name.0.eq_ignore_ascii_case(name.0))
                 .map(|definition| &definition.window),
         };
+        // A window that extends another one is not translated.
         let window = window
             .filter(|window| window.base.is_none())
             .ok_or(UNSUPPORTED_WINDOW)?;
@@ -191,6 +206,7 @@ impl Scope<'_> {
                 ","
             };
             partition.push(sql!("{prefix} {key}"));
+            // The keys of the partition sort in ascending order.
             row_order.then_by(key, false);
         }
         let order = Order::of(window.order_by, |key| self.value(key))?;
@@ -264,6 +280,7 @@ fn record_extreme(
     filter: Option<&Sql>,
     distinct: Option<Distinctness>,
 ) -> Outcome<()> {
+    // Which row SQLite chooses is certain only for a single call without FILTER or DISTINCT.
     let is_plain = filter.is_none() && distinct.is_none();
     let filter = filter.cloned().unwrap_or(Sql::new("true"));
     let key = argument.sort_key()?;
@@ -299,16 +316,19 @@ fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option
             };
             (Class::Integer, call(name, &counted))
         }
+        // DuckDB's sum of integers has 128 bits. The cast fails on an overflow, as SQLite does.
         ("sum", [x]) if x.class.is_integer() => (
             Class::Integer,
             sql!("CAST({} AS BIGINT)", call(name, &x.integer()?)),
         ),
         ("sum" | "total" | "avg", [x]) => return rows.sum(name, x).map(Some),
+        // A value that is its own sort key has no collation under which different texts are equal.
         ("min" | "max", [x]) if x.sort_key()? == x.sql => {
             return Ok(Some(x.derived(x.class, call(name, &x.sql)).without_flag()));
         }
         // These depend on the order in which SQLite reads the rows, so they are not routed.
         ("min" | "max" | "group_concat" | "string_agg", [x, ..]) if x.is_routed => return Ok(None),
+        // Compare under the collation, but return the original text.
         ("min" | "max", [x]) => {
             let sql = call(&sql!("arg_{name}"), &sql!("{}, {}", x.sql, x.sort_key()?));
             return Ok(Some(x.derived(x.class, sql).without_flag()));
@@ -330,6 +350,7 @@ fn aggregate(name: &Sql, values: &[Value], rows: &Aggregation) -> Outcome<Option
             (Class::Integer, call(name, &sql!("{count}")))
         }
         ("lag" | "lead", [x, offset, default @ ..])
+            // Only a constant is accepted as the default for rows beyond the partition.
             if default.iter().all(|value| value.constant.is_some()) =>
         {
             let Some(offset) = row_count(offset) else {
@@ -369,6 +390,7 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
                 .iter()
                 .map(|value| sql!("{} IS NOT NULL", value.sql))
                 .collect();
+            // `choice` builds the equivalent CASE, which supplies the class and the flag.
             let first = choice(&present, values)?;
             let arguments = list(values, |value| Ok(value.as_class(first.class)))?;
             return Ok(Some(Value {
@@ -403,6 +425,7 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
         }
         ("round", [x] | [x, _]) => {
             let digits = values.get(1).map_or(Some(0), Value::whole_constant);
+            // The number of digits must be a constant within the precision of a double.
             let Some(digits @ 0..=15) = digits else {
                 return Ok(None);
             };
@@ -425,12 +448,14 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
             ),
         ),
         ("trim" | "ltrim" | "rtrim", [_, _]) => (Class::Text, of_texts()?),
+        // Without a second argument, SQLite removes only the ASCII space.
         ("trim" | "ltrim" | "rtrim", [x]) => (Class::Text, sql!("{name}({}, ' ')", x.text()?)),
         ("lower", [x]) => (Class::Text, ascii_lower(&x.text()?, x.is_routed)),
         ("upper", [x]) => (Class::Text, ascii_upper(&x.text()?, x.is_routed)),
         ("substr" | "substring", [x, start] | [x, start, _]) => {
             let length = match values.get(2) {
                 Some(length) => substring_argument(length, x.is_routed)?,
+                // This length stands for the rest of the text.
                 None => "1000000000".into(),
             };
             let text = x.text()?;
@@ -452,12 +477,14 @@ fn printf(format: &Value, values: &[Value]) -> Option<Value> {
         return None;
     }
 
+    // Each part after the first begins with a conversion, and continues with literal text.
     let mut parts = format.split('%');
     let mut pieces = vec![literal(parts.next()?)];
     let mut values = values.iter();
     for part in parts {
         let (conversion, rest) = part.split_at(part.find(['d', 's'])? + 1);
         let value = values.next()?;
+        // SQLite prints NULL as 0 for `%d`. For `%s` it prints nothing, as `concat` does.
         let integer = || Some(sql!("coalesce({}, 0)", value.integer().ok()?));
         let piece = match conversion.as_bytes() {
             b"s" => value.text().ok()?,
@@ -511,6 +538,7 @@ fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
         "abs({scaled} % 1 - 0.5) <= {scaled} * 1e-14 AND ({real} * {}) % 1 <> 0",
         2u64 << digits
     );
+    // Above 1e13, a double has too few digits left to recognize a tie.
     let checked = guard::unless(
         &sql!("{scaled} > 1e13 OR {is_near_tie}"),
         "round() meets a tie or a large number",

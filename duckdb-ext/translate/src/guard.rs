@@ -2,6 +2,9 @@
 //!
 //! Some translations are exact only for certain data. A check raises an error on other data, and
 //! the router then runs the query in SQLite.
+//!
+//! A routed query is one that an application has sent to SQLite, and that the mirror answers
+//! instead.
 
 use maniac_model::sql::{Sql, literal, sql};
 
@@ -32,11 +35,14 @@ pub(crate) fn exact_in_double(double: &Sql) -> Sql {
 pub(crate) fn uniform(value: &Sql, column: &str, order: &Sql) -> Sql {
     let reason = format!("the column {column} has several values in one group");
     if order.is_empty() {
+        // `min` and `max` skip NULL. The counts detect a group that has both NULL and another
+        // value.
         let varies = sql!(
             "min({value}) <> max({value}) OR count({value}) NOT IN (0, count({value} IS NULL))"
         );
         return unless(&varies, &reason, &sql!("min({value})"));
     }
+    // Break the tie in both directions. The two results are equal only if the tied rows agree.
     let least = sql!("first({value}{order}, {value} ASC NULLS FIRST)");
     let greatest = sql!("first({value}{order}, {value} DESC NULLS LAST)");
     unless(

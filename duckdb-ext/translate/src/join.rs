@@ -1,4 +1,8 @@
 //! Translates FROM clauses.
+//!
+//! A `Relation` is a translated table or subquery with its columns. A hidden column is a name of
+//! the rowid, which `*` omits. A `Scope` has the names that are visible at one point of the
+//! statement.
 
 use maniac_model::sql::{Sql, sql};
 use maniac_sqlite_format::Collation;
@@ -19,6 +23,7 @@ impl Scope<'_> {
         Ok(relation)
     }
 
+    /// Joins one more table to the tables before it.
     fn join(&self, mut left: Relation, join: &JoinedSelectTable<'_>) -> Outcome<Relation> {
         let mut right = self.table(&join.table)?;
         let is = |flag| match join.operator {
@@ -50,9 +55,11 @@ impl Scope<'_> {
                     "it has no exact translation of a RIGHT or FULL JOIN without ON".into(),
                 );
             }
+            // `compared_with` applies SQLite's affinity and collation to both sides.
             let scope = self.inner(&[]);
             let (one, other) = scope.read(partner)?.compared_with(&scope.read(column)?)?;
             conditions.push(sql!(" AND {one} = {other}"));
+            // From now on, only a qualified name refers to the right table's column.
             column.is_merged = true;
         }
 
@@ -60,6 +67,7 @@ impl Scope<'_> {
         if let Some(JoinConstraint::On(condition)) = &join.constraint {
             conditions = self.inner(&left.columns).value(condition)?.condition()?;
         }
+        // The parser represents FULL as both LEFT and RIGHT.
         let kind = match (is(JoinType::LEFT), is(JoinType::RIGHT)) {
             (true, true) => "FULL",
             (true, false) => "LEFT",
@@ -80,6 +88,8 @@ impl Scope<'_> {
                     .db_name
                     .as_ref()
                     .is_some_and(|schema| !unquote(schema.0).eq_ignore_ascii_case("main"));
+                // This refuses only a routed query, whose connection may have attached other
+                // databases.
                 self.refuse_if(is_attached, "it reads another database")?;
                 // A name with a schema cannot refer to a table of WITH.
                 let catalog = if name.db_name.is_some() {
@@ -89,6 +99,7 @@ impl Scope<'_> {
                 };
                 (catalog(&unquote(name.name.0))?, name.name.0, alias)
             }
+            // A subquery has no name other than its alias.
             SelectTable::Select(query, alias) => (self.query(query, Role::Table)?, "", alias),
             SelectTable::TableCall(name, Some([first, last]), alias)
                 if name.name.0.eq_ignore_ascii_case("generate_series") =>
@@ -105,6 +116,8 @@ impl Scope<'_> {
                     name.name.0
                 )));
             }
+            // This is a join in parentheses. Its tables have their aliases already, and the budget
+            // bounds the nesting.
             SelectTable::Sub(from, None) => {
                 return self
                     .budget
@@ -120,8 +133,10 @@ impl Scope<'_> {
         for Column { table, value, .. } in &mut relation.columns {
             *table = name.clone();
             value.sql = sql!("{unique}.{}", value.sql);
+            // Outside its subquery, a result is a plain column, whose collation defaults to BINARY.
             value.has_collate_clause = false;
             value.collation.get_or_insert(Collation::Binary);
+            // The column that says which rows are integers needs the alias too.
             if let Storage::Flag(flag) = &mut value.storage {
                 *flag = sql!("{unique}.{}", *flag);
             }

@@ -1,4 +1,7 @@
 //! Translates the JSON functions.
+//!
+//! Their result is a tagged text, which encodes either a number or a text (see `runtime::json`).
+//! `None` means that the call has no exact translation.
 
 use maniac_model::sql::{literal, sql};
 
@@ -20,12 +23,14 @@ pub(crate) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     };
     let path = match path.constant_text()? {
+        // The operator also accepts a bare key in place of a path.
         key if name == "->>" && is_word(key) => literal(&format!("$.{key}")),
         path if is_plain_path(path) => literal(path),
         _ => return None,
     };
     let sql = match name {
         "json_type" => sql!("{TYPE}({}, {path})", document.sql),
+        // `KEY` fails on a value whose tagged text would not compare as the value does in SQLite.
         _ => sql!("{KEY}({EXTRACT}({}, {path}))", document.sql),
     };
     Some(Value::new(Class::Json, sql))

@@ -1,4 +1,8 @@
 //! Translates ORDER BY and LIMIT.
+//!
+//! Where rows tie, SQLite returns them in the order of its plan. A routed query, which the mirror
+//! answers in place of SQLite, reproduces that with further sort keys. `InputOrder` is what the
+//! client has learned from that plan.
 
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
@@ -63,12 +67,14 @@ impl Order {
 
     /// Breaks ties by the keys of GROUP BY, in SQLite's directions if `input` has them.
     pub(crate) fn then_by_groups(&mut self, keys: Vec<Sql>, input: &InputOrder) {
+        // Each direction is true for descending. Without them, ascending order is a guess.
         let directions = match input {
             InputOrder::Groups(directions) if directions.len() == keys.len() => {
                 directions.as_slice()
             }
             _ => &[],
         };
+        // The groups are in SQLite's order if the plan has revealed it, or ORDER BY has all keys.
         self.is_total = !directions.is_empty() || keys.iter().all(|key| self.has_key(key));
         for (index, key) in keys.into_iter().enumerate() {
             self.then_by(key, directions.get(index) == Some(&true));
@@ -78,6 +84,7 @@ impl Order {
     /// Breaks ties as a scan of the table does, if its rowid is mirrored.
     pub(crate) fn then_by_rowid(&mut self, rowid: Option<&Sql>) {
         if let Some(rowid) = rowid {
+            // A scan visits the rowids in ascending order.
             self.then_by(rowid.clone(), false);
             self.is_total = true;
         }
@@ -108,6 +115,7 @@ impl Order {
         let all = self.clause();
         let known = clause(&self.keys[..self.known]);
         let end = offset + rows;
+        // No tie is left whose rows differ, so the limit needs no check.
         if self.is_total {
             return sql!("SELECT * FROM ({query}){all} LIMIT {rows} OFFSET {offset}");
         }
@@ -118,6 +126,8 @@ impl Order {
              FROM (SELECT * FROM ({query}){all} LIMIT {})",
             end + 1
         );
+        // `first_peer` and `last_peer` are the positions of the first and the last row that tie
+        // with a row. `unless` raises the error if they lie on both sides of a boundary.
         let splits = [offset, end]
             .iter()
             .map(|at| sql!("first_peer <= {at} AND last_peer > {at}"))
@@ -132,6 +142,8 @@ impl Order {
     }
 }
 
+/// Returns the direction of a sort key. By default, NULL counts as the smallest value, as in
+/// SQLite.
 fn direction(descends: bool, nulls: Option<NullsOrder>) -> Sql {
     let are_nulls_first = match nulls {
         Some(nulls) => nulls == NullsOrder::First,

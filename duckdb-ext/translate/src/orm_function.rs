@@ -1,5 +1,9 @@
 //! Translates the date functions that Django (`db/backends/sqlite3/_functions.py`) and peewee
 //! define on their connections.
+//!
+//! They occur only in a routed query, which the mirror answers in place of SQLite. `Class::Time`
+//! and `Class::Instant` are times that SQLite stores as text. `None` means that a call has no exact
+//! translation.
 
 use maniac_model::schema::TimeFormat;
 use maniac_model::sql::{Sql, literal, sql};
@@ -21,6 +25,7 @@ pub(crate) fn peewee(name: &str, arguments: &[Value]) -> Option<Value> {
     if !is_timestamp(time) && time.class != Class::Time(TimeFormat::DATE) {
         return None;
     }
+    // This fails at run time outside the years 1000 to 9999.
     let time = within_years(&time.sql);
     match name {
         "date_part" => Some(Value::new(
@@ -44,6 +49,7 @@ pub(crate) fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<
                 sql!("(epoch_us({}) - epoch_us({}))", end.sql, start.sql),
             )));
         }
+        // This function has no argument for the unit, and truncates to the day.
         ("datetime_cast_date", [time, zones @ ..]) => (Some("day"), time, zones),
         (_, [unit, time, zones @ ..]) => (unit.constant_text(), time, zones),
         _ => return Ok(None),
@@ -57,6 +63,7 @@ pub(crate) fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<
     if !has_clock && !is_plain_date {
         return Ok(None);
     }
+    // The unit must be a constant.
     let Some(unit) = unit else { return Ok(None) };
     let time = local(&time.sql, zones, query)
         .ok_or("it converts times from another time zone than UTC, or to an unknown one")?;
@@ -76,6 +83,7 @@ pub(crate) fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<
         "datetime_trunc" if is_field => truncated(TimeFormat::SECONDS, "TIMESTAMP"),
         "date_extract" | "datetime_extract" => {
             let field = match unit {
+                // Django numbers Sunday 1, and DuckDB 0.
                 "week_day" => sql!("(dayofweek({time}) + 1)"),
                 "iso_week_day" => sql!("isodow({time})"),
                 "iso_year" => sql!("isoyear({time})"),
@@ -88,6 +96,7 @@ pub(crate) fn django(name: &str, arguments: &[Value], query: &Query) -> Outcome<
     }))
 }
 
+/// Returns true if the value is a timestamp whose text Django and peewee can parse.
 fn is_timestamp(time: &Value) -> bool {
     time.class == Class::Instant
         || matches!(time.class, Class::Time(format) if format.is_plain_timestamp())
@@ -95,6 +104,7 @@ fn is_timestamp(time: &Value) -> bool {
 
 /// Converts a time to the first of `zones` from the second, which is the database's.
 fn local(time: &Sql, zones: &[Value], query: &Query) -> Option<Sql> {
+    // A call without both zones converts nothing.
     let [zone, stored] = zones else {
         return Some(time.clone());
     };
@@ -105,6 +115,7 @@ fn local(time: &Sql, zones: &[Value], query: &Query) -> Option<Sql> {
     if stored.constant_text() != Some("UTC") {
         return None;
     }
+    // The client has sent the zone's rules with the query, since DuckDB's may differ from Python's.
     let transitions = query.time_zones.get(zone.constant_text()?)?;
     Some(sql!(
         "make_timestamp({TO_LOCAL}(epoch_us({time}), {}))",

@@ -1,4 +1,12 @@
 //! Translates SELECT statements (<https://sqlite.org/lang_select.html>).
+//!
+//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
+//! to SQLite, and that the mirror answers instead. `refuse_if` refuses only the latter. A
+//! `Relation` is a translated query with its columns, and with the `Order` that its reader must
+//! still establish. An order is total if it leaves no tie between different rows. `Role` says how a
+//! query's rows are used. A column's `Class` is its storage class in SQLite. If that mixes integers
+//! and reals, its `Storage` distinguishes them, for example by a flag: a second expression that is
+//! true for an integer.
 
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
@@ -36,6 +44,7 @@ impl Scope<'_> {
     /// Translates a query into a parenthesized one whose columns are `c0`, `c1` and so on.
     pub(crate) fn query(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
         let tables = query.with.as_ref().map_or(&[][..], |with| with.ctes);
+        // The budget bounds the depth and the size of the translation.
         self.budget.nested(
             || self.with(tables, query, role),
             |relation| relation.sql.len(),
@@ -77,6 +86,8 @@ impl Scope<'_> {
                 let mut first = self.with_locals(&locals, |scope| {
                     scope.select(&table.select.body.select, None, Role::Table)
                 })?;
+                // Later parts may add integers or reals, so what the first part shows about them is
+                // void.
                 for column in &mut first.columns {
                     column.value.storage = Storage::Unknown;
                 }
@@ -85,9 +96,12 @@ impl Scope<'_> {
 
             let rows = self.with_locals(&locals, |scope| scope.query(table.select, Role::Table))?;
             let whole = named(rows.clone());
+            // The alias is unique, so it occurs in the text only if the query reads itself.
             let is_recursive = rows.sql.contains(&format!("{alias} AS"));
             self.refuse_if(is_recursive, "it is recursive")?;
             if is_recursive {
+                // The recursive part was translated for the classes of the first part, so those
+                // must hold for all rows.
                 let changes_classes = classes(&whole) != classes(&locals[index].relation);
                 if changes_classes
                     || table.select.order_by.is_some()
@@ -143,12 +157,14 @@ impl Scope<'_> {
     ) -> Outcome<Relation> {
         let mut rows = NO_LIMIT;
         let mut offset = 0;
+        // In SQLite, a negative LIMIT means no limit, and a negative OFFSET means zero.
         if let Some(limit) = query.limit {
             rows = self.count(&limit.expr, NO_LIMIT)?;
             if let Some(expression) = &limit.offset {
                 offset = self.count(expression, 0)?;
             }
         }
+        // SQLite takes the first row of a scalar subquery, whereas DuckDB rejects further ones.
         if role == Role::Scalar {
             rows = rows.min(1);
         }
@@ -198,11 +214,13 @@ impl Scope<'_> {
         }
     }
 
+    /// Translates a query's SELECTs, the operators such as UNION between them, and its ORDER BY.
     fn compound(&self, query: &Select<'_>, role: Role) -> Outcome<Relation> {
         let Some(parts) = &query.body.compounds else {
             return self.select(&query.body.select, query.order_by, role);
         };
         let mut all = self.select(&query.body.select, None, Role::Table)?;
+        // Without ORDER BY, the application sees the order in which SQLite combines the parts.
         let keeps_order = role == Role::Outermost && query.order_by.is_none();
         for part in parts {
             let next = self.select(&part.select, None, Role::Table)?;
@@ -213,6 +231,7 @@ impl Scope<'_> {
         }
 
         let mut order = Order::of(query.order_by, |term| {
+            // In a compound query, a term may name any result, whether or not that has an alias.
             let result = result_of(term, &all.columns, |_| true)?
                 .ok_or("it orders a compound query by an expression")?;
             self.refuse_if(
@@ -250,6 +269,7 @@ impl Scope<'_> {
         });
         let from = match from {
             Some(from) => self.joins(from)?,
+            // A SELECT without FROM reads a single row.
             None => Relation::new("(SELECT 1)".into(), Vec::new()),
         };
         let aliases = columns.iter().filter_map(|column| match column {
@@ -283,6 +303,8 @@ impl Scope<'_> {
         if group_by.is_some() || aggregates.any.get() {
             let mut keys = Vec::new();
             for term in group_by.unwrap_or_default() {
+                // A term of GROUP BY may be the position of a result. Names are left to `value`,
+                // which prefers a column to an alias.
                 let value = match result_of(term, &output.results, |_| false)? {
                     Some(result) => result,
                     None => rows.value(term)?,
@@ -323,6 +345,8 @@ impl Scope<'_> {
         if *distinctness == Some(Distinctness::Distinct) {
             distinct = self.distinct(&mut results, &order)?;
         } else if let Some(query) = self.routed {
+            // The order that SQLite's plan reveals applies only to the outermost query, and only if
+            // no window function has sorted the rows again.
             let is_reordered = aggregates.has_window.get();
             let input = if role == Role::Outermost && !is_reordered {
                 &query.input_order
@@ -333,10 +357,12 @@ impl Scope<'_> {
                 order.keys.extend_from_slice(&window.keys);
             }
             match group_keys {
+                // The query aggregates, so its rows come in the order of the groups.
                 Some(keys) => {
                     order.then_by_groups(keys, input);
                     order.is_of_groups = terms.is_none() && !is_reordered;
                 }
+                // The query passes on the groups of a subquery.
                 None if from.order.is_of_groups
                     && where_clause.is_none()
                     && matches!(input, InputOrder::Groups(_)) =>
@@ -344,10 +370,13 @@ impl Scope<'_> {
                     let keys = from.order.keys.iter().map(|(key, _)| key.clone()).collect();
                     order.then_by_groups(keys, input)
                 }
+                // Rows that tie in the window keep the order of the subquery.
                 None if is_reordered => order.keys.extend_from_slice(&from.order.keys),
+                // Without ORDER BY, the rows keep the order of the subquery.
                 None if terms.is_none() && !from.order.keys.is_empty() => {
                     order = from.order.inherited(role == Role::Outermost)
                 }
+                // SQLite scans a single table by its rowid.
                 None if *input == InputOrder::Rowid && !has_joins => {
                     order.then_by_rowid(from.rowid())
                 }
@@ -357,6 +386,7 @@ impl Scope<'_> {
         order.is_total |= self.is_routed() && sorts_by_all(&order, &results);
 
         // Assemble the statement.
+        // SQLite may store a subquery's rows, which turns some whole reals into integers.
         if role != Role::Outermost {
             for result in &mut results {
                 result.value.allow_materialization();
@@ -375,6 +405,7 @@ impl Scope<'_> {
         })
     }
 
+    /// Translates the results, ORDER BY and HAVING, for single rows or for groups.
     fn output(
         &self,
         columns: &[ResultColumn<'_>],
@@ -408,6 +439,8 @@ impl Scope<'_> {
     /// Returns the DISTINCT keyword of a select list. SQLite keeps the first of several equal rows,
     /// so a routed query is refused if it could distinguish them.
     fn distinct(&self, results: &mut [Column], order: &Order) -> Outcome<Sql> {
+        // A sort key differs from its value under a collation such as NOCASE. The flag is dropped,
+        // because it would be selected too, and would separate 1 from 1.0.
         for Column { value, .. } in &mut *results {
             self.refuse_if(
                 value.sort_key()? != value.sql,
@@ -424,12 +457,15 @@ impl Scope<'_> {
         if self.is_routed() {
             return Ok("DISTINCT ".into());
         }
+        // A view keeps any one of the rows that are equal under their collations.
         Ok(sql!(
             "DISTINCT ON ({}) ",
             list(&*results, |result| result.value.sort_key())?
         ))
     }
 
+    /// Translates a WHERE or HAVING clause with a leading space, or returns nothing if it is
+    /// absent.
     fn clause(&self, keyword: &'static str, condition: Option<&Expr<'_>>) -> Outcome<Sql> {
         let Some(condition) = condition else {
             return Ok(Sql::default());
@@ -453,8 +489,10 @@ impl Scope<'_> {
         Ok(results)
     }
 
+    /// Translates one result, and names it as SQLite does.
     fn result_column(&self, expression: &Expr<'_>, alias: Option<String>) -> Outcome<Column> {
         let value = self.result(expression)?;
+        // A reference to a column takes the name with which that was declared.
         let declared = self
             .columns
             .iter()
@@ -492,6 +530,7 @@ impl Scope<'_> {
     }
 }
 
+/// Returns the class of each column, or nothing if the relation was refused.
 fn classes(relation: &Outcome<Relation>) -> Vec<Class> {
     let Ok(relation) = relation else {
         return Vec::new();
@@ -541,6 +580,7 @@ fn number_columns(results: &mut [Column]) -> Sql {
             let expression = std::mem::replace(flag, sql!("f{index}"));
             selected.push(sql!("{expression} AS f{index}"));
         }
+        // The reader sees a column, even if the subquery has selected a constant.
         value.constant = None;
     }
     selected.iter().joined(", ")
@@ -565,6 +605,7 @@ fn combine(
     for (Column { value, .. }, other) in left.columns.iter_mut().zip(&right.columns) {
         let class = value.class.union(other.value.class)?;
         for (list, part) in lists.iter_mut().zip([&*value, &other.value]) {
+            // These operators compare rows, and DuckDB would not apply the collation in doing so.
             if operator != CompoundOperator::UnionAll
                 && part.collated(class, part.collation.as_ref())? != part.as_class(class)
             {
@@ -640,6 +681,8 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
         }
         value.affinity = None;
     }
+    // `ByValue` means that every whole number is an integer. It holds only if it does in both
+    // parts.
     let is_by_value = |part: &Value| {
         part.class.is_integer()
             || (part.class == Class::Numeric && part.storage == Storage::ByValue)
@@ -654,6 +697,7 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
 
 /// Returns true if rows that tie in `order` have equal results.
 fn sorts_by_all(order: &Order, results: &[Column]) -> bool {
+    // With a flag, an integer and a real can tie although they are different results.
     let is_key =
         |value: &Value| order.has_key(&value.sql) && !matches!(value.storage, Storage::Flag(_));
     results
@@ -662,6 +706,7 @@ fn sorts_by_all(order: &Order, results: &[Column]) -> bool {
 }
 
 /// Resolves a term of ORDER BY or GROUP BY that refers to a result by its position or its alias.
+/// Returns `None` for any other term. `is_alias` says which names of results may be used.
 fn result_of(
     term: &Expr<'_>,
     results: &[Column],
@@ -689,6 +734,7 @@ fn result_of(
             }
             first
         }
+        // Positions start at 1.
         _ => unsigned(term).and_then(|position| results.get(position.checked_sub(1)? as usize)),
     };
     Ok(result.map(|result| result.value.clone()))

@@ -1,4 +1,7 @@
 //! Resolves the names of tables, and inlines views.
+//!
+//! `routed` is the query that the mirror answers in place of SQLite, or `None` while a view is
+//! translated. A `Relation` is a translated table or query with its columns.
 
 use maniac_route::protocol::Query;
 use maniac_sqlite_format::{Schema, Table};
@@ -35,11 +38,14 @@ impl<'a> Resolver<'a> {
     pub(crate) fn translate(&self, sql: &str) -> Outcome<Relation> {
         let relation = self.inline(sql)?;
         for column in &relation.columns {
+            // This fails if the mirror lacks the column, or cannot recover its values.
             column.readable()?;
         }
         Ok(relation)
     }
 
+    /// Translates a statement in a fresh scope. All statements share one budget, which stops views
+    /// that refer to each other.
     fn inline(&self, sql: &str) -> Outcome<Relation> {
         statement::translate(&Scope {
             routed: self.routed,
@@ -60,6 +66,7 @@ impl<'a> Resolver<'a> {
     }
 }
 
+/// Returns the CREATE VIEW statement of a view, if the schema has one with this name.
 pub(crate) fn view_statement<'s>(schema: &'s Schema, name: &str) -> Option<&'s str> {
     schema
         .rows

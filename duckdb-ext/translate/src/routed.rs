@@ -1,4 +1,7 @@
 //! Translates a routed query, whose result must have exactly SQLite's values and storage classes.
+//!
+//! A routed query is one that an application has sent to SQLite, and that the mirror answers
+//! instead.
 
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::{Cell, MAX_ROWS, Query};
@@ -26,6 +29,7 @@ impl RoutedQuery {
     pub fn new(query: &Query, schema: &Schema, tables: Tables<'_>) -> Outcome<RoutedQuery> {
         let relation = Resolver::new(Some(query), schema, tables).translate(&query.sql)?;
         let values = relation.columns.iter().map(|column| &column.value);
+        // SQLite's text for such a time has an unknown number of digits, so it cannot be restored.
         if values.clone().any(|value| value.class == Class::Instant) {
             return Err(Untranslatable(format!(
                 "it returns {}",
@@ -39,6 +43,7 @@ impl RoutedQuery {
                 value.is_integer()
             ),
             Class::Real => sql!("CAST({} AS DOUBLE)", value.sql),
+            // SQLite stores a time as text, so it is printed in its column's format.
             Class::Time(_) => value.as_class(Class::Text),
             class if class.is_integer() => sql!("CAST({} AS BIGINT)", value.sql),
             _ => value.sql.clone(),
@@ -91,9 +96,11 @@ impl RoutedQuery {
 fn convert_cell(cell: Cell, class: Class, is_integer: Option<Cell>) -> Outcome<Cell> {
     match (cell, is_integer) {
         (Cell::Real(number), Some(Cell::Integer(1))) => Ok(Cell::Integer(number as i64)),
+        // A fraction would prove a real, but a whole number needs the extra column.
         (Cell::Real(number), Some(Cell::Null)) if number.trunc() == number => {
             Err("a whole number in its result may be an integer or a real; cast it to REAL".into())
         }
+        // A value from JSON arrives as a text whose first letter says whether it is a number.
         (Cell::Text(tagged), _) if class == Class::Json => {
             Ok(json::untagged(&String::from_utf8_lossy(&tagged))?.into())
         }

@@ -1,4 +1,9 @@
 //! Resolves the names in a query.
+//!
+//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
+//! to SQLite, and that the mirror answers instead. A `Value` is a translated expression, and its
+//! `Class` is its storage class in SQLite. A value that mixes integers and reals may have a flag: a
+//! second expression that is true in the rows in which it is an integer.
 
 use std::cell::{Cell, OnceCell, RefCell};
 
@@ -89,6 +94,7 @@ impl Relation {
 
     /// Returns the rowid, if the relation is a table whose rowid is mirrored.
     pub(crate) fn rowid(&self) -> Option<&Sql> {
+        // The only hidden columns are the names of the rowid.
         self.columns
             .iter()
             .find(|column| column.is_hidden && column.value.class == Class::Integer)
@@ -273,7 +279,8 @@ impl<'a> Scope<'a> {
         )
     }
 
-    /// Resolves a column, or else a result's alias, from the innermost query outwards.
+    /// Resolves a column, or else a result's alias, from the innermost query outwards. Returns
+    /// `None` if no query has the name.
     pub(crate) fn resolve(&self, table: Option<&str>, name: &str) -> Option<Outcome<Value>> {
         let mut candidates = self
             .columns
@@ -295,6 +302,8 @@ impl<'a> Scope<'a> {
         if table.is_none()
             && let Some((_, expression)) = aliased
         {
+            // A result's expression cannot refer to an alias, which also prevents endless
+            // recursion.
             let without_aliases = Scope {
                 aliases: &[],
                 ..*self
@@ -314,12 +323,14 @@ impl<'a> Scope<'a> {
         let Some(Grouping { keys, order }) = self.grouping else {
             return Ok(value);
         };
+        // A key has one value in its group, but the flag describes a single row.
         if keys.contains(&value.sql) {
             return Ok(value.without_flag());
         }
 
         // SQLite takes any other column from one of the group's rows.
         if self.is_routed() {
+            // `uniform` fails at run time unless the rows that SQLite could choose agree.
             let sql = guard::uniform(&value.sql, &column.name, order);
             Ok(Value {
                 sql,
@@ -340,6 +351,7 @@ pub(crate) fn alias_of((As::As(name) | As::Elided(name)): &As<'_>) -> String {
 pub(crate) fn unquote(token: &str) -> String {
     match token.chars().next() {
         Some('[') => token[1..token.len() - 1].to_string(),
+        // Within quotes, the quote character is escaped by doubling it.
         Some('"' | '`' | '\'') => {
             token[1..token.len() - 1].replace(&token[..1].repeat(2), &token[..1])
         }

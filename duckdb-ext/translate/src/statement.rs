@@ -20,6 +20,7 @@ pub(crate) fn translate(scope: &Scope<'_>) -> Outcome<Relation> {
         .next()
         .map_err(|error| Untranslatable(error.to_string()))?;
     match command {
+        // A view is read as a table, and its list of names replaces those of the query.
         Some(Cmd::Stmt(Stmt::CreateView {
             columns, select, ..
         })) => scope.query(select, Role::Table)?.renamed(columns),
@@ -46,6 +47,7 @@ fn with_offsets(statement: &str) -> Outcome<String> {
             continue;
         }
         match [offset, comma, count] {
+            // A minus sign is a token of its own, so these four tokens are not the whole clause.
             ["-", _, ","] | [_, ",", "-"] => {
                 return Err("its LIMIT or OFFSET is not a plain number".into());
             }

@@ -1,4 +1,9 @@
 //! Translates `sum`, `total` and `avg`. A routed query gets SQLite's result to the last bit.
+//!
+//! A routed query is one that an application has sent to SQLite, and that the mirror answers
+//! instead. Where its sum is uncertain, it fails at run time, and SQLite runs it. A value that
+//! mixes integers and reals has a flag: a second expression that is true for an integer. See
+//! docs/design/routing.md#sums-of-reals.
 
 use maniac_model::sql::{Sql, sql};
 
@@ -43,6 +48,8 @@ impl Aggregation {
             "total" => Value::new(Class::Real, sql!("coalesce({total}, 0)")),
             "avg" => Value::new(Class::Real, sql!("({total} / nullif({count}, 0))")),
             _ => {
+                // The flag would be a second input to DISTINCT, so it is derived from the value
+                // alone.
                 let is_integer = if self.is_distinct {
                     x.clone().without_flag().is_integer()
                 } else {
@@ -79,10 +86,15 @@ impl Aggregation {
         )
     }
 
+    /// Returns SQLite's sum of reals, through the extension's functions in `runtime::sum`.
     fn of_reals(&self, x: &Sql) -> Sql {
+        // The order is known, so the terms are collected with their rowids, and added in that
+        // order.
         if let Some(rowid) = &self.rowid {
             return sql!("{IN_ORDER}(list({RANKED}({rowid}, {x})){})", self.tail);
         }
+        // Otherwise, the terms are added exactly, as 128-bit fixed-point numbers. `rounded` returns
+        // that sum if it can prove that SQLite gets the same in any order.
         let term = sql!("{FIXED_POINT}({x})");
         let rounded = if self.is_compensated {
             COMPENSATED
@@ -99,6 +111,7 @@ impl Aggregation {
         let total = sql!(
             "{rounded}(coalesce({units}, 0), bit_or({term}){all}, sum(abs({x})){all}, {count})"
         );
+        // An odd term has lost bits, so DISTINCT could take two different reals for one.
         if self.is_distinct {
             guard::unless(
                 &sql!("(bit_or({term}){all} & 1) = 1"),

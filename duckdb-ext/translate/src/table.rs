@@ -1,4 +1,9 @@
 //! Describes a mirror's table with the columns that it has in SQLite.
+//!
+//! A mirror converts values to DuckDB's types, which can lose information. A `ColumnProfile`
+//! records whether all of a column's values have one `Representation` in SQLite, such as one format
+//! of timestamps, from which they can be recovered. An unmapped table is one that the mirror does
+//! not transform. A `Class` is the storage class that an expression has in SQLite.
 
 use maniac_model::schema::{ColumnProfile, ColumnType, MirrorColumn, MirrorTable, Representation};
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -53,6 +58,8 @@ pub fn relation_of(
     let mut list = Vec::new();
     for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
         let declared = declared_value(column, affinity);
+        // Such a type does not show what SQLite has stored, except for a blob, which is copied as
+        // it is.
         let is_ambiguous = matches!(declared.class, Class::Unknown | Class::Ordered(_))
             && column.column_type != ColumnType::Blob;
         let value = match facts(index, is_ambiguous)? {
@@ -72,6 +79,7 @@ pub fn relation_of(
         });
     }
 
+    // A missing column keeps its name, and refuses the query that reads it.
     let missing = || Value::new(Class::Missing, "");
     let rowid = match table.key.first() {
         Some(key) if table.key_is_rowid => values[*key].clone(),
@@ -90,6 +98,7 @@ pub fn relation_of(
         value.collation = Some(column.collation.clone());
         columns.push(Column::new(&column.name, value));
     }
+    // SQLite has three names for the rowid. A declared column takes precedence over each.
     for name in ["rowid", "oid", "_rowid_"] {
         if !definition.without_rowid && !columns.iter().any(|column| column.is_named(name)) {
             columns.push(Column {
@@ -111,9 +120,11 @@ fn declared_value(column: &MirrorColumn, affinity: Affinity) -> Value {
         (T::Boolean, _) => Class::Boolean,
         (T::BigInt, _) => Class::Integer,
         (T::Double, Affinity::Real) => Class::Real,
+        // Without REAL affinity, SQLite may hold integers as well as reals in such a column.
         (T::Double | T::Decimal { .. } | T::HugeInt, _) => Class::Numeric,
         (T::Varchar, Affinity::Text) => Class::Text,
         (T::Varchar | T::Untyped | T::Json | T::Wkb | T::Vector(_), _) => Class::Unknown,
+        // SQLite stores some of these times as numbers, so their storage class is not fixed.
         _ if column.has_numeric_times => Class::Unknown,
         (other, _) => Class::Ordered(other),
     };

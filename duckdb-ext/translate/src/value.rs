@@ -1,4 +1,10 @@
 //! Translated expressions, and the conversions between them (<https://sqlite.org/datatype3.html>).
+//!
+//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
+//! to SQLite, and that the mirror answers instead. A view avoids the extension's functions, so that
+//! other readers can run it. A routed query may fail at run time, through `guard`, after which
+//! SQLite runs it. A value's flag is the expression in `Storage::Flag`. A tagged text encodes a
+//! number or a text from JSON (see `runtime::json`).
 
 use maniac_model::schema::{ColumnType, TimeFormat};
 use maniac_model::source::Value as Constant;
@@ -133,6 +139,7 @@ impl Value {
         }
     }
 
+    /// Translates a literal or a parameter. The casts give it SQLite's 64-bit types.
     pub(crate) fn of_constant(constant: Constant) -> Outcome<Value> {
         let (class, sql) = match &constant {
             Constant::Null => (Class::Null, "NULL".into()),
@@ -163,6 +170,7 @@ impl Value {
     /// Returns a constant that is a whole number. JavaScript binds such numbers as reals.
     pub(crate) fn whole_constant(&self) -> Option<i64> {
         match *self.constant.as_ref()? {
+            // Below this bound, a double holds every integer exactly.
             Constant::Real(number) if number.trunc() == number && number.abs() < 1e15 => {
                 Some(number as i64)
             }
@@ -221,6 +229,7 @@ impl Value {
 
     /// Returns an expression that is true if a number is an integer, and NULL if that is unknown.
     pub(crate) fn is_integer(&self) -> Sql {
+        // The tag of an integer ends in `i`, and that of a real in `r`.
         if self.class == Class::Json {
             return sql!("suffix({}, 'i')", self.tagged());
         }
@@ -229,6 +238,7 @@ impl Value {
         }
         let sql = &self.sql;
         match &self.storage {
+            // A fraction proves a real, but a whole number stays unknown.
             Storage::Unknown => sql!("nullif(trunc({sql}) = {sql}, true)"),
             Storage::ByValue => sql!("(trunc({sql}) = {sql})"),
             Storage::Flag(flag) => flag.clone(),
@@ -258,7 +268,9 @@ impl Value {
                 sql!("{}({})", json::NUMBER, self.tagged())
             }
             (Class::Json, Class::Text) => sql!("{}({})", json::TEXT, self.tagged()),
+            // In a routed query, this is a DOUBLE already.
             (Class::Numeric, _) if self.is_routed => self.sql.clone(),
+            // A large integer would be rounded by the conversion, so it fails the query.
             (Class::Integer, Class::Numeric) if self.is_routed => {
                 guard::exact_in_double(&cast("DOUBLE"))
             }
@@ -286,6 +298,7 @@ impl Value {
         Ok(self.derived(class, self.as_class(class)))
     }
 
+    /// Returns the value as a BIGINT, and refuses any class that is not an integer.
     pub(crate) fn integer(&self) -> Outcome<Sql> {
         self.require(self.class.is_integer(), "an integer")?;
         Ok(self.as_class(Class::Integer))
@@ -297,6 +310,7 @@ impl Value {
         Ok(self.as_class(Class::Real))
     }
 
+    /// Returns the value as a VARCHAR. Of the numbers, only an integer is accepted.
     pub(crate) fn text(&self) -> Outcome<Sql> {
         if self.class.is_text() || self.class == Class::Json {
             return Ok(self.as_class(Class::Text));
@@ -305,6 +319,7 @@ impl Value {
         Ok(self.number()?.as_class(Class::Text))
     }
 
+    /// Returns the value as a BOOLEAN. As in SQLite, any number but zero is true.
     pub(crate) fn condition(&self) -> Outcome<Sql> {
         match self.class {
             Class::Boolean => Ok(self.sql.clone()),
@@ -321,7 +336,9 @@ impl Value {
     pub(crate) fn collated(&self, class: Class, collation: Option<&Collation>) -> Outcome<Sql> {
         let is_comparable = match class {
             Class::Unknown | Class::Missing | Class::Inexact | Class::Incomplete => false,
+            // SQLite compares the text of such a time, whose format is unknown.
             Class::Instant | Class::Ordered(ColumnType::Timestamp) => false,
+            // Tagged texts sort correctly only byte by byte.
             Class::Json => matches!(collation, None | Some(Collation::Unset | Collation::Binary)),
             _ => true,
         };
@@ -349,6 +366,8 @@ impl Value {
             Some(text @ Constant::Text(digits)) if other.has_numeric_affinity() => {
                 // Older versions of SQLite round other reals incorrectly when they parse them, so
                 // only integers and short decimals are converted.
+                // A short decimal has at most 15 characters, and four digits after its point. A
+                // 64-bit integer has at most 19 digits.
                 let is_short = |point| digits.len() <= usize::min(15, point + 5);
                 let is_plain = !digits.iter().any(u8::is_ascii_alphabetic)
                     && digits.len() <= 19
@@ -357,6 +376,7 @@ impl Value {
                         .position(|digit| *digit == b'.')
                         .is_none_or(is_short);
                 let number = Affinity::Numeric.apply(text.clone());
+                // A text that is not a number stays unchanged, which is safe too.
                 self.require(is_plain || number == *text, "a number")?;
                 number
             }
@@ -407,6 +427,8 @@ impl Value {
     pub(crate) fn compare(&self, sign: &'static str, right: &Value) -> Outcome<Sql> {
         let left = self.with_affinity_of(right)?;
         let right = right.with_affinity_of(self)?;
+        // SQLite applies the other operand's numeric affinity to a text, which then sorts as a
+        // number if it looks like one.
         let may_become_number = |text: &Value, other: &Value| {
             (text.class == Class::Text || (text.class == Class::Json && !other.class.is_number()))
                 && text.constant.is_none()
@@ -430,6 +452,7 @@ impl Value {
     }
 
     /// Compares a time with a constant text without formatting it, so that DuckDB can skip rows.
+    /// Returns `None` if the operands or the operator do not allow that.
     fn time_range(&self, sign: &'static str, right: &Value) -> Option<Sql> {
         let format = match (self.class, self.collation_with(right)) {
             (Class::Time(format), None | Some(Collation::Binary)) => format,
@@ -438,6 +461,8 @@ impl Value {
         };
         let time = &self.sql;
         let constant = right.constant_text()?;
+        // The texts sort as their times do. `start` is the first time whose text reaches the
+        // constant, and `end` is the first whose text exceeds it.
         let start = || format.earliest(|text| text >= constant);
         let end = || format.earliest(|text| text > constant);
         let range = match sign {
@@ -456,6 +481,7 @@ impl Value {
         if self.class != Class::Instant || !reaches_fraction {
             return Some(range);
         }
+        // A view cannot fall back to SQLite, so it must not rely on the check below.
         if !self.is_routed {
             return None;
         }
@@ -468,6 +494,7 @@ impl Value {
         ))
     }
 
+    /// Refuses the use of the value as `expected`, such as "a number", unless `holds`.
     fn require(&self, holds: bool, expected: &str) -> Outcome<()> {
         if holds {
             return Ok(());
@@ -504,6 +531,7 @@ pub(crate) fn ascii_upper(sql: &Sql, is_routed: bool) -> Sql {
 
 /// DuckDB's own function is much faster than `translate`, so it is used for pure ASCII text.
 fn fold_case(sql: &Sql, function: &'static str, from: &'static str, to: &'static str) -> Sql {
+    // A text is ASCII if it has as many bytes as characters.
     sql!(
         "CASE WHEN strlen({sql}) = length({sql}) THEN {function}({sql}) ELSE translate({sql}, {from}, {to}) END"
     )
@@ -524,6 +552,7 @@ pub(crate) fn choice(conditions: &[Sql], results: &[Value]) -> Outcome<Value> {
         sql!("CASE {} END", branches.joined(" "))
     };
     let value = Value::new(class, case(&|result| result.as_class(class)));
+    // The flag chooses among the flags of the results by the same conditions.
     Ok(value.with_flag(|| case(&Value::is_integer)))
 }
 

@@ -36,6 +36,7 @@ pub fn translate(
         .columns
         .iter()
         .map(|column| match column.value.class {
+            // A value from JSON is held with a tag for its type, which the reader must not see.
             Class::Json => sql!(
                 "{}({}) AS {}",
                 json::DISPLAY,
@@ -61,7 +62,9 @@ pub fn placeholder(statement: &str, schema: &Schema, message: &str) -> Sql {
     let error = sql!("error({})", literal(message));
     let list = columns
         .iter()
+        // `claim` adds a suffix to a name that is taken.
         .map(|name| sql!("{error} AS {}", ident(&names.claim(name))));
+    // The WHERE clause also fails a query that reads no column, such as `count(*)`.
     sql!(
         "SELECT {} WHERE CAST({error} AS BOOLEAN)",
         list.joined(", ")
@@ -78,6 +81,7 @@ impl ColumnSearch<'_> {
     fn of_view(&mut self, statement: &str) -> Vec<String> {
         let arena = Bump::new();
         match Parser::new(&arena, statement.as_bytes()).next() {
+            // A view with a list of names has exactly those.
             Ok(Some(Cmd::Stmt(Stmt::CreateView {
                 columns: Some(columns),
                 ..
@@ -97,6 +101,7 @@ impl ColumnSearch<'_> {
         if self.queries >= MAX_EXPANDED_QUERIES {
             return Vec::new();
         }
+        // The first part of a compound query names the columns. VALUES is not searched.
         let OneSelect::Select { columns, from, .. } = &query.body.select else {
             return Vec::new();
         };
@@ -119,6 +124,7 @@ impl ColumnSearch<'_> {
         names
     }
 
+    /// Returns the names of the columns of one item in the FROM clause of `query`.
     fn of_table(
         &mut self,
         table: &SelectTable<'_>,
@@ -130,6 +136,7 @@ impl ColumnSearch<'_> {
             SelectTable::Select(inner, _) => return self.of_query(inner, statement),
             _ => return Vec::new(),
         };
+        // A table of WITH hides a table or view of the same name.
         let mut locals = query.with.iter().flat_map(|with| with.ctes);
         if let Some(local) =
             locals.find(|local| unquote(local.tbl_name.0).eq_ignore_ascii_case(&name))

@@ -10,12 +10,15 @@ const MAX_BYTES: usize = 64 << 10;
 /// The current TIMESTAMP in whole milliseconds.
 pub(crate) const NOW: &str = "make_timestamp(epoch_ms(now()) * 1000)";
 
-/// Applies the modifiers that `runtime::time::modify` knows.
+/// Applies the modifiers that `runtime::time::modify` knows: `weekday N`, and a whole number of a
+/// unit such as `-3 days`. Returns `None` for any other.
 pub(crate) fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
     if time.len() > MAX_BYTES {
         return None;
     }
     let (count, unit) = modifier.split_once(' ')?;
+    // Advance to the next such weekday, unless the time is on one. Adding 7 keeps the remainder
+    // from being negative.
     if let ("weekday", &[day @ b'0'..=b'6']) = (count, unit.as_bytes()) {
         let days = sql!(
             "CAST(({} - dayofweek({time})) % 7 AS INTEGER)",
@@ -47,6 +50,7 @@ pub(crate) fn modified(time: &Sql, modifier: &str) -> Option<Sql> {
     )))
 }
 
+/// Returns `time` with a check that fails at run time outside the years 1000 to 9999.
 pub(crate) fn within_years(time: &Sql) -> Sql {
     let is_outside = sql!("{time} NOT BETWEEN TIMESTAMP '1000-01-01' AND TIMESTAMP '9999-12-31'");
     guard::unless(

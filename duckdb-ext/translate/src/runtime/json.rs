@@ -7,6 +7,8 @@
 //! |---|---|
 //! | number | `n`, a double as 16 hexadecimal digits that keep its order, then `i` or `r` |
 //! | text | `t`, then the text |
+//!
+//! An error makes the query fail, so that SQLite runs it instead.
 
 use maniac_model::schema::{ColumnType, cast_text};
 use maniac_model::source::Value;
@@ -51,6 +53,7 @@ fn step(path: &str) -> Option<(PathStep<'_>, &str)> {
         Some(quoted) => quoted.split_once('"')?,
         None => rest.split_at(rest.find(['.', '[']).unwrap_or(rest.len())),
     };
+    // A key that is empty or has escapes is not a plain one.
     (!key.is_empty() && !key.contains(['\\', '"'])).then_some((PathStep::Key(key), rest))
 }
 
@@ -74,6 +77,7 @@ fn split_value(text: &str) -> Checked<(&str, &str)> {
 
 /// Returns a member of a valid value. SQLite takes the first of several with one key.
 fn member<'d>(mut rest: &'d str, step: &PathStep<'_>) -> Checked<Option<&'d str>> {
+    // An object or an array begins with its bracket, and each further member with a comma.
     let mut separator = if let PathStep::Key(_) = step {
         '{'
     } else {
@@ -137,6 +141,7 @@ pub fn extract(document: &str, path: &str) -> Checked<Option<String>> {
     let Some(value) = find(document, path)? else {
         return Ok(None);
     };
+    // The first byte identifies the type. SQLite returns null as NULL, and booleans as 1 and 0.
     let (number, class) = match value.as_bytes()[0] {
         b'n' => return Ok(None),
         b'{' | b'[' => return Err("it extracts an object or an array from JSON"),
@@ -152,6 +157,7 @@ pub fn extract(document: &str, path: &str) -> Checked<Option<String>> {
         b't' => (1.0, 'i'),
         b'f' => (0.0, 'i'),
         _ => match number::parse(value) {
+            // A tagged number is a double, so an integer must be exact in one.
             Some(Value::Integer(number)) if number.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => {
                 (number as f64, 'i')
             }
@@ -214,6 +220,7 @@ pub fn to_number(tagged: &str) -> Checked<f64> {
         .strip_prefix('n')
         .and_then(|digits| u64::from_str_radix(digits.get(..HEX_DIGITS)?, 16).ok());
     let ordered = ordered.ok_or("it uses a text from JSON as a number")?;
+    // Undo the mapping of `extract`, which has cleared the top bit of a negative number.
     let bits = if ordered & SIGN == 0 {
         !ordered
     } else {

@@ -9,6 +9,7 @@ const MAX_DEPTH: usize = 100;
 /// value is invalid or nested too deeply.
 pub(crate) fn split_value(text: &str) -> Option<(&str, &str)> {
     let start = after_space(text.as_bytes());
+    // The outermost value has depth 0.
     let end = after_value(start, 0)?;
     let offset = |rest: &[u8]| text.len() - rest.len();
     Some((
@@ -36,6 +37,7 @@ fn after_value(text: &[u8], depth: usize) -> Option<&[u8]> {
     }
 }
 
+/// Skips the members of an object or an array, from after its opening bracket to after `close`.
 fn after_members(mut text: &[u8], close: u8, depth: usize) -> Option<&[u8]> {
     if let Some(rest) = after_sign(text, close) {
         return Some(rest);
@@ -54,11 +56,13 @@ fn after_members(mut text: &[u8], close: u8, depth: usize) -> Option<&[u8]> {
     }
 }
 
+/// Skips white space and the character `sign`.
 fn after_sign(text: &[u8], sign: u8) -> Option<&[u8]> {
     let (first, rest) = after_space(text).split_first()?;
     (*first == sign).then_some(rest)
 }
 
+/// Skips a string whose opening quote has been consumed.
 fn after_string(mut text: &[u8]) -> Option<&[u8]> {
     loop {
         text = match text {
@@ -69,6 +73,7 @@ fn after_string(mut text: &[u8]) -> Option<&[u8]> {
                 rest @ ..,
             ] => rest,
             [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => rest,
+            // The string is unterminated, or has an unknown escape or a control character.
             [] | [b'\\' | 0..0x20, ..] => return None,
             [_, rest @ ..] => rest,
         };
@@ -76,6 +81,7 @@ fn after_string(mut text: &[u8]) -> Option<&[u8]> {
 }
 
 fn after_number(text: &[u8]) -> Option<&[u8]> {
+    // No digit may follow a leading zero.
     let text = if let [b'0', rest @ ..] = text {
         rest
     } else {

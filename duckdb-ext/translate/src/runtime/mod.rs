@@ -16,6 +16,8 @@ pub const UPPER: &str = "_maniac_upper";
 
 /// Returns true if the translation of a view calls one of these functions.
 pub(crate) fn is_called_by(query: &str) -> bool {
+    // All their names begin with this prefix. So do the aliases of tables, which no parenthesis
+    // follows.
     let mut rests = query.split("_maniac_").skip(1);
     rests.any(|rest| {
         rest.trim_start_matches(|letter| matches!(letter, 'a'..='z' | '_'))

@@ -23,6 +23,7 @@ pub fn integer(text: &str) -> Checked<i64> {
 /// # Errors
 /// Fails if the integer overflows.
 pub fn leading_integer(text: &str) -> Checked<i64> {
+    // Like SQLite, skip white space, read a sign and digits, and ignore the rest.
     let text = text.trim_start_matches(|letter| matches!(letter, ' ' | '\t'..='\r'));
     let sign = usize::from(text.starts_with(['+', '-']));
     match text[sign..].bytes().take_while(u8::is_ascii_digit).count() {

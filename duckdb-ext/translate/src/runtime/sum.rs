@@ -1,6 +1,10 @@
 //! Adds reals in SQLite's order, or rounds their exact sum if every order gives the same double.
 //!
 //! docs/design/routing.md#sums-of-reals derives the bounds.
+//!
+//! A unit is 2^-73, the step of the fixed-point numbers in which the exact sum is computed. The
+//! lowest bit of a term marks that it has lost a fraction of a unit, so an even `bits` means that
+//! the sum is exact.
 
 use super::Checked;
 
@@ -38,6 +42,7 @@ pub fn fixed_point(term: f64) -> Checked<i128> {
     let implied_bit = 1 << STORED_BITS;
     let mantissa = (bits & (implied_bit - 1)) | implied_bit;
     let exponent = (bits >> STORED_BITS) as i32 - EXPONENT_BIAS;
+    // The mantissa has 53 bits, so a positive exponent means a magnitude of at least 2^53.
     if exponent > 0 {
         return Err(TOO_LARGE);
     }
@@ -46,6 +51,7 @@ pub fn fixed_point(term: f64) -> Checked<i128> {
     let units = if shift >= 0 {
         i128::from(mantissa) << shift
     } else if shift >= -STORED_BITS {
+        // Shifting left by this amount keeps just the bits that the right shift drops.
         let has_lost_bits = mantissa << (64 + shift) != 0;
         i128::from((mantissa >> -shift) | u64::from(has_lost_bits))
     } else {
@@ -71,6 +77,7 @@ pub fn in_order(terms: &mut [i128]) -> Checked<f64> {
     let mut sum = 0.0;
     let mut magnitude = 0.0;
     for ranked in terms {
+        // The low 64 bits are those of the term.
         let term = f64::from_bits(*ranked as u64);
         sum += term;
         magnitude += term.abs();
@@ -100,6 +107,7 @@ impl ExactSum {
     /// # Errors
     /// Fails if that may depend on their order.
     pub fn plain(&self) -> Checked<f64> {
+        // Either no addition rounds, or two exact terms round only once, in any order.
         let is_certain =
             self.is_exact_up_to(self.magnitude) || (self.steps <= 2.0 && self.bits & 1 == 0);
         self.rounded_if(
@@ -113,7 +121,10 @@ impl ExactSum {
     /// # Errors
     /// Fails if that may depend on the order of the terms.
     pub fn compensated(&self) -> Checked<f64> {
+        // This bounds the second double, in which SQLite collects the rounding errors.
         let compensation = MARGIN * self.steps * self.magnitude / PRECISION;
+        // If that double rounds too, SQLite's sum is within `error` units of the exact one. The
+        // result is certain if both ends of that range round to the same double.
         let rounds_alike = || {
             let error = ((self.steps + 1.0) / 2.0 * compensation / PRECISION * UNITS + self.steps)
                 .ceil() as i128;
@@ -132,6 +143,7 @@ impl ExactSum {
             && bound * UNITS < PRECISION * 2f64.powi(self.bits.trailing_zeros() as i32)
     }
 
+    /// Returns the exact sum as the nearest double, or fails with `reason` unless `is_certain`.
     fn rounded_if(&self, is_certain: bool, reason: &'static str) -> Checked<f64> {
         if self.magnitude >= PRECISION {
             return Err(TOO_LARGE);

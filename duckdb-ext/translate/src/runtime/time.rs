@@ -1,4 +1,6 @@
 //! Parses and shifts times as SQLite does. A time is a number of microseconds since 1970.
+//!
+//! An error makes the query fail, so that SQLite runs it instead.
 
 use maniac_model::schema::time::{
     MICROS_PER_DAY, YEAR_10000, civil_from_days, days_of_date, timestamp,
@@ -27,7 +29,9 @@ const UNKNOWN_MODIFIER: &str = "it has no exact translation of a date function's
 /// Fails on any other text.
 pub fn parse(text: &str) -> Checked<Option<i64>> {
     let clock = text.get("YYYY-MM-DD ".len()..).unwrap_or_default();
+    // A sign or a space after the date would begin the offset of a time zone.
     let is_utc = !clock.bytes().any(|byte| matches!(byte, b'+' | b'-' | b' '));
+    // A leading zero means a year before 1000, which is not supported.
     if is_utc
         && !text.starts_with('0')
         && let Some(time) = timestamp(text)
@@ -59,6 +63,7 @@ pub fn within_years(time: i64) -> Checked<i64> {
 pub fn modify(time: i64, modifier: &str) -> Checked<i64> {
     let (count, unit) = modifier.split_once(' ').ok_or(UNKNOWN_MODIFIER)?;
     let day = within_years(time)?.div_euclid(MICROS_PER_DAY);
+    // `weekday N` advances to the next such day, unless the time is on one already.
     if let ("weekday", &[weekday @ b'0'..=b'6']) = (count, unit.as_bytes()) {
         /// Day 0 was a Thursday, which SQLite numbers 4.
         const FIRST_WEEKDAY: i64 = 4;
@@ -101,12 +106,14 @@ pub fn to_local(time: i64, transitions: &str) -> Checked<i64> {
     const RECORD_BYTES: usize = 18;
     // A record has the transition's time and the new offset, each as a sign and decimal seconds.
     let signed = |field: &[u8]| {
+        // The low four bits of an ASCII digit are its value.
         let magnitude = field[1..]
             .iter()
             .fold(0, |number, digit| number * 10 + i64::from(digit & 15));
         magnitude * if field[0] == b'-' { -SECOND } else { SECOND }
     };
     let (records, _) = transitions.as_bytes().as_chunks::<RECORD_BYTES>();
+    // The records are sorted by time, so this counts the transitions up to `time`.
     let passed = records.partition_point(|record| signed(&record[..START_BYTES]) <= time);
     if passed == 0 || passed == records.len() {
         return Err("it converts a time outside the years 1900 to 2099 to another time zone");
