@@ -34,6 +34,7 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
     // An explicit `name = value` takes the place of a captured variable.
     for argument in groups {
         match argument.as_slice() {
+            // The second test distinguishes `name = value` from the expression `name == value`.
             [TokenTree::Ident(name), sign, value @ ..]
                 if is_equals(sign) && !is_equals(&value[0]) =>
             {
@@ -62,11 +63,13 @@ pub fn checked_format(input: TokenStream) -> TokenStream {
 /// Returns the distinct names in the placeholders of a format string, given as source text.
 fn placeholder_names(template: &str) -> Vec<String> {
     let mut names = Vec::new();
+    // `{{` is an escaped brace, which begins no placeholder.
     for placeholder in template.replace("{{", "").split('{').skip(1) {
         let name: String = placeholder
             .chars()
             .take_while(|c| c.is_alphanumeric() || *c == '_')
             .collect();
+        // An empty name or a number refers to a positional argument.
         if name.starts_with(|c: char| !c.is_ascii_digit()) && !names.contains(&name) {
             names.push(name);
         }
