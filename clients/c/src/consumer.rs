@@ -1,4 +1,7 @@
 //! A consumer: one branch's transactions in order, each read row by row.
+//!
+//! The cursor is a file that records the last acknowledged version, so that a consumer can continue
+//! there after a restart.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -89,6 +92,7 @@ impl Consumer {
         // A version after the head must belong to another store. Resolving it rejects it.
         store.refs().resolve(branch, VersionRef::Version(after))?;
         Ok(Consumer {
+            // `catch_up` positions a reader so that it delivers the commits after this version.
             reader: Stream::new(&store, branch).catch_up(after)?,
             store,
             cursor,
@@ -101,6 +105,8 @@ impl Consumer {
     /// # Errors
     /// Fails if the branch was dropped, or a cluster cannot confirm its last commit.
     pub fn head(&self) -> Result<Version, ConsumerError> {
+        // In a cluster, fail if this store is a copy of a node that may hide commits. Then wait for
+        // the commits that were acknowledged early, and are not visible yet.
         self.store.cluster_node().check_confirmed()?;
         self.store.cluster_node().wait_for_pending()?;
         Ok(self.reader.stream().head()?)
@@ -112,6 +118,7 @@ impl Consumer {
     /// Fails if the transaction cannot be read or is no longer retained.
     pub fn next_transaction(&mut self) -> Result<Option<Entry>, ConsumerError> {
         self.rows = None;
+        // `None` means that the consumer has reached the head.
         let Some((entry, rows)) = self.reader.poll()? else {
             return Ok(None);
         };
@@ -124,6 +131,7 @@ impl Consumer {
     /// # Errors
     /// Fails if the changeset is corrupt.
     pub fn next_row(&mut self) -> Result<Option<TableRow>, ConsumerError> {
+        // Without a current transaction, there are no rows.
         let Some((version, rows)) = &mut self.rows else {
             return Ok(None);
         };
@@ -133,7 +141,8 @@ impl Consumer {
             .map_err(|source| HistoryError::Changeset { version, source }.into())
     }
 
-    /// Waits for an undelivered transaction. Returns false on timeout.
+    /// Waits for an undelivered transaction, without a limit if `timeout` is `None`. Returns false
+    /// on timeout.
     ///
     /// # Errors
     /// Fails if the branch cannot be read.

@@ -41,6 +41,7 @@ impl Cursor {
             return Ok(());
         }
 
+        // Write a new file and rename it, so that a crash leaves either the old or the new version.
         let mut temporary = self.path.clone().into_os_string();
         temporary.push(".new");
         let mut file = File::create(&temporary)?;

@@ -1,4 +1,7 @@
 //! The exported C functions. Each catches panics and stores its error message per thread.
+//!
+//! An `Entry` is one committed transaction in the store's log. Its `unreadable` list names the
+//! tables whose changes could not be decoded when it was recorded.
 
 #![allow(unsafe_code)]
 #![allow(non_camel_case_types)]
@@ -103,6 +106,8 @@ pub(crate) struct Consumer {
 impl Consumer {
     /// Returns the next unreadable table of the current transaction, with the reason.
     fn next_unreadable(&mut self) -> Option<(String, String)> {
+        // A record without a table concerns the whole database. It appears only in the
+        // transaction's `unreadable` text.
         let mut named = self
             .entry
             .as_ref()?
@@ -166,6 +171,7 @@ const STATUSES: [maniac_status; 10] = {
 };
 
 fn status_of(kind: Kind) -> maniac_status {
+    // The table of error kinds has the name and the number of each kind's C status.
     let (_, number) = kind.codes().c;
     STATUSES[number as usize]
 }
@@ -235,6 +241,7 @@ pub(crate) unsafe extern "C" fn maniac_open(
         };
         let cursor = cursor.map(as_path);
 
+        // Start the log that `MANIAC_LOG` asks for.
         maniac_logging::init();
         let inner = Inner::open(&as_path(path), branch, cursor.as_deref(), Version(from))?;
         let opened = Box::new(Consumer {
@@ -285,6 +292,7 @@ pub(crate) unsafe extern "C" fn maniac_next_transaction(
         let Some(entry) = consumer.inner.next_transaction()? else {
             return Ok(maniac_status::MANIAC_DONE);
         };
+        // The consumer keeps the entry, because the pointers below refer to its buffers.
         let entry = consumer.entry.insert(entry);
         consumer.reported = 0;
         let reasons: Vec<&str> = entry
@@ -375,6 +383,7 @@ pub(crate) unsafe extern "C" fn maniac_wait(
     timeout_ms: i64,
 ) -> maniac_status {
     enter(|| {
+        // A negative number becomes `None`, which waits without a limit.
         let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         // SAFETY: guaranteed by the caller.
         let consumer = unsafe { self::consumer(consumer)? };
