@@ -1,4 +1,6 @@
 //! Directories of stores, stores, and connections to their branches.
+//!
+//! A followed file is a plain SQLite database whose commits are recorded in a store beside it.
 
 use std::ffi::OsStr;
 use std::ops::{Deref, DerefMut};
@@ -82,6 +84,7 @@ impl Database {
     /// Like `create`, but a new store waits for its cluster. It serves the command.
     #[doc(hidden)]
     pub fn create_joining(&self) -> Result<Branch> {
+        // Neither a branch nor a version is given, so this opens the head of `main`.
         let uri = self.uri(None, None) + "&_maniac_joining=1";
         self.connect(
             uri,
@@ -140,6 +143,7 @@ impl Database {
     }
 
     fn connect(&self, uri: String, mode: OpenFlags) -> Result<Branch> {
+        // The extension provides the VFS that the URI names.
         load()?;
         let flags = mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         match Connection::open_with_flags(uri, flags) {
@@ -154,6 +158,7 @@ impl Database {
                     [],
                     |row| row.get(0),
                 )?;
+                // If the extension has recorded no reason, the failure is SQLite's own.
                 Err(reason.map_or(Error::Sqlite(error), Error::Open))
             }
         }
@@ -289,6 +294,7 @@ impl Branch {
         Ok(changes.collect::<rusqlite::Result<_>>()?)
     }
 
+    /// Runs a query whose only value is a version.
     fn version_from(&self, sql: &str, parameters: &[&dyn ToSql]) -> Result<i64> {
         Ok(self.query_row(sql, parameters, |row| row.get(0))?)
     }

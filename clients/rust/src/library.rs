@@ -1,4 +1,6 @@
 //! Finds and loads the extensions.
+//!
+//! A followed file is a plain SQLite database whose commits are recorded in a store beside it.
 
 use std::env;
 use std::ffi::OsString;
@@ -14,6 +16,7 @@ use crate::error::{Error, Result};
 fn find(name: &str) -> Result<PathBuf> {
     let directories = library_directories();
     for directory in &directories {
+        // This fails if the file is not in this directory.
         if let Ok(path) = directory.join(name).canonicalize() {
             return Ok(path);
         }
@@ -87,6 +90,7 @@ fn connect_with_extension() -> Result<Connection> {
     // SAFETY: the library is Maniac's, and the connection runs no SQL while it may load one.
     unsafe {
         let _guard = rusqlite::LoadExtensionGuard::new(&connection)?;
+        // Without a name, SQLite derives the entry point from the file's name.
         connection.load_extension(path, None::<&str>)?;
     }
     Ok(connection)
@@ -106,12 +110,13 @@ fn connect_with_extension() -> Result<Connection> {
             _: *const sqlite3_api_routines,
         ) -> c_int;
     }
+    // The extension is linked into the program, and SQLite starts it for each new connection.
     // SAFETY: the function is an entry point that opens no connection itself.
     unsafe { rusqlite::auto_extension::register_auto_extension(sqlite3_maniac_auto_init)? };
     Ok(Connection::open_in_memory()?)
 }
 
-/// Returns the store beside a followed file, even if the file is lost.
+/// Returns the store beside a followed file, even if the file is lost, or `None` if it has none.
 ///
 /// # Errors
 /// As for [`load`].
@@ -128,6 +133,7 @@ pub fn default_store(file: &Path) -> Result<PathBuf> {
         .map(Option::unwrap_or_default)
 }
 
+/// Runs a query that maps a path to a path or NULL. Both are blobs, since they need not be UTF-8.
 fn query_path(sql: &str, file: &Path) -> Result<Option<PathBuf>> {
     let connection = loader()?.lock().unwrap_or_else(PoisonError::into_inner);
     let bytes: Option<Vec<u8>> =

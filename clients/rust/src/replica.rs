@@ -79,6 +79,7 @@ impl DucklakeReplica {
     /// Fails if the database cannot be opened, if the extension cannot be found or loaded, or if
     /// `setup` or `maniac_attach` fails.
     pub fn connect(source: &str, config: &ReplicaConfig) -> Result<DucklakeReplica> {
+        // The extension's file has no signature of DuckDB's.
         let flags = Config::default().allow_unsigned_extensions()?;
         let connection = Connection::open_with_flags(
             config.database.as_deref().unwrap_or(":memory:".as_ref()),
@@ -189,6 +190,7 @@ impl DucklakeReplica {
         )
     }
 
+    /// Calls a SQL function on the mirror. `arguments` is empty, or begins with a comma.
     fn call(&self, function: &str, arguments: &str) -> Result<()> {
         Ok(self
             .connection

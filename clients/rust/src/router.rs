@@ -21,6 +21,8 @@ pub trait Routed {
 
 impl Routed for Connection {
     fn prepare_routed(&self, sql: &str) -> Result<Statement<'_>> {
+        // The function returns a query that chooses the engine at each execution, or NULL if the
+        // statement should simply run in SQLite.
         let rewritten: Option<String> = self
             .prepare_cached("SELECT maniac_route_sql(?)")?
             .query_row([sql], |row| row.get(0))?;
