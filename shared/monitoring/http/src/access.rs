@@ -32,6 +32,7 @@ impl Access {
                 .get(name)
                 .and_then(|value| value.to_str().ok())
         };
+        // Status 421 says that the request was meant for another server.
         if !text(header::HOST).is_some_and(|host| self.serves(host)) {
             let message = "The Host header must be localhost, an IP address, or a name in the server's certificate.";
             return Err(Response::text(421, message));
@@ -68,6 +69,7 @@ impl Access {
         let Ok(authority) = host.parse::<Authority>() else {
             return false;
         };
+        // An IPv6 address is written in brackets, which are not part of the name.
         match ServerName::try_from(authority.host().trim_matches(['[', ']'])) {
             Ok(ServerName::IpAddress(_)) => true,
             Ok(_) if authority.host().eq_ignore_ascii_case("localhost") => true,

@@ -36,6 +36,7 @@ impl Request {
                 .map(decode)
                 .collect(),
             parameters: pairs
+                // In a query, a plus sign stands for a space.
                 .map(|(name, value)| (decode(name), decode(&value.replace('+', " "))))
                 .collect(),
             is_authenticated,
@@ -114,6 +115,7 @@ impl Response {
 
         let headers = response.headers_mut();
         let mut set = |name, value| headers.insert(name, HeaderValue::from_static(value));
+        // Keep a browser from loading foreign content, guessing the type, or caching the answer.
         set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
         set(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         set(header::CACHE_CONTROL, "no-store");

@@ -58,6 +58,7 @@ impl ListenOptions {
         Ok(())
     }
 
+    /// Validates the settings, and reads the files that they name.
     pub(crate) fn endpoint(&self) -> Result<Endpoint, ListenError> {
         let ip = match self.address.as_deref() {
             None | Some("localhost") => IpAddr::V4(Ipv4Addr::LOCALHOST),

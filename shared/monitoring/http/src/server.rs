@@ -37,6 +37,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// handlers that are still running.
 pub struct Server {
     url: String,
+    /// The sender whose drop stops the server, and the server's thread.
     running: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
 }
 
@@ -92,6 +93,7 @@ impl Server {
         &self.url
     }
 
+    /// Starts the thread that serves the listener, with an asynchronous runtime of its own.
     fn spawn(listener: std::net::TcpListener, service: Service) -> io::Result<Server> {
         let scheme = if service.tls.is_some() {
             "https"
@@ -108,6 +110,7 @@ impl Server {
             .on_thread_start(threads::report_panics)
             .enable_all()
             .build()?;
+        // Tokio can adopt a socket only within the context of a runtime.
         let listener = {
             let _context = runtime.enter();
             TcpListener::from_std(listener)?
@@ -118,6 +121,7 @@ impl Server {
             runtime.spawn(accept(listener, Arc::new(service)));
             // The sender never sends, so this returns when the `Server` drops it.
             let _ = runtime.block_on(stopped);
+            // Do not wait for handlers, which may be blocked.
             runtime.shutdown_background();
         })?;
         Ok(Server {
@@ -157,7 +161,9 @@ async fn accept(listener: TcpListener, service: Arc<Service>) {
 }
 
 impl Service {
+    /// Serves one connection. One whose TLS handshake fails or times out is closed.
     async fn connect(self: Arc<Self>, stream: TcpStream) {
+        // This only lowers the latency, so a failure is ignored.
         let _ = stream.set_nodelay(true);
         let Some(tls) = &self.tls else {
             return self.serve(stream).await;
@@ -177,7 +183,8 @@ impl Service {
             .timer(TokioTimer::new())
             .header_read_timeout(READ_TIMEOUT)
             .max_buf_size(MAX_HEADER_BYTES);
-        // Ignore an error: it concerns only this client, which hyper has answered if it could.
+        // With `half_close`, a client that has stopped sending still gets its answer. Ignore an
+        // error: it concerns only this client, which hyper has answered if it could.
         let _ = builder
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service)
@@ -191,6 +198,7 @@ impl Service {
         };
         let permit = self.handlers.clone().acquire_owned().await;
         let handling = tokio::task::spawn_blocking(move || {
+            // The permit lasts until the handler returns, even if the client has left by then.
             let _permit = permit;
             let response = (self.handler)(&request);
             // Only a health probe gets here without the token, and it learns only the status.
@@ -200,6 +208,7 @@ impl Service {
                 response
             }
         });
+        // The task fails if the handler has panicked.
         handling.await.unwrap_or_else(|_| {
             Response::text(500, "The request has failed because of a bug in Maniac.")
         })
