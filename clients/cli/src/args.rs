@@ -22,6 +22,7 @@ Exit codes:
   0 success, 1 failure, 2 wrong usage, 3 conflicts or problems were found, 4 not found,
   5 busy (try again), 130 interrupted";
 
+/// Returns the section of a subcommand's help that lists these example arguments.
 fn examples(lines: &[&str]) -> String {
     let mut text = "Examples:".to_owned();
     for line in lines {
@@ -492,6 +493,7 @@ impl Renames {
     }
 }
 
+/// Splits an argument of the form `NAME=VALUE`.
 fn assignment(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=')
         .map(|(name, value)| (name.into(), value.into()))
@@ -501,6 +503,7 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 impl Policy {
     /// Returns the `on_conflict` argument of an SQL function, with the words whose flags are set.
     pub(crate) fn with(&self, flags: &[(bool, &str)]) -> String {
+        // The argument is a list such as `abort, notes.views=sum, dry run`.
         let mut text = self.on_conflict.clone();
         for (target, rule) in &self.rules {
             text += &format!(", {target}={rule}");

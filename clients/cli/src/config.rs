@@ -84,6 +84,7 @@ impl Config {
             invalid(format!("line {}: {}", line + 1, error.message()))
         })?;
 
+        // Each kind of service is an array of tables, unlike `[dashboard]` and `[verify]`.
         let has_services = text
             .parse::<toml::Table>()
             .is_ok_and(|sections| sections.values().any(toml::Value::is_array));
@@ -142,6 +143,7 @@ impl Config {
                 .find(|service| service.file.iter().chain(&service.store).any(is_source))
             {
                 publish.args.keyfile = publish.args.keyfile.take().or(source.keyfile.clone());
+                // A pattern stands for many stores, and a publisher reads one.
                 if source.pattern.is_some() {
                     return Err(format!(
                         "[[publish]] number {number} names a pattern: give one file"
@@ -216,6 +218,7 @@ fn resolve_database(
         .into_iter()
         .flatten()
     {
+        // A link to a file that does not exist yet is replaced by the path that it will name.
         *relative = link_target(directory.join(&*relative));
     }
     if let Some(node) = &mut service.cluster {
@@ -239,6 +242,7 @@ fn resolve_node(node: &mut JsonObject, directory: &Path) -> std::result::Result<
             *value = directory.join(relative).to_string_lossy().into();
         }
     }
+    // `members` lists all nodes by name, so the node must know which of them it is.
     if node.contains_key("members") && !node.contains_key("name") {
         let name = std::env::var("MANIAC_NODE").map_err(
             |_| "needs this member's `name` in `cluster`, or in the variable MANIAC_NODE",

@@ -1,4 +1,9 @@
 //! Opens the store that an argument names, and runs statements on it.
+//!
+//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
+//! A node is a store in a cluster. Its read level is `local` if it answers from its own copy at
+//! once, and `bounded` if it first waits until that copy is recent. `signals::check` fails once
+//! this thread has been asked to stop.
 
 use std::fs;
 use std::io::{BufWriter, Write, stdout};
@@ -35,6 +40,7 @@ pub(crate) fn is_url(text: &str) -> bool {
     scheme_of(text).is_some()
 }
 
+/// Parses an argument that may be a path, or the URL of a bucket or a cluster.
 pub(crate) fn source_name(path: &Path) -> Result<SourceName<'_>> {
     SourceName::parse(utf8(path)?).map_err(|reason| Failure::new(Kind::Input, reason))
 }
@@ -110,12 +116,14 @@ impl Context {
 
     /// Opens `main` of the store in a directory read-only.
     pub(crate) fn read_store(&self, directory: &Path) -> Result<Session> {
+        // Without a branch and a version, this reads the head of `main`.
         Ok(Session::new(self.database(directory).read(None, None)?))
     }
 
     /// Returns the store that `path` names. A followed file names its store even after it is lost.
     pub(crate) fn locate(&self, path: &Path) -> Result<Database> {
         let name = path.display();
+        // `store_of` returns the store beside a followed file, and `None` for any other path.
         match store_of(path)? {
             Some(store) => Ok(self.database(&store)),
             None if is_placeholder(path) => {
@@ -152,6 +160,7 @@ impl Context {
                 ..error
             };
             let session = Session::new(database.branch("main")?);
+            // The table has a row only while the store is set to follow a file.
             if session
                 .records("SELECT 1 FROM maniac_capture", [])?
                 .is_empty()
@@ -170,6 +179,7 @@ impl Context {
 
     /// Opens the store for following `file`. A new store is as private as the file.
     pub(crate) fn create_for(&self, file: &Path, directory: &Path) -> Result<Session> {
+        // The directory gets the owner and the permissions that follow from the file's.
         let access = access_for_copy(file, directory).map_err(at_path(file))?;
         Os.create_directory_for(directory, access)
             .map_err(at_path(directory))?;
@@ -296,6 +306,7 @@ impl Session {
 
     /// Makes statements fail if any part of the schema cannot be parsed.
     pub(crate) fn with_schema(self) -> Result<Session> {
+        // `reset` turns the lenient mode off, and makes SQLite read the schema again.
         self.connection
             .pragma_update(None, "writable_schema", "reset")?;
         Ok(self)
@@ -333,6 +344,7 @@ impl Session {
             source.value("PRAGMA encoding", [])?.as_str(),
         )?;
 
+        // Like any session, the copy does not wait for a node's cluster.
         let mut uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
         if !is_url(utf8(database.path())?) {
             uri += "&maniac_read=local";
@@ -421,7 +433,9 @@ impl Session {
         let mut failed_waits = 0;
         let mut failures = Value::Null;
         loop {
+            // NULL stands for the newest version.
             match self.value("SELECT maniac_wait_remote(NULL, '10 seconds')", []) {
+                // `Busy` means that the wait has timed out.
                 Err(failure) if failure.is(Kind::Busy) => {
                     // The error remains during a long retry, so only a new failure counts.
                     let before = std::mem::replace(&mut failures, self.value(FAILURES, [])?);
@@ -549,6 +563,7 @@ fn parsed(value: Value) -> Value {
 
 /// Spells a value as Maniac's own tables do.
 fn to_json(value: ValueRef<'_>) -> Value {
+    // The other types have an obvious form in JSON. Reals and blobs are left to `push_json`.
     let value = match value {
         ValueRef::Null => return Value::Null,
         ValueRef::Integer(number) => return number.into(),

@@ -63,6 +63,7 @@ pub(crate) fn load_everywhere(db: &Connection, libraries: &[PathBuf]) -> Result 
         }
     }
     load(db, libraries)?;
+    // The callback is registered only once, and only if there is something to load.
     if !libraries.is_empty() && LIBRARIES.set(libraries.to_vec()).is_ok() {
         // SAFETY: the callback opens no connection, and registers no other callback.
         unsafe { rusqlite::auto_extension::register_auto_extension(on_open) }?;
@@ -125,6 +126,8 @@ impl IndexGuard {
         // Look for an instruction of the statement's program that opens one of the indexes.
         let mut program = db.prepare(&format!("EXPLAIN {}", skip_comments(&sql)))?;
         let instructions = program.query_map([], |row| {
+            // These are positions among the columns of EXPLAIN. An instruction that opens a b-tree
+            // has its root page in P2, and its database in P3.
             const OPCODE: usize = 1;
             const P2: usize = 3;
             const P3: usize = 4;
@@ -152,6 +155,7 @@ impl IndexGuard {
     }
 }
 
+/// Skips leading white space, semicolons, byte order marks and comments.
 fn skip_comments(mut sql: &str) -> &str {
     loop {
         sql = sql.trim_start_matches(|letter: char| {
@@ -184,6 +188,7 @@ fn foreign_indexes(db: &Connection) -> rusqlite::Result<Vec<ForeignIndex>> {
     for (database, schema) in pairs("PRAGMA database_list")? {
         let sql = format!("SELECT rootpage, name FROM {schema}.sqlite_schema WHERE type = 'index'");
         for (root_page, name) in pairs(&sql)? {
+            // The statement is only prepared. That fails if a function or a collation is missing.
             if let Err(error) = db.prepare(&format!("REINDEX {schema}.{name}")) {
                 indexes.push(ForeignIndex {
                     tree: Tree {

@@ -132,6 +132,7 @@ impl From<rusqlite::Error> for Failure {
             rusqlite::Error::SqlInputError { msg, .. } => msg,
             error => error.to_string(),
         };
+        // A message of Maniac's own names its kind, which is more specific than SQLite's code.
         Failure::from_label(&message).unwrap_or_else(|| Failure::new(kind, message))
     }
 }

@@ -1,4 +1,7 @@
 //! Carries calls in both directions between `maniac run` and its worker, as lines of JSON.
+//!
+//! The worker is the child process that opens the stores. The parent runs the application, and
+//! holds the leases of the buckets. Each call has a number, which its reply repeats.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -90,6 +93,7 @@ impl Link {
         });
         let receiver = link.clone();
         threads::spawn("maniac-link", move || {
+            // The end of the input, or a line that is not a message, ends the link.
             let messages = input
                 .lines()
                 .map_while(|line| serde_json::from_str(&line.ok()?).ok());
@@ -146,7 +150,9 @@ impl Link {
                     return serde_json::from_value(reply?)
                         .map_err(|error| Failure::new(Kind::Internal, error));
                 }
+                // The wait is divided, so that a request to stop this thread ends it early.
                 Err(RecvTimeoutError::Timeout) if start.elapsed() < timeout => signals::check()?,
+                // The timeout has passed, or the other process has ended.
                 Err(_) => return Err(silence()),
             }
         }

@@ -49,6 +49,7 @@ fn main() -> ExitCode {
         command,
     } = match Args::try_parse() {
         Ok(args) => args,
+        // With `--json`, a usage error is printed as JSON too. Help and the version are not errors.
         Err(error)
             if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") =>
         {
@@ -94,6 +95,7 @@ fn load_without_default_log() {
 }
 
 fn run(context: &Context, command: Command) -> Result<ExitCode> {
+    // The application of `maniac run` has the same user, and must not read the key from here.
     if matches!(command, Command::Run(_) | Command::Inspect(_)) {
         run::application::protect_key();
     }

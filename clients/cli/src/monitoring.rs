@@ -79,6 +79,8 @@ impl DashboardConfig {
 
 /// Returns true if a store belongs to a cluster or waits for one, whether or not its node runs.
 pub(crate) fn is_node(directory: &Path) -> bool {
+    // `JOINING` marks a store that is not yet a member, and `FENCED` a standalone one that was
+    // started as a member. `RAFT` and `NODE` have a node's state and its settings.
     let has = |name| directory.join(name).exists();
     has("JOINING") || has("FENCED") || (has("RAFT") && has("NODE"))
 }
@@ -162,6 +164,7 @@ impl ServedStore {
             is_node,
             failure: Arc::default(),
         };
+        // The store counts as unhealthy until its service has started.
         store.set_failure(
             ServedPart::Store,
             Failure::new(Kind::Busy, "the service is starting"),
@@ -203,6 +206,7 @@ impl StoreReader for RequestReader {
     fn rows(&self, query: &Query<'_>) -> Rows {
         let database = &self.store.database;
         let open = || {
+            // Without a branch and a version, this reads the head of `main`.
             let branch = database.read(None, None).map_err(Failure::from)?;
             Ok(Session::uninterruptible(branch))
         };
@@ -282,6 +286,7 @@ impl Observers {
 
 impl Observer for Observers {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
+        // Several services may report the same store, which is listed once.
         let mut seen = HashSet::new();
         self.collect(Observer::stores)
             .into_iter()

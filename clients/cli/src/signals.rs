@@ -31,6 +31,7 @@ pub(crate) fn install() -> Result {
     threads::spawn("maniac-stop", stop::interrupt_connections)?;
     threads::spawn("maniac-signal", move || {
         for number in &mut signals {
+            // The handler is cloned, so that it runs without the lock.
             let handler = HANDLERS
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

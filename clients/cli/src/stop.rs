@@ -97,8 +97,10 @@ impl Stop {
     pub(crate) fn watch(&self, connection: &Connection) -> Arc<InterruptHandle> {
         let handle = Arc::new(connection.get_interrupt_handle());
         let mut connections = connections();
+        // Forget the connections that have been closed.
         connections.retain(|(handle, _)| handle.strong_count() > 0);
         connections.push((Arc::downgrade(&handle), self.clone()));
+        // Wake the interrupting thread, which has missed this connection at the request.
         if self.is_requested() {
             REQUESTED.notify_all();
         }
@@ -115,6 +117,7 @@ pub(crate) fn has_watched() -> bool {
 pub(crate) fn interrupt_connections() {
     let mut connections = connections();
     loop {
+        // Without a connection to interrupt, the thread sleeps until the next request.
         let mut pause = Duration::MAX;
         for handle in connections
             .iter()

@@ -64,6 +64,7 @@ pub(crate) fn zoned_version(text: &str) -> std::result::Result<String, String> {
     }
     let offset = local_offset(time)?;
     let offset_in_other_season = local_offset(time.saturating_sub(HALF_YEAR))?;
+    // A zone that equals UTC only in winter is not UTC, so both seasons are checked.
     if offset.is_zero() && offset_in_other_season.is_zero() {
         return Ok(text.to_owned());
     }
@@ -165,6 +166,7 @@ pub(crate) fn report_restore(
     }
 }
 
+/// Logs that the time `at` has chosen `version`. With a session, it adds the time of that commit.
 fn report(context: &Context, subject: &str, at: &str, version: i64, session: Option<&Session>) {
     const COMMIT_TIME: &str = "SELECT time FROM maniac_log WHERE version = ?";
     let Some(time) = Time::parse(at).and_then(|time| time.timestamp()) else {

@@ -2,6 +2,10 @@
 //!
 //! People run the command that we suggest. For a merge it therefore only declares rules, and a
 //! policy is left to the user. For an undo it may keep the later values, and lists what that omits.
+//!
+//! A `Policy` has the value of `--on-conflict`, and rules that each say how to merge one table or
+//! column. An undo is a revert of earlier transactions. A resolved conflict is `replaced` if our
+//! value has lost, and `omitted` if theirs has. It is `aborted` if it has refused the command.
 
 use std::collections::BTreeSet;
 use std::io::{Write, stdout};
@@ -62,6 +66,7 @@ struct Attempt {
 }
 
 impl Attempt {
+    /// Previews the command under `policy`, and reads the conflicts that this leaves.
     fn run(session: &Session, policy: Policy, preview: Preview<'_>) -> Result<Attempt> {
         let succeeds = preview(&policy).is_ok();
         let conflicts = Conflicts::read(session)?;
@@ -78,12 +83,14 @@ impl Attempt {
         for _ in 1..MAX_PREVIEWS {
             let mut rules = BTreeSet::from_iter(attempt.conflicts.rules());
             rules.retain(|rule| !attempt.policy.rules.contains(rule));
+            // A remedy is the advice to migrate a branch first, for which no rule can substitute.
             if rules.is_empty() || attempt.conflicts.remedy().is_some() {
                 break;
             }
             let mut policy = attempt.policy.clone();
             policy.rules.extend(rules);
             let next = Attempt::run(session, policy, preview)?;
+            // Rules that would break a working attempt are not advised.
             if attempt.succeeds && !next.succeeds {
                 break;
             }
@@ -114,6 +121,7 @@ pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Previe
     }
 
     let mut terminal = Terminal::new();
+    // A line without spans is blank. The numbers are the indentation of continuation lines.
     terminal.line(0, [])?;
     terminal.paragraph(
         0,
@@ -153,6 +161,8 @@ pub(crate) fn print_for_undo(session: &Session, given: &Policy, preview: Preview
         return print_command(given, &attempt);
     }
 
+    // `ours` has settled the values that both sides have changed, so those are not listed, unless
+    // the conflict has refused the undo as a whole.
     let overwriting = attempt.policy_with("theirs");
     let mut remaining = attempt.conflicts;
     remaining.0.retain(|conflict| {
@@ -192,6 +202,7 @@ struct AdvisedOption {
 
 /// Returns an option for each rule that `advised` has beyond the given ones.
 fn added_rules(given: &Policy, advised: &Policy) -> Vec<AdvisedOption> {
+    // A search only appends rules, so the given ones come first.
     advised.rules[given.rules.len()..]
         .iter()
         .map(|(target, rule)| {
@@ -215,6 +226,7 @@ fn added_options(given: &Policy, advised: &Policy) -> String {
 /// Prints what the added options mean and lose, and then the running command with them.
 fn print_command(given: &Policy, working: &Attempt) -> Result {
     let mut added = added_rules(given, &working.policy);
+    // Options with the same meaning become adjacent, and share one paragraph below.
     added.sort_by_key(|option| option.meaning);
     if working.policy.on_conflict != given.on_conflict {
         added.push(AdvisedOption {

@@ -1,4 +1,7 @@
 //! `maniac cluster`, which runs nodes and changes the membership.
+//!
+//! A store is opened with `open_as_it_is`, which does not wait for the node to catch up, so that
+//! these commands also work without a quorum.
 
 use serde_json::json;
 
@@ -21,6 +24,7 @@ pub(crate) fn run(context: &Context, command: Cluster) -> Result {
     match command {
         Cluster::Status(args) => {
             let session = context.open_as_it_is(&args.store, &Selection::default())?;
+            // The table has no rows unless some process runs the store as a node.
             if session
                 .records("SELECT 1 FROM maniac_cluster", [])?
                 .is_empty()

@@ -22,8 +22,10 @@ pub(crate) fn diff(context: &Context, args: &Diff) -> Result {
         Some(to) => (&*args.from, &**to),
         // `maniac_diff` itself resolves A...B.
         None if args.from.contains("...") => (&*args.from, ""),
+        // A range A..B has both ends. Without one, the empty text stands for the head.
         None => args.from.split_once("..").unwrap_or((&args.from, "")),
     };
+    // Refuse a time that is in the future, or whose zone is uncertain.
     times::check_unless_branch(&session, from)?;
     times::check_unless_branch(&session, to)?;
     print(context, &session, from, to, &args.options)
@@ -46,9 +48,11 @@ pub(crate) fn show(context: &Context, args: &Show) -> Result {
     if !context.output.json && !args.options.sql {
         let mut terminal = Terminal::new();
         log::print(&mut terminal, &entry, version)?;
+        // A line without spans is blank.
         terminal.line(0, [])?;
         terminal.flush()?;
     }
+    // The changes of a transaction are the difference from the version before it.
     let previous = (version - 1).to_string();
     print(
         context,
@@ -77,6 +81,7 @@ fn print(
         Ok(version) => Value::Integer(version),
         Err(_) => Value::Text(text.to_owned()),
     };
+    // A...B names both ends itself, so it takes no second argument.
     let to = if !to.is_empty() {
         Some(point(to))
     } else if from.contains("...") {
@@ -113,6 +118,7 @@ pub(crate) fn blame(context: &Context, args: &Blame) -> Result {
         .width
         .saturating_sub(name_width + FIXED_WIDTH);
     let rows = rows.into_iter().map(|mut row| {
+        // `maniac_blame` returns each value as JSON text.
         let value = row["value"]
             .as_str()
             .and_then(|json| serde_json::from_str(json).ok())
@@ -120,6 +126,7 @@ pub(crate) fn blame(context: &Context, args: &Blame) -> Result {
         row["value"] = if context.output.json {
             value
         } else {
+            // The excerpt of a long value starts at byte 0.
             diff_view::abbreviate(&value, 0, width).into()
         };
         Ok(row.into_values().collect())

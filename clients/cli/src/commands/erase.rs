@@ -1,4 +1,7 @@
 //! `maniac erase`: calls `maniac_erase`, and removes the caches that only the command knows.
+//!
+//! A kept mirror is the cache that `maniac query` leaves beside a store. A kept store or file is
+//! one that was moved aside instead of being deleted.
 
 use std::path::{Path, PathBuf};
 
@@ -14,6 +17,7 @@ use crate::mirror;
 use crate::output::text;
 
 pub(crate) fn run(context: &Context, args: &Erase) -> Result {
+    // The store of a followed file first records the file's newest commits.
     let database = context.locate_current(&args.store)?;
     let session = Session::new(database.branch("main")?);
     let store = database.path();
@@ -74,10 +78,12 @@ fn remaining_copies(
 ) -> Result<Vec<Value>> {
     let item = |kind, path: &Path, remedy| json!({"kind": kind, "name": path.to_string_lossy(), "remedy": remedy});
     let mut remaining = Vec::new();
+    // The note says that the store is meant to have a bucket, which it has not reached yet.
     if report["bucket"].is_null() && bucket_note::read(store).is_some() {
         let remedy = "erase again when the service has connected";
         remaining.push(item("unreached bucket", store, remedy));
     }
+    // The second argument asks for a dry run. The result lists the mirrors that stay.
     for path in mirror::discard_kept(store, !is_confirmed)? {
         let remedy = "stop the process that uses it, and delete it";
         remaining.push(item("mirror", &path, remedy));
@@ -103,6 +109,8 @@ fn remaining_copies(
 
     if is_confirmed {
         for target in files.into_iter().chain([store.to_owned()]) {
+            // This removes what an interrupted restore has left, unless another restore is using
+            // it.
             Staging::discard(&target);
             let directory = staging::directory_for(&target);
             if directory.exists() {

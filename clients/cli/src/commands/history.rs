@@ -17,12 +17,15 @@ pub(crate) fn sql(context: &Context, args: Sql) -> Result {
         None => std::io::read_to_string(std::io::stdin())?,
     };
     let is_absent = !args.store.exists() && !source_name(&args.store)?.kind.is_remote();
+    // A placeholder is an empty file with the name of a store, which a new store may replace.
     let session = if args.create && (is_absent || is_placeholder(&args.store)) {
         Session::new(context.database(&args.store).create()?)
     } else {
         context.open(&args.store, &args.selection)?
     };
+    // The user's statements need the whole schema, which a session otherwise reads leniently.
     let session = session.with_schema()?;
+    // If `--at` is a time, log the version that it has chosen.
     times::report_selection(context, &args.store, &args.selection);
 
     // The bundled SQLite enforces foreign keys by default. Turn that off, because scripts for
@@ -35,6 +38,7 @@ pub(crate) fn sql(context: &Context, args: Sql) -> Result {
     let mut indexes = IndexGuard::default();
     let mut statements = Batch::new(session.connection(), &script);
     while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
+        // Refuse a statement that would read an index which this SQLite cannot evaluate.
         indexes.check(&session, &statement)?;
         session.run(context.output, routed(&session, statement)?)?;
     }
@@ -50,6 +54,7 @@ pub(crate) fn sql(context: &Context, args: Sql) -> Result {
 /// Replaces a large query by one that may run in a mirror. Other statements are not prepared again,
 /// because preparing a pragma can already execute it.
 fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statement<'s>> {
+    // Only a query is routed, and only one that has no parameters to bind.
     if statement.column_count() == 0 || statement.parameter_count() > 0 {
         return Ok(statement);
     }
@@ -59,6 +64,7 @@ fn routed<'s>(session: &'s Session, statement: Statement<'s>) -> Result<Statemen
             .connection()
             .prepare(rewritten)
             .map_err(|error| session.explain(error)),
+        // NULL means that the statement should simply run in SQLite.
         None => Ok(statement),
     }
 }
@@ -72,6 +78,7 @@ pub(crate) fn branch(context: &Context, args: &Branch) -> Result {
         None
     };
     let session = context.open(&args.store, &Selection { branch, at: None })?;
+    // Without a name, the command lists the branches.
     let Some(name) = &args.name else {
         let sql =
             "SELECT name, parent, fork_version, head_version, created_at FROM maniac_branches";
@@ -97,6 +104,7 @@ pub(crate) fn branch(context: &Context, args: &Branch) -> Result {
             branch: Some(args.from.clone()),
             at: args.at.clone(),
         };
+        // If `--at` is a time, log the version that it has chosen.
         times::report_selection(context, &args.store, &fork);
         let text = format!(
             "Created branch {name} from version {version} of {}.",
@@ -114,6 +122,7 @@ pub(crate) fn tag(context: &Context, args: &Tag) -> Result {
         at: None,
     };
     let session = context.open(&args.store, &selection)?;
+    // Without a name, the command lists the tags.
     let Some(name) = &args.name else {
         return session.print(context.output, "SELECT * FROM maniac_tags", []);
     };
@@ -128,6 +137,7 @@ pub(crate) fn tag(context: &Context, args: &Tag) -> Result {
         branch: args.branch.clone(),
         at: args.at.clone(),
     };
+    // If the version was given as a time, log the version that it has chosen.
     times::report_selection(context, &args.store, &tagged);
     context.output.done(
         &format!("Tagged version {version} as {name}."),

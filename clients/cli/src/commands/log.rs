@@ -25,6 +25,8 @@ const MAX_SPAN: i64 = 1 << 16;
 const NO_LIMIT: i64 = -1;
 
 pub(crate) fn run(context: &Context, args: &Log) -> Result {
+    // NULL selects the session's branch. The parameters filter by table, key, operation, start and
+    // end.
     const SQL: &str = "SELECT * FROM maniac_log(NULL, ?, ?, ?, ?, ?) WHERE version > ? AND version <= ? \
                        ORDER BY version DESC LIMIT ?";
     let session = context.open(&args.store, &args.selection)?;
@@ -86,10 +88,12 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             // This records the file's commits even if no capture runs.
             context.locate_current(&args.store)?;
         }
+        // After a second without a commit, this returns the unchanged head.
         let newest = session
             .value("SELECT maniac_wait_commit(?, '1 second')", [head])?
             .as_i64()
             .unwrap_or(head);
+        // `--since` has only chosen where to start, so it does not apply to new versions.
         versions = read(&None, head, newest, NO_LIMIT)?.collect();
         head = newest.max(head);
     }
@@ -121,18 +125,22 @@ pub(crate) fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
         (Style::Plain, format!("  {time}")),
     ];
     let changes = changes(row);
+    // The kind is shown if the changes would not reveal it, or if there are none.
     if changes.is_empty() || (row["kind"] != "transaction" && row["kind"] != "schema") {
         spans.push((Style::Bold, format!("  ({})", text(&row["kind"]))));
     }
     spans.extend(changes);
+    // The counts of a very large transaction are estimates.
     if row["estimated"] == 1 {
         spans.push((Style::Plain, "  (estimated)".to_owned()));
     }
+    // Continuation lines start after the version, the time and their two gaps.
     terminal.line(digits + time.len() + 4, spans)
 }
 
 /// Describes what a version has changed. Deletes and drops come first, so they are omitted last.
 fn changes(row: &Value) -> Vec<Span> {
+    // `operations` maps each table to its counts, and to the summaries of its `schema` changes.
     let mut tables: Vec<_> = row["operations"]
         .as_object()
         .into_iter()

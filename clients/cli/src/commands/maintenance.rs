@@ -1,4 +1,7 @@
 //! The subcommands that examine and clean a store: `status`, `fsck` and `gc`.
+//!
+//! A capture records the commits of a plain SQLite file in a store. The remote is the bucket to
+//! which the store is uploaded.
 
 use std::path::Path;
 
@@ -18,14 +21,17 @@ use crate::output::text;
 
 pub(crate) fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
+    // `read(None, None)` opens the head of `main` read-only.
     let described = describe(&Session::new(database.read(None, None)?), database.path())?;
     let Some(store) = &described.store else {
         return Err(Failure::new(Kind::Internal, "maniac_store has no row"));
     };
     let capture = described.capture.as_ref();
     let remote = described.remote.as_ref();
+    // Only an encrypted store has this file.
     let is_encrypted = Path::new(&store.path).join("KEY").exists();
     let rebuilt = RebuildReport::read(database.path());
+    // These are the earlier stores and files that were moved aside instead of being deleted.
     let mut kept = kept::list(database.path());
     if let Some(capture) = capture {
         kept.extend(kept::list(capture.file.as_ref()));
@@ -122,6 +128,7 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
         ));
     }
     let mut problems = problems(&described);
+    // The note says that the store is meant to have a bucket, which it has not reached yet.
     if remote.is_none()
         && let Some(note) = bucket_note::read(database.path())
     {
@@ -168,6 +175,7 @@ fn describe_node(id: i64, name: Option<&str>) -> String {
 
 pub(crate) fn fsck(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
+    // The function takes a path, so that it can also check a store that cannot be opened.
     let issues = Session::without_store(context)?
         .records("SELECT * FROM maniac_fsck(?)", [utf8(database.path())?])?;
     let Some(first) = issues.first() else {

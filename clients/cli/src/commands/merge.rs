@@ -1,4 +1,8 @@
 //! The subcommands `merge`, `revert` and `reset`.
+//!
+//! A followed file is a plain SQLite database whose commits are recorded in a store beside it. It
+//! can only be changed by SQL statements on the file itself, which `maniac_undo` runs for a merge
+//! as well as for a revert. A `Policy` says how conflicts are resolved.
 
 use std::path::{Path, PathBuf};
 
@@ -29,6 +33,8 @@ fn open(
 ) -> Result<(Session, PathBuf)> {
     let mut session = context.write(store, branch)?;
     let mut path = store.to_owned();
+    // `app.db.maniac` is the store of `app.db`. Opening it by the file's name first records the
+    // file's newest commits.
     let beside = store.with_extension("");
     let is_namesake = |file: String| Path::new(&file).file_name() == beside.file_name();
     if store.is_dir() && beside.is_file() && undo::followed_file(&session)?.is_some_and(is_namesake)
@@ -149,6 +155,7 @@ pub(crate) fn revert(context: &Context, args: &Revert) -> Result {
     let flags = &args.undo;
     let done = &format!("Reverted {}", args.version);
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
+    // Without `--apply`, the revert of a followed file is a preview too.
     let is_preview =
         !flags.sql && (flags.dry_run || (!flags.apply && undo::followed_file(session)?.is_some()));
     let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
@@ -195,6 +202,7 @@ struct UndoCommand<'c> {
     flags: &'c Undo,
     /// The fields that select the changes.
     request: Value,
+    /// True if the user has agreed to undo a version that may stand for several transactions.
     is_confirmed: bool,
 }
 
@@ -229,6 +237,7 @@ impl UndoCommand<'_> {
         if flags.sql {
             return undo::print_sql(context, session, &request);
         }
+        // A branch is changed at once, and a followed file only with `--apply`.
         if !flags.dry_run && (flags.apply || file.is_none()) {
             // A followed file is changed through a connection of its own.
             let file_session = if file.is_some() {
@@ -256,6 +265,8 @@ impl UndoCommand<'_> {
         match file {
             Some(file) if !flags.dry_run => {
                 eprintln!("Nothing has changed. Add --apply to make these changes in {file}.");
+                // Warn now if `--apply` would be refused because the application's locks may be
+                // invisible.
                 if let Some(risk) = undo::lock_risk(session, &file)? {
                     eprintln!("{risk}.");
                 }
@@ -273,6 +284,7 @@ impl UndoCommand<'_> {
             Ok(())
         };
         refuse(self.context, client, failure, &|| {
+            // Without the field `revert`, the request is a merge.
             if self.request["revert"].is_null() {
                 advice::print_for_merge(self.session, policy, &preview)
             } else {
@@ -284,9 +296,11 @@ impl UndoCommand<'_> {
 
 pub(crate) fn reset(context: &Context, args: &Reset) -> Result {
     let session = context.write(&args.store, args.branch.as_deref())?;
+    // Refuse a time that is in the future, or whose zone is uncertain.
     times::check_unless_branch(&session, &args.version)?;
     let version = session.value("SELECT maniac_reset(?)", [&args.version])?;
     if !times::is_branch(&session, &args.version)? {
+        // If the target is a time, log the version that it has chosen.
         let target = Selection {
             branch: args.branch.clone(),
             at: Some(args.version.clone()),
@@ -329,6 +343,7 @@ fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> 
         format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved.")
     };
 
+    // These fields map each table to the old and new ids of the rows that had to be renumbered.
     for (field, whose) in [("renumbered", ""), ("renumbered_source", "their ")] {
         for (table, ids) in summary[field].as_object().into_iter().flatten() {
             match ids.as_object() {

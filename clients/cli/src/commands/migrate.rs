@@ -1,4 +1,7 @@
 //! The subcommand `migrate`.
+//!
+//! A migration runs its script on a branch, and replays the application's later commits there. Its
+//! cutover then makes the result the content of the original branch.
 
 use std::path::Path;
 
@@ -14,6 +17,7 @@ pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
     if let Some(name) = &args.rollback {
         let advice = "nothing was rolled back, because the old schema cannot hold these rows";
         let version = session.value("SELECT maniac_migration_rollback(?)", [name]);
+        // If conflicts have caused the failure, they are printed first.
         let version =
             version.or_else(|failure| list_conflicts(context, &session, failure, advice))?;
         return context.output.done(
@@ -39,6 +43,7 @@ pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
         .connection()
         .pragma_update(None, "foreign_keys", args.foreign_keys)?;
     let state = session.value("SELECT maniac_migration_start(?, ?)", [&name, &script])?;
+    // A migration that an earlier run has completed has no cutover left to omit.
     if args.no_cutover && state != "Completed" {
         let text =
             format!("Migration {name} is ready. Run it again without --no-cutover to finish it.");
@@ -60,6 +65,7 @@ pub(crate) fn run(context: &Context, args: &Migrate) -> Result {
 /// Returns the script, and a name that is the same whenever it is run.
 fn read_script(path: &Path) -> std::io::Result<(String, String)> {
     if path == Path::new("-") {
+        // A script on standard input has no name, so its checksum identifies it.
         let script = std::io::read_to_string(std::io::stdin())?;
         let name = format!("script-{:016x}", maniac_base::checksum(script.as_bytes()));
         return Ok((script, name));

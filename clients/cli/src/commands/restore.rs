@@ -11,6 +11,7 @@ use crate::failure::{Failure, Result};
 
 pub(crate) fn run(context: &Context, args: &Restore) -> Result {
     let target = args.target.display();
+    // This does not follow links, so that a dangling one counts as an existing target too.
     if args.target.symlink_metadata().is_ok() {
         if !args.if_missing {
             return Err(Failure::new(
@@ -18,6 +19,7 @@ pub(crate) fn run(context: &Context, args: &Restore) -> Result {
                 format!("{target} exists: choose another name, or pass --if-missing"),
             ));
         }
+        // The target is complete, so the leftovers of an interrupted restore are useless.
         discard_staging(&args.target, &default_store(&args.target)?);
         return context.output.done(
             &format!("{target} exists, so nothing was restored."),
@@ -32,6 +34,7 @@ pub(crate) fn run(context: &Context, args: &Restore) -> Result {
     let is_bucket = source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket;
     let version = match (is_bucket, is_store) {
         (true, true) => Bucket { context, args }.download(&args.target, args.at.as_deref())?,
+        // A plain file gets a store beside it, so that it can continue the bucket's history.
         (true, false) => restore_file(context, args, &default_store(&args.target)?)?,
         (false, true) => copy_backup(context, args)?,
         (false, false) => export_backup(context, args)?,
@@ -55,6 +58,7 @@ fn copy_backup(context: &Context, args: &Restore) -> Result<Value> {
 
 /// Writes one version of a backup directory to a new plain file, and returns that version.
 fn export_backup(context: &Context, args: &Restore) -> Result<Value> {
+    // The file is written under a temporary name, and `publish` gives it the final one.
     let file = StagedFile::begin(context, &args.target)?;
     let version = file.export(
         context.locate(args.source.as_ref())?.path(),

@@ -1,4 +1,6 @@
 //! The subcommands for clones: `clone`, `pull`, `push` and `sync`.
+//!
+//! An origin is the bucket or folder through which several stores, its clones, exchange commits.
 
 use std::path::Path;
 use std::time::Duration;
@@ -101,6 +103,7 @@ pub(crate) fn run(context: &Context, args: &SyncArgs) -> Result {
     }
     session.value(
         "SELECT maniac_sync(?, ?)",
+        // `with` turns the policy into the function's argument. It needs no further words here.
         [&args.interval, &args.policy.with(&[])],
     )?;
     eprintln!(
@@ -119,6 +122,7 @@ pub(crate) fn run(context: &Context, args: &SyncArgs) -> Result {
             Err(failure) => return Err(failure),
         };
         if error != reported {
+            // NULL means that the previous error has ended.
             eprintln!(
                 "{}",
                 error.as_str().unwrap_or("maniac: info: syncing again")

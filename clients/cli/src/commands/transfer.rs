@@ -14,6 +14,7 @@ use crate::times;
 
 pub(crate) fn import(context: &Context, args: &Import) -> Result {
     let is_new = !args.store.exists() && args.branch.is_none();
+    // A placeholder is an empty file with the name of a store, which a new store may replace.
     let session = if is_placeholder(&args.store) {
         Session::new(context.database(&args.store).create()?)
     } else if is_new {
@@ -23,6 +24,7 @@ pub(crate) fn import(context: &Context, args: &Import) -> Result {
     };
 
     let version = session.value("SELECT maniac_import(?)", [utf8(&args.file)?]);
+    // A failed import must not leave behind the empty store that was created for it.
     if is_new && version.is_err() {
         session.discard_if_empty(&args.store);
     }
@@ -46,6 +48,7 @@ pub(crate) fn export(context: &Context, args: &Export) -> Result {
     }
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
     if args.selection.at.is_some() {
+        // This fails if the version precedes the first transaction, whose export would be empty.
         committed_version(&source, utf8(&args.store)?)?;
         times::report_selection(context, &args.store, &args.selection);
     }

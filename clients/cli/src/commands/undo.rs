@@ -1,4 +1,7 @@
 //! Shows, prints or applies a revert or a merge for a followed file.
+//!
+//! A followed file is a plain SQLite database whose commits are recorded in the branch `main` of a
+//! store beside it. An undo changes the file through SQL statements, like any other client.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,6 +23,7 @@ const MAX_BUSY_PAUSES: i32 = 10_000;
 
 /// Returns the file that the session's branch follows.
 pub(crate) fn followed_file(session: &Session) -> Result<Option<String>> {
+    // `max` yields NULL instead of no row if no file is followed.
     let file = session.value(
         "SELECT max(file) FROM maniac_capture WHERE maniac_branch() = 'main'",
         [],
@@ -40,6 +44,7 @@ pub(crate) fn open_file(
         "SELECT maniac_follow(?)",
         [followed_file(session)?.unwrap_or_default()],
     )?;
+    // This returns the file's path, and fails if it is unsafe to write to the file.
     let path = session.value("SELECT _maniac_writable_file()", [])?;
     let path = path.as_str().unwrap_or_default();
     if !args.assume_locks
@@ -50,6 +55,7 @@ pub(crate) fn open_file(
     }
 
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_URI;
+    // The file is a plain database, so it is opened with SQLite's own VFS.
     let mut db = Connection::open_with_flags_and_vfs(path, flags, c"unix")?;
     db.busy_handler(Some(|pauses| {
         pauses < MAX_BUSY_PAUSES && signals::sleep(BUSY_PAUSE).is_ok()
@@ -94,6 +100,7 @@ pub(crate) fn print_sql(context: &Context, session: &Session, request: &str) -> 
         "SELECT sql FROM maniac_undo_sql(?)",
         [request],
     );
+    // The conflicts are read even after a failure, because an `aborted` one is its cause.
     let Conflicts(conflicts) = Conflicts::read(session)?;
     if conflicts
         .iter()

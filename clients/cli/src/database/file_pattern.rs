@@ -37,6 +37,7 @@ impl FilePattern {
         }
 
         let rest: PathBuf = file.iter().skip(wildcard).collect();
+        // This only validates the pattern, so that a mistake is reported with the configuration.
         Pattern::new(&rest.to_string_lossy())?;
         let directory = Path::new(".")
             .join(directory)
@@ -79,6 +80,7 @@ impl FilePattern {
                     }
                 }
                 Err(error) => {
+                    // An unreadable directory is no failure if it would be skipped anyway.
                     if self.relative(error.path()).is_some() {
                         databases.push(Err(Failure::new(Kind::Unavailable, &error)));
                     }

@@ -1,4 +1,8 @@
 //! Reads the result of `_maniac_remote_histories`.
+//!
+//! A prefix is the location in a bucket that holds one store's backup. Its root is the object that
+//! names all others through an index. Besides its `current` history, a prefix keeps those that were
+//! `replaced` by another store's, and those that have `diverged` from it.
 
 use maniac_base::Kind;
 use serde::Deserialize;
@@ -37,6 +41,7 @@ pub(crate) fn replaced_histories(
     options: Option<&str>,
 ) -> Result<Vec<History>> {
     let mut histories = list(session, url, options)?;
+    // A history without an oldest version cannot be restored, so it is omitted.
     histories.retain(|history| history.kind == "replaced" && history.oldest_version.is_some());
     Ok(histories)
 }

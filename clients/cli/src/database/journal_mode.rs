@@ -40,6 +40,7 @@ pub(crate) fn enable_wal(file: &Path) -> Result {
         .and_then(|opened| opened.take(HEADER_BYTES).read_to_end(&mut header))
         .map_err(at_path(file))?;
     match header.strip_prefix(MAGIC) {
+        // The file is in WAL mode already.
         Some([_, _, WAL_VERSION, WAL_VERSION, _]) => return Ok(()),
         Some([.., reserved_bytes]) if *reserved_bytes > 0 => {
             return failure(
@@ -66,6 +67,7 @@ pub(crate) fn enable_wal(file: &Path) -> Result {
             row.get::<_, String>(0)
         });
         match mode {
+            // The pragma returns the mode that is in effect afterwards.
             Ok(mode) if mode == "wal" => return Ok(()),
             Ok(mode) => return failure(Kind::Input, &format!("SQLite keeps the mode {mode}")),
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) => {

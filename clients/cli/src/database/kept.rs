@@ -56,6 +56,7 @@ pub(crate) fn list(original: &Path) -> Vec<Kept> {
     for reason in [KeptReason::Corrupt, KeptReason::Replaced] {
         let prefix = format!("{}.{}-", original.display(), reason.word());
         let pattern = format!("{}*[0-9]", glob::Pattern::escape(&prefix));
+        // An invalid pattern or an unreadable directory yields no entries.
         let paths = glob::glob(&pattern).into_iter().flatten().flatten();
         kept.extend(paths.map(|path| Kept { path, reason }));
     }
@@ -70,6 +71,7 @@ pub(crate) fn keep_file(file: &Path) -> Result<PathBuf> {
         let link = with_suffix(&kept, suffix);
         match fs::hard_link(with_suffix(file, suffix), &link) {
             Ok(()) => {}
+            // A database need not have a WAL or a journal.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(at_path(&link)(error)),
         }

@@ -1,4 +1,9 @@
 //! The actions and the result of `_maniac_remote_lease`.
+//!
+//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
+//! that names all others, and replacing it fences the previous writer. Its lease says which running
+//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
+//! accept.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,12 @@
 //! Decides whether a store may write to its prefix, and what becomes of its commits if it may not.
+//!
+//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
+//! that names all others, and replacing it fences the previous writer. Its lease says which running
+//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
+//! accept. A store is `Equal` to its prefix, `Ahead` if it has further commits, `Behind` if it
+//! lacks some, `Diverged` if each may have commits that the other lacks, and `Unrelated` if the
+//! prefix belongs to another store. An instance that does not own the prefix stands by. See
+//! docs/design/buckets.md#the-lease.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -77,6 +85,7 @@ pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<
     } else {
         "SELECT maniac_remote_verify()"
     };
+    // The result lists the objects that were uploaded again.
     let repaired = &session.json(sql, [])?["repaired"];
     if repaired.get(0).is_none() {
         return Ok(None);
@@ -122,6 +131,7 @@ impl Ownership {
                 store: self.store.clone(),
                 action,
             };
+            // The parent's own requests may take any time, so the call has no timeout.
             return parent.call(call, Duration::MAX);
         }
         let parameters = (&self.url, utf8(&self.store)?, action.word(), &self.options);
@@ -133,8 +143,10 @@ impl Ownership {
     pub(crate) fn owns_prefix(&self) -> Result<bool> {
         let status = self.lease(&Session::without_key()?, LeaseAction::Check)?;
         match (status.root, status.lease) {
+            // This instance has never written the root, or another writer has replaced it.
             (RootState::Unclaimed | RootState::Foreign, _) => Ok(false),
             (_, Lease::Held | Lease::Requested { .. }) => Ok(true),
+            // The lease names another instance, which has not yet shown that it runs.
             (_, Lease::Waiting { by }) => Err(self.doubt(&by)),
             _ => Ok(false),
         }
@@ -144,6 +156,7 @@ impl Ownership {
     pub(crate) fn has_lost_writes(&self, session: &Session) -> bool {
         self.lease(session, LeaseAction::Check).is_ok_and(|status| {
             status.has_lost_writes
+                // The root is missing, older than this instance's last upload, or another writer's.
                 || matches!(status.root, RootState::Outdated | RootState::Foreign)
         })
     }
@@ -218,6 +231,7 @@ impl Ownership {
 
     /// Returns the checksum of the prefix's root, if the store was rebuilt to replace that root.
     fn root_to_replace(&self, session: &Session) -> Result<Option<String>> {
+        // A rebuild from the file alone records the root that the new store may replace.
         let report = RebuildReport::read(&self.store);
         let Some(expected) = report.and_then(|report| report.replaces_root) else {
             return Ok(None);
@@ -227,6 +241,7 @@ impl Ownership {
         Ok(root_checksum.filter(|checksum| *checksum == expected))
     }
 
+    /// Uploads the store beside the prefix's own history, as a diverged one.
     pub(crate) fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
         parse(session.json(
             "SELECT _maniac_remote_upload_diverged(?, ?)",
@@ -240,6 +255,7 @@ impl Ownership {
             return self.replace_history(session, &root_checksum, "replaced");
         }
         session.value("SELECT maniac_remote(?, ?)", (&self.url, &self.options))?;
+        // Record with the lease that the store has become the prefix's writer.
         self.lease(session, LeaseAction::Confirm)?;
         Ok(())
     }
@@ -263,6 +279,8 @@ impl Ownership {
     /// application writes to directly, and that therefore cannot be rebuilt.
     pub(crate) fn adopt_store(&self, session: &Session) -> Result {
         let status = self.lease(session, LeaseAction::Check)?;
+        // Only a root that no other writer has replaced may be overwritten. Its checksum makes the
+        // replacement fail if it has changed since.
         match (status.root, status.root_checksum) {
             (RootState::Own | RootState::Outdated, Some(root_checksum)) => {
                 self.replace_history(session, &root_checksum, "diverged")
@@ -278,6 +296,7 @@ impl Ownership {
     /// stand by and call again. Each call uploads a diverged store as a diverged history.
     pub(crate) fn connect(&mut self, session: &Session) -> Result<ConnectOutcome> {
         let is_first = self.compared.is_none();
+        // A root is unclaimed until this instance has become the prefix's writer.
         let has_claimed = self.lease(session, LeaseAction::Status)?.root != RootState::Unclaimed;
         let version = session.value("SELECT latest_version FROM maniac_store", [])?;
         let comparison = match &self.compared {
@@ -292,6 +311,7 @@ impl Ownership {
         if !comparison.continues() {
             // The root is read after the comparison, so that it covers all that was compared.
             return match self.lease(session, LeaseAction::Check)?.root {
+                // This instance wrote the root, so its store has been exchanged for another one.
                 RootState::Own => {
                     self.require_lease(session)?;
                     Ok(ConnectOutcome::StoreWasExchanged)
@@ -303,6 +323,7 @@ impl Ownership {
                     self.adopt_store(session)?;
                     Ok(ConnectOutcome::Uploading)
                 }
+                // Another instance has written the commits that the store lacks.
                 RootState::Unclaimed | RootState::Foreign => {
                     Err(self.give_up(session, comparison, is_first && !has_claimed)?)
                 }
@@ -317,11 +338,14 @@ impl Ownership {
         });
         let has_uploaded = session.value("SELECT max(version) > 0 FROM maniac_remote", [])? == 1;
         match self.claim(session) {
+            // A claim is refused as invalid if the prefix has changed since the comparison. The
+            // decision then starts over.
             Err(failure) if failure.is(Kind::Input) && self.compare(session)? != comparison => {
                 return self.connect(session);
             }
             claimed => claimed?,
         }
+        // The store has uploaded before, so check that the bucket has not lost those objects.
         if has_uploaded {
             self.verify(session)?;
         }
@@ -332,6 +356,8 @@ impl Ownership {
     fn require_lease(&self, session: &Session) -> Result {
         let status = self.lease(session, LeaseAction::Acquire)?;
         match status.lease {
+            // This instance was the writer, and the foreign lease may be an old one that the bucket
+            // has gone back to.
             Lease::Waiting { by } if status.root != RootState::Unclaimed => Err(self.doubt(&by)),
             Lease::Waiting { by } | Lease::Taken { by } => Err(Failure::new(
                 Kind::Busy,
@@ -349,6 +375,7 @@ impl Ownership {
         comparison: Comparison,
         is_first: bool,
     ) -> Result<Failure> {
+        // The bucket has all of this store's commits, so there is nothing to upload.
         if comparison == Comparison::Behind {
             self.lease(session, LeaseAction::Release)?;
             let message = format!(
@@ -375,6 +402,7 @@ impl Ownership {
         let sql = "SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')";
         let uploads_here = session.value(sql, [&self.url])? == 1;
         if uploads_here {
+            // The quick verification lists the objects without downloading them.
             let warning = match verify_bucket(session, true) {
                 Ok(repair) => repair,
                 Err(failure) => Some(format!(
@@ -392,6 +420,7 @@ impl Ownership {
     /// Fails if the service has to connect again. `remote` is the row of `maniac_remote`.
     pub(crate) fn check(&self, session: &Session, remote: Option<&RemoteRow>) -> Result {
         let mut status = self.lease(session, LeaseAction::Status)?;
+        // Another process holds the lease for the same store, and may have ended since.
         if status.lease == Lease::Shared {
             // This makes no request while the other process lives.
             status = self.lease(session, LeaseAction::Acquire)?;
@@ -418,6 +447,7 @@ impl Ownership {
         }
 
         match remote.and_then(|remote| remote.last_error.as_ref()) {
+            // An upload has failed because the root is no longer the one that this store wrote.
             Some(_) if session.value("SELECT _maniac_remote_is_fenced()", [])? == 1 => {
                 let message = format!(
                     "{} does not have the root that this store wrote last",
@@ -472,6 +502,7 @@ impl Ownership {
     /// and are an error.
     pub(crate) fn connect_finally(&mut self, session: &Session) -> Result<ConnectOutcome> {
         let mut connected = self.connect(session);
+        // `Busy` means that the lease names another instance, which may no longer run.
         if connected
             .as_ref()
             .is_err_and(|failure| failure.is(Kind::Busy))
@@ -534,6 +565,7 @@ impl Ownership {
 
 impl Drop for Ownership {
     fn drop(&mut self) {
+        // In a worker, the lease belongs to the parent, and must outlast this process.
         if PARENT.get().is_none() {
             self.release();
         }

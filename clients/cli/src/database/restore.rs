@@ -1,4 +1,8 @@
 //! Makes a store or a plain file from a bucket or a backup, for `maniac restore` and the services.
+//!
+//! A prefix is the location in a bucket that holds one store's backup. A capture records the
+//! commits of a plain SQLite file in the store beside it. To stage a file or a store is to prepare
+//! it in a hidden directory beside its target, and to publish it is to give it its final name.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -21,6 +25,7 @@ use crate::times;
 /// Without `at`, it fails with `NotFound` only if the prefix is known to have no transaction.
 pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> Result<Value> {
     let bucket = Bucket { context, args };
+    // An empty directory does not count as a store.
     let has_store = match store.read_dir() {
         Ok(mut entries) => entries.next().is_some(),
         Err(_) => store.exists(),
@@ -43,7 +48,9 @@ pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> R
         None => bucket.restore_with_store(store),
     };
     let version = match comparison.as_ref().and_then(Value::as_str) {
+        // There is no local store.
         None => with_new_store(),
+        // The local store stays as it is, and only the requested version is downloaded.
         Some("equal" | "ahead") if args.at.is_some() => {
             bucket.restore_version(args.at.as_deref(), None)
         }
@@ -53,6 +60,7 @@ pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> R
             info("it has commits that the bucket lacks, so the file is restored from it");
             restore_from_store(context, store, &args.target)
         }
+        // An older store is replaced only if no capture is writing to it.
         Some("behind") if capture_state(context, store)?.is_none_or(|state| state == "stopped") => {
             info("the bucket has all its commits and newer ones, so it is replaced");
             with_new_store()
@@ -64,6 +72,7 @@ pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> R
             );
             Err(Failure::new(Kind::Busy, message))
         }
+        // The store has diverged from the bucket, or is unrelated to it.
         _ => {
             let store = store.display();
             let url = &args.source;
@@ -84,6 +93,7 @@ pub(crate) fn restore_from_store(context: &Context, store: &Path, target: &Path)
     let file = StagedFile::begin(context, target)?;
     let version = file.export(store, None, utf8(store)?)?;
     file.publish()?;
+    // The store's capture is to continue with the new file. One that runs is left alone.
     if capture_state(context, store)?.is_some_and(|state| state == "stopped") {
         assign(context, store, target)?;
     }
@@ -98,6 +108,8 @@ pub(crate) fn restore_and_follow(context: &Context, store: &Path, target: &Path)
     }
     let file = StagedFile::begin(context, target)?;
     file.export(store, None, utf8(store)?)?;
+    // The store is marked as following before the file gets its name, and is then pointed to that
+    // name.
     assign(context, store, &file.path)?;
     file.publish()?;
     assign(context, store, target)
@@ -180,6 +192,8 @@ impl Bucket<'_> {
         let staging = Staging::open(store).map_err(not_empty)?;
         let staged = staging.path(STORE);
         if staged.exists() {
+            // An earlier download is reused if it is still current. It is kept through an outage,
+            // and removed in all other cases.
             match self.compare(&staged) {
                 Ok(comparison) if comparison == "equal" && !self.is_drill() => return Ok(staging),
                 Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => {
@@ -206,6 +220,7 @@ impl Bucket<'_> {
     fn restore_version(&self, at: Option<&str>, new_store: Option<&Path>) -> Result<Value> {
         let file = StagedFile::begin(self.context, &self.args.target)?;
         let download = file.staging.path(STORE);
+        // An earlier attempt may have left the download of another version.
         file.staging.remove_store()?;
         self.download(&download, at)?;
         let version = file.export(&download, None, &self.args.source);
@@ -249,6 +264,8 @@ pub(crate) struct StagedFile<'a> {
 }
 
 impl<'a> StagedFile<'a> {
+    /// Opens the staging directory of `target`. Fails if SQLite's files of an earlier database
+    /// remain.
     pub(crate) fn begin(context: &'a Context, target: &'a Path) -> Result<StagedFile<'a>> {
         for suffix in ["-wal", "-shm", "-journal"] {
             let leftover = format!("{}{suffix}", utf8(target)?);
@@ -272,6 +289,7 @@ impl<'a> StagedFile<'a> {
     pub(crate) fn export(&self, store: &Path, at: Option<String>, source: &str) -> Result<Value> {
         let selection = Selection { branch: None, at };
         let session = Session::for_copying(&self.context.database(store), &selection);
+        // Only a requested version may be reported as not found.
         let session = if selection.at.is_some() {
             session?
         } else {
@@ -314,11 +332,13 @@ impl<'a> StagedFile<'a> {
     fn publish_with(&self, staging: &Staging, store: &Path) -> Result {
         let staged = staging.path(STORE);
         assign(self.context, &staged, &self.path)?;
+        // If this process is root, the store is given to the file's owner.
         let handed_over = Os
             .stat(&self.path)
             .and_then(|file| hand_over(&staged, file.access));
         handed_over.map_err(at_path(store)).map_err(not_empty)?;
         if store.exists() {
+            // The old store moves into the staging directory, whose cleanup deletes it.
             rename(store, &staging.path("replaced"))?;
         }
         rename(&staged, store)?;
@@ -337,11 +357,13 @@ fn not_empty(failure: Failure) -> Failure {
     }
 }
 
+/// Removes what interrupted restores have left beside a file and its store.
 pub(crate) fn discard_staging(file: &Path, store: &Path) {
     Staging::discard(file);
     Staging::discard(store);
 }
 
+/// Makes the entry of `path` in its directory durable.
 pub(crate) fn sync_parent(path: &Path) -> std::io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }

@@ -1,4 +1,8 @@
 //! Holds the settings of one database, and applies them to its store.
+//!
+//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
+//! A node is a store that belongs to a cluster. A pattern is a `file` with wildcards, which stands
+//! for one database for each match.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,6 +47,7 @@ pub(crate) struct DatabaseSettings {
     /// True if a pattern has matched the file, so that its deletion is not an error.
     #[serde(skip)]
     pub is_match: bool,
+    // True if the capture may replace other content of `main`, as with `--replace`.
     #[serde(skip)]
     pub replaces: bool,
     #[serde(skip)]
@@ -67,6 +72,7 @@ impl DatabaseSettings {
 
     /// Returns the settings for one file of the pattern.
     pub(crate) fn for_match(&self, relative: &Path) -> DatabaseSettings {
+        // Each match gets its own prefix in the bucket, and its own store below `store`.
         let name = percent_encode(relative.as_os_str().as_encoded_bytes(), ESCAPED_IN_URL);
         DatabaseSettings {
             file: self
@@ -133,6 +139,7 @@ impl DatabaseSettings {
     /// cluster.
     pub(crate) fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory()?);
+        // The store of a match may lie in a subdirectory that does not exist yet.
         if self.is_match
             && let Some(parent) = database.path().parent()
         {
@@ -157,6 +164,7 @@ impl DatabaseSettings {
         self.open_existing(context)
     }
 
+    /// Opens `main` of the store, and fails if that does not exist.
     pub(crate) fn open_existing(&self, context: &Context) -> Result<Session> {
         Ok(Session::new(
             context.locate(&self.directory()?)?.branch("main")?,
@@ -187,6 +195,7 @@ impl DatabaseSettings {
                 .value("SELECT state != 'stopped' FROM maniac_capture", [])
                 .is_ok_and(|is_running| is_running == 1)
         };
+        // A capture that is still running retries after a lock or a full disk by itself.
         if (failure.is(Kind::Busy) || failure.is(Kind::Full)) && is_running() {
             Ok(())
         } else {
@@ -219,7 +228,7 @@ impl DatabaseSettings {
         Ok(())
     }
 
-    /// Sets the retention.
+    /// Sets the retention and the maximum size of the history, if either is configured.
     pub(crate) fn configure(&self, session: &Session) -> Result {
         if self.retention.is_some() || self.max_size.is_some() {
             session.value(

@@ -25,6 +25,7 @@ pub(crate) struct Staging {
     _lock: File,
 }
 
+/// Returns the path of the staging directory of `target`.
 pub(crate) fn directory_for(target: &Path) -> PathBuf {
     target.with_file_name(format!(
         ".{}.restoring",
@@ -91,6 +92,7 @@ impl Staging {
             directory,
             _lock: lock,
         };
+        // Remove the leftovers of an earlier attempt, except for a download that can be resumed.
         staging.retain(&[STORE, UNFINISHED])?;
         Ok(staging)
     }

@@ -1,4 +1,7 @@
 //! Finds the running mirrors of a store, and queries them.
+//!
+//! Each mirror runs in a DuckDB process, which answers on a local socket. A served mirror is one
+//! that `maniac serve` runs.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -41,6 +44,7 @@ pub(crate) struct Mirror {
 /// Returns the mirrors that this user's services run for a file or store, in order of name.
 pub(crate) fn served(path: &Path) -> Result<Vec<Mirror>> {
     let mut mirrors = Vec::new();
+    // Each socket name on which a mirror could listen is tried.
     for socket in Socket::all_of(path) {
         if let Some(label) = read_label(&socket)? {
             mirrors.push(Mirror {

@@ -61,6 +61,7 @@ fn missing_program(problem: &str) -> Failure {
 /// has no option for that.
 fn creation_script(path: &Path, block_bytes: u32) -> Result<String> {
     let path = utf8(path)?;
+    // The shell's `.open` takes a string with backslash escapes, unlike SQL's literals.
     let escaped = path
         .replace('\\', r"\\")
         .replace('"', "\\\"")
@@ -89,6 +90,8 @@ impl DuckDb {
         let program = find_program()?;
         let (output, writer) = io::pipe()?;
         let mut command = Command::new(&program);
+        // Allow the unsigned extension, exit on an error, print bare values, and skip the user's
+        // startup file.
         command.args([
             "-unsigned",
             "-batch",
@@ -110,11 +113,13 @@ impl DuckDb {
             .stdout(writer.try_clone()?)
             .stderr(writer)
             .process_group(0);
+        // The child may get another working directory, so it needs an absolute path.
         if let Some(keyfile) = env::var_os("MANIAC_KEYFILE").filter(|path| !path.is_empty()) {
             command.env("MANIAC_KEYFILE", std::path::absolute(keyfile)?);
         }
         configure(&mut command);
 
+        // The hash of a new `RandomState` serves as a random name.
         let socket = Socket(format!(
             "maniac/duckdb/{:x}",
             RandomState::new().hash_one(())
@@ -126,6 +131,7 @@ impl DuckDb {
         };
         // The command holds the writing end of the pipe, which must close when the shell exits.
         drop(command);
+        // If memory runs out, the kernel should kill this child rather than the service.
         prefer_for_oom_kill(duckdb.child.id());
 
         // Load the extension, and let it listen on the socket.
@@ -160,6 +166,7 @@ impl DuckDb {
                 .split(b'\n')
                 .map_while(io::Result::ok)
             {
+                // The receiver is dropped once the shell is ready, after which each send fails.
                 if let Err(mpsc::SendError(line)) =
                     sender.send(String::from_utf8_lossy(&line).into_owned())
                 {
@@ -234,6 +241,7 @@ impl DuckDb {
 
     /// Replaces a failure by the exit status, if the process has ended.
     pub(crate) fn explain(&mut self, failure: Failure) -> Failure {
+        // A process whose socket has just closed may need a moment to exit.
         let Some(status) = self.wait(10 * POLL_INTERVAL) else {
             return failure;
         };

@@ -23,6 +23,7 @@ pub(crate) fn resolved(path: &Path) -> PathBuf {
         let rest = path.strip_prefix(base).ok()?;
         Some(existing.iter().chain(rest).collect())
     };
+    // The nearest ancestor that exists is resolved, and the rest is appended as it is.
     path.ancestors().find_map(resolve).unwrap_or(path)
 }
 
@@ -57,6 +58,7 @@ pub(crate) fn is_encrypted(store: &Path) -> bool {
 pub(crate) fn directory_of(store: &Path) -> io::Result<PathBuf> {
     let mut path = store.canonicalize()?.into_os_string();
     let user = process_access().user;
+    // The store's owner gets the plain name, and every other user one with their id.
     path.push(if fs::metadata(store)?.uid() == user {
         "-mirrors".into()
     } else {

@@ -50,6 +50,7 @@ fn fingerprint(database: &Path) -> io::Result<String> {
     Ok(format!("{}\n{wal}\n", describe(database)?))
 }
 
+/// Returns a file's inode, size and time of change, with the checksum of its first bytes.
 fn describe(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let metadata = file.metadata()?;

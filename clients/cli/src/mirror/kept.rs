@@ -1,4 +1,7 @@
 //! Opens the mirror that `maniac query` keeps beside a store. It is a cache, and can be deleted.
+//!
+//! The cache is a DuckDB file. It is trusted if its fingerprint shows that no other client has
+//! changed it since a command closed it.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -93,6 +96,7 @@ pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
     let prefix = format!("{}-mirrors", resolved(store).display());
     let mut remaining = list_directory(user_directory.parent().unwrap_or(store))?;
     remaining.retain(|path| path.to_string_lossy().starts_with(&prefix));
+    // A directory that this user does not own is only reported.
     if !remaining.contains(&user_directory) || create_private(&user_directory).is_err() {
         return Ok(remaining);
     }
@@ -101,14 +105,18 @@ pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
     remaining.retain(|path| *path != user_directory);
     for path in list_directory(&user_directory)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
+        // Besides a database, its log, fingerprint and temporary directory have this in their
+        // names.
         let Some((stem, _)) = name.split_once(".duckdb") else {
             continue;
         };
+        // This database is a service's, and not a cache.
         if !stem.starts_with(PREFIX) {
             remaining.push(path);
             continue;
         }
         let lock = File::create(user_directory.join(format!("{stem}.lock")))?;
+        // A running query holds the lock.
         if lock.try_lock().is_err() {
             remaining.push(path);
             continue;
@@ -142,6 +150,7 @@ fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -
     }
 
     let store = resolved(store);
+    // Without a cache, the mirror is built in memory.
     let mut cache = lock_cache(&store, branch)?;
     if let Some(cache) = &mut cache
         && !cache.is_trusted
@@ -183,6 +192,7 @@ fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -
 fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     let database = cache.map(|cache| cache.database.as_path());
     let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |command| {
+        // A trusted cache needs no comparison with the store.
         if cache.is_some_and(|cache| cache.is_trusted) {
             command.env(COMPARE_AT_ATTACH, "off");
         }
@@ -219,6 +229,7 @@ fn lock_cache(store: &Path, branch: &str) -> Result<Option<Cache>> {
     let Ok(directory) = directory_of(store) else {
         return Ok(None);
     };
+    // The rows of an encrypted store must not reach the disk as plain text.
     if is_encrypted(store) || create_private(&directory).is_err() {
         return Ok(None);
     }

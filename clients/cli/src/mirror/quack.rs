@@ -1,4 +1,7 @@
 //! Serves a native mirror to read-only clients of DuckDB's Quack protocol.
+//!
+//! A native mirror keeps its tables in DuckDB's own database, and not in a lake. See
+//! docs/design/services.md#quack.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -104,9 +107,11 @@ impl Quack {
              WHERE state = 'active' AND epoch(now()) - epoch(query_started_at) > {}",
             self.max_age.as_secs_f64()
         );
+        // The query has no row if no connection is overdue.
         if socket.ask(&Command::Value(overdue))?.is_null() {
             return Ok(false);
         }
+        // Restart the server, which closes all connections.
         let stop = call("quack_stop", Some(&self.uri()), &json!({}));
         socket.ask(&Command::Execute(stop))?;
         socket.ask(&Command::Execute(self.serve()))?;

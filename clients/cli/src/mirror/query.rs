@@ -1,4 +1,7 @@
 //! `maniac query`.
+//!
+//! A served mirror is one that a running `maniac serve` keeps up to date. Without one, the command
+//! starts its own, whose database it keeps beside the store as a cache.
 
 use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
@@ -88,6 +91,7 @@ fn blame_sql(mut failure: Failure) -> Failure {
 fn open(context: &Context, args: &Query) -> Result<Mirror> {
     let path = &args.store;
     let branch = &source_name(path)?.branch_or(args.branch.as_deref());
+    // A service listens under the names of both a followed file and its store.
     let mut mirrors = served(path)?;
     if let Some(store) = store_of(path)? {
         mirrors.extend(served(&store)?);
@@ -140,6 +144,7 @@ fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
         || Some(format!("reading {file}")),
         || session.value("SELECT maniac_follow(?)", [file]),
     );
+    // A failure must not leave behind the empty store that was created for the file.
     if followed.is_err() && is_new {
         session.discard_if_empty(&store);
     }

@@ -1,5 +1,8 @@
 //! Checks the `[[mirror]]` sections of a configuration. `docs/guides/query.md` describes the
 //! settings.
+//!
+//! A mirror has tenants if it follows many stores or branches at once, each in a mirror of its own.
+//! A lake is a DuckLake, and Quack is DuckDB's protocol for remote clients.
 
 use std::collections::HashSet;
 use std::fs;
@@ -120,15 +123,19 @@ impl MirrorSettings {
         !is_url(&self.store.to_string_lossy())
     }
 
+    /// Determines the mirror's source, name and absolute paths.
     fn resolve(&mut self, databases: &[DatabaseSettings]) -> Checked {
+        // Exactly one of the two must be given.
         if self.file.is_some() != self.store.as_os_str().is_empty() {
             return Err("give either `file`, a plain SQLite file, or `store`".into());
         }
         let given = self.file.clone().unwrap_or_else(|| self.store.clone());
+        // A URL may name a branch, which applies unless `branch` is set.
         let named = source_name(&given)
             .map_err(|failure| failure.message)?
             .branch;
         self.branch = self.branch.take().or(named);
+        // A name with a wildcard character is no pattern if such a file exists.
         let is_pattern = given.to_string_lossy().contains(['*', '?', '['])
             && !self.directory.join(&given).exists();
         self.has_tenants = (is_pattern && self.is_local()) || self.options.contains_key("branches");
@@ -161,6 +168,7 @@ impl MirrorSettings {
                     .take()
                     .or(source.keyfile.as_deref().map(resolved));
             }
+            // A mirror only reads a store, so a plain file needs a `[[database]]` that records it.
             None if self.file.is_some() || self.store.is_file() => {
                 return Err(format!(
                     "no [[database]] has the `file` {}: add one, or name a store",
@@ -307,12 +315,14 @@ impl MirrorSettings {
                 "resync: a set has no such option: call maniac_resync on a tenant's mirror".into(),
             );
         }
+        // The section's own options take precedence over those in the file `config`.
         let options = arguments.options.or(&self.configured);
         options
             .validate(self.scope())
             .map_err(|error| error.to_string())
     }
 
+    /// Refuses the settings that contradict each other.
     fn check(&self) -> Checked {
         self.check_options()?;
         let needs_lake = self.data_path.is_some() || self.iceberg_catalog.is_some();

@@ -69,6 +69,7 @@ impl Socket {
         let start = Instant::now();
         let mut on_progress = |progress: Progress<'_>| -> Result {
             signals::check()?;
+            // The callback also runs at each poll without output, which enforces the timeout.
             if let Progress::Output(bytes) = progress {
                 out.write_all(bytes)?;
             } else if start.elapsed() > timeout {
@@ -87,6 +88,7 @@ impl Socket {
             });
         status?;
 
+        // The outer error is that of the connection, and the inner one is the command's own.
         match outcome
             .transpose()
             .expect("only a failure cancels the request")

@@ -4,6 +4,9 @@
 //! ticket.updated_at changed again by version 3
 //!   ticket id=2  updated_at: ours "2026-05-03", theirs "2026-05-01"
 //! ```
+//!
+//! In a row, `current` has our values and `new` has theirs. Its `resolution` is `aborted` if the
+//! conflict has refused the merge, `replaced` if our value has lost, and `omitted` if theirs has.
 
 use serde_json::Value;
 
@@ -36,6 +39,7 @@ impl Conflicts {
 
     /// Returns the advised rules with their targets.
     pub(crate) fn rules(&self) -> impl Iterator<Item = (String, String)> {
+        // The column `rules` is a JSON array of texts of the form `TARGET=RULE`.
         let lists = self.0.iter().filter_map(|conflict| {
             serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok()
         });
@@ -78,10 +82,12 @@ impl Conflicts {
         if let Some(heading) = heading
             && !self.0.is_empty()
         {
+            // A line without spans is blank.
             terminal.line(0, [])?;
             terminal.paragraph(0, Style::Plain, heading)?;
         }
 
+        // Adjacent conflicts with the same reason share one heading.
         let mut last_reason = None;
         for conflict in self.0.iter().take(max) {
             let reason = conflict["reason"].as_str().or(conflict["kind"].as_str());
@@ -111,6 +117,7 @@ fn describe(conflict: &JsonObject, state: ConflictState) -> Vec<Span> {
     let key = parse("key").unwrap_or_default();
     let ours = parse("current");
     let theirs = parse("new");
+    // The excerpt of a long value starts at byte 0.
     let show = |value: &Value| abbreviate(value, 0, VALUE_WIDTH);
 
     let mut spans = vec![format!(
@@ -138,6 +145,7 @@ fn describe(conflict: &JsonObject, state: ConflictState) -> Vec<Span> {
             ]);
         }
     } else if let Some(row) = ours.as_ref().or(theirs.as_ref()) {
+        // Only one side has the row.
         let side = if ours.is_some() {
             "  ours:"
         } else {
@@ -170,6 +178,7 @@ pub(crate) fn list_conflicts<T>(
     advice: &str,
 ) -> Result<T> {
     let conflicts = Conflicts::read(session)?;
+    // Without a conflict that has refused the command, the failure has another cause.
     if !conflicts
         .0
         .iter()

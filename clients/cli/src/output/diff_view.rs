@@ -5,6 +5,9 @@
 //! - id=2  customer="grace"  amount=35.5
 //! ~ id=1  amount: 20.0 -> 0.0
 //! ```
+//!
+//! A shadow table holds the storage of a virtual table, such as an FTS5 index. A span is a piece of
+//! text in one style.
 
 use std::io::{IsTerminal, stdout};
 
@@ -126,6 +129,7 @@ impl DiffView {
         }
     }
 
+    /// Prints one changed row, or only counts it.
     fn row(&mut self, change: &RowChange) -> Result {
         if change.shadow_of.is_some() {
             match self
@@ -153,6 +157,7 @@ impl DiffView {
         let key = parse(&change.key);
         let old = parse(&change.old);
         let new = parse(&change.new);
+        // A row of this table is a schema object, whose definition is compared line by line.
         if change.table == "sqlite_schema" {
             let old_sql = old.get("sql").and_then(Value::as_str).unwrap_or("");
             let new_sql = new.get("sql").and_then(Value::as_str).unwrap_or("");
@@ -169,6 +174,7 @@ impl DiffView {
                 .width
                 .saturating_sub(INDENT + width_of(name) + 2)
         };
+        // An excerpt of a long value starts at byte 0, except for an update below.
         let identity = key
             .iter()
             .map(|(name, value)| format!("{name}={}", abbreviate(value, 0, available(name))));
@@ -209,6 +215,7 @@ impl DiffView {
         self.terminal.flush()
     }
 
+    /// Ends the current table's section, with the number of its rows that were not printed.
     fn end_table(&mut self) -> Result {
         let omitted = self.rows.saturating_sub(self.max_rows);
         self.rows = 0;
@@ -225,6 +232,7 @@ impl DiffView {
             return Ok(());
         }
         self.end_table()?;
+        // A blank line separates a section from the previous one.
         if self.table.replace(table.to_owned()).is_some() {
             self.terminal.line(0, [])?;
         }
@@ -256,6 +264,7 @@ impl DiffView {
         ] {
             for line in lines {
                 let line = format!("{sign} {}", line.replace('\t', "  "));
+                // Each span ends with a comma, so that a long line wraps between columns.
                 self.terminal.line(
                     INDENT,
                     line.split_inclusive(',')
@@ -277,6 +286,7 @@ fn common_bytes(old: &Value, new: &Value) -> usize {
 /// Formats a value of a row. If it is wider than `width`, the result is an excerpt from byte
 /// `start` of its JSON string, followed by its size.
 pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
+    // A text that could be taken for a blob, or that is not UTF-8, is wrapped in an object.
     let Some(string) = value
         .as_str()
         .or(value["text"].as_str())
@@ -302,6 +312,7 @@ pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
     };
     let content = digits.unwrap_or(string);
     let width = width.max(MIN_VALUE_WIDTH);
+    // The test of the length spares measuring a value that cannot possibly fit.
     if content.len() <= MAX_CHAR_BYTES * width && width_of(&quoted(content)) <= width {
         return quoted(content);
     }

@@ -95,6 +95,7 @@ fn write_table(
 
     for row in measured.into_iter().map(Ok).chain(rows) {
         let padded = row?.into_iter().zip(&widths).map(|(cell, width)| {
+            // Two spaces separate the columns.
             let padding = " ".repeat(width.saturating_sub(cell.chars().count()) + 2);
             cell + &padding
         });

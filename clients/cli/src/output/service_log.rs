@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::context::Context;
 
+/// Writes one line. `subject` names the store, bucket or service that the message concerns.
 pub(crate) fn log(context: &Context, level: &str, subject: &str, message: &str) {
     let line = if context.output.json {
         format!(
@@ -49,7 +50,7 @@ impl ProblemLog {
         self.current = vec![message];
     }
 
-    /// Replaces the current problems.
+    /// Replaces the current problems. It logs the new ones, and a recovery if none is left.
     pub(crate) fn set(&mut self, problems: Vec<String>) {
         for problem in problems
             .iter()

@@ -62,6 +62,7 @@ impl Terminal {
             let text = crate::output::text(&text.into());
             let mut rest = text.as_str();
             while !rest.is_empty() {
+                // Wrap before a span that does not fit, unless this line has no text yet.
                 if used > indent && used + width_of(prefix(rest, self.width)) > self.width {
                     write!(self.out, "\n{:indent$}", "")?;
                     used = indent;

@@ -1,4 +1,6 @@
 //! Selects a sink by its URL.
+//!
+//! A sink is the place to which change events are sent: standard output, a file or a broker.
 
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
@@ -52,6 +54,7 @@ impl Destination {
     /// Opens the sink for the topics that start with `name`. `store` is the directory of the store.
     pub(crate) fn open(&self, name: &str, store: &Path) -> Result<Opened> {
         match self {
+            // Standard output cannot be read back, so it always counts as a sink without events.
             Destination::Stdout => Ok((Box::new(Lines::stdout()?), SinkState::Empty)),
             Destination::File(path) => Lines::open(path, name, store),
             Destination::Broker(broker) => broker.open(name),

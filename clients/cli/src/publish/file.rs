@@ -1,4 +1,8 @@
 //! Writes each event as a line of JSON, to standard output or to the end of a file.
+//!
+//! Each line ends with its event's position, from which a publisher resumes. The file may be
+//! rotated: renamed or deleted by another program. A hidden file beside it, the record, therefore
+//! keeps the last position too.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -65,6 +69,7 @@ impl Lines {
             record,
         }) = self.rotation.take()
         {
+            // The record keeps its lock, unless it has been removed as well.
             let record = record.filter(PositionFile::exists);
             let (lines, _) = Lines::open_file(&self.path, &name, &store, record)?;
             *self = lines;
@@ -72,6 +77,8 @@ impl Lines {
         Ok(())
     }
 
+    /// Opens the file, and returns the position that it or its record has. `record` is the one that
+    /// is still open from before a rotation.
     fn open_file(
         path: &Path,
         name: &str,
@@ -95,6 +102,7 @@ impl Lines {
             buffer: String::new(),
             rotation: None,
         };
+        // A pipe or a device has no position, and needs neither a lock nor a record.
         if !is_regular {
             return Ok((lines, SinkState::Empty));
         }
@@ -128,6 +136,8 @@ impl Lines {
             return Err(Failure::new(Kind::NotFound, message));
         }
 
+        // The file must not be more accessible than the store. If this process is root, a new one
+        // is also given to the store's owner.
         let access = access_for_copy(store, path).map_err(at_path(store))?;
         if is_new {
             hand_over(path, access).map_err(at_path(path))?;
@@ -161,6 +171,7 @@ impl Lines {
     fn ends_with_event_of(&self, name: &str) -> io::Result<bool> {
         let length = self.file.metadata()?.len();
         let prefix = format!("{LINE_START}{name}");
+        // The search skips the last byte, which is the line break of the last line.
         let start = self.end_of_last_line(length - 1)?;
         let head = self.read(start, length.min(start + prefix.len() as u64 + 1))?;
         Ok(matches!(
@@ -180,6 +191,7 @@ impl Lines {
         let position = tail
             .strip_suffix(LINE_END)
             .and_then(|line| line.rsplit_once(BEFORE_POSITION));
+        // An incomplete line is removed only if it begins as an event does.
         if !LINE_START.as_bytes().starts_with(&torn) {
             return Ok(None);
         }
@@ -237,6 +249,7 @@ impl Sink for Lines {
             .write_all(self.buffer.as_bytes())
             .map_err(at_path(&self.path));
 
+        // Without a record, there is no position to keep.
         let Some(Rotation {
             name,
             record: Some(record),

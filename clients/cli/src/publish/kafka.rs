@@ -2,6 +2,8 @@
 //!
 //! Each transaction also writes its last position to the compacted topic `NAME.offsets`. Opening
 //! the producer fences an earlier one with the same name, and aborts its open transaction.
+//!
+//! A position is the text from which a publisher resumes after an event.
 
 use std::collections::HashSet;
 use std::fmt::{self, Display};
@@ -171,6 +173,7 @@ impl Topics {
                 .await?;
             for result in results.into_values() {
                 match result {
+                    // Another client may have created the topic meanwhile.
                     Ok(_)
                     | Err(KrafkaError::Broker {
                         code: ErrorCode::TopicAlreadyExists,
@@ -195,6 +198,7 @@ impl Topics {
             .enable_auto_commit(false)
             .build()
             .await?;
+        // Positions are written only to partition 0.
         consumer.assign(&self.offsets, vec![0]).await?;
 
         let (first, end) = consumer.fetch_watermarks(&self.offsets, 0).await?;
@@ -208,6 +212,8 @@ impl Topics {
         }
         consumer.close().await?;
 
+        // Without a position, a topic that still starts at offset 0 has never had one. Otherwise,
+        // it was deleted.
         Ok(match position {
             Some(position) => SinkState::At(position),
             None if first == 0 => SinkState::Empty,
@@ -248,6 +254,7 @@ impl Topics {
         Ok(position)
     }
 
+    /// Sends the events and the last one's position in one transaction.
     async fn send(&mut self, events: Vec<Event>) -> krafka::Result<()> {
         let Some(last) = events.last().map(|event| event.position.clone()) else {
             return Ok(());

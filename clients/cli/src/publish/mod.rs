@@ -36,6 +36,7 @@ pub(crate) fn run(context: &Context, args: &Publish) -> Result {
     match Publisher::open(context, args, progress.clone(), None)?.run(&destination) {
         // Without --once, a signal is the normal way to end.
         Err(_) if !args.once && signals::check().is_err() => Ok(()),
+        // The summary is omitted on standard output, where it would mix with the events.
         Ok(()) if !matches!(destination, Destination::Stdout) => {
             let Counters {
                 events, version, ..

@@ -3,6 +3,9 @@
 //! The server stores a message only directly after the one that it expects: the first of a batch
 //! expects a sequence number, and each other one expects the id of its predecessor. A lost message
 //! or a second publisher can therefore cause neither a gap nor a repetition.
+//!
+//! Each message has its position in a header: the text from which a publisher resumes after that
+//! event.
 
 use std::error::Error;
 use std::fmt::{self, Display};
@@ -36,6 +39,7 @@ struct NatsServer {
 
 pub(crate) fn parse(text: &str) -> Result<Box<dyn Broker>> {
     match Url::parse(text) {
+        // The path may be a single slash at most.
         Ok(url) if url.has_host() && url.path().len() <= 1 && url.query().is_none() => {
             Ok(Box::new(NatsServer { url }))
         }
@@ -62,6 +66,7 @@ impl NatsServer {
             .or(variable("NATS_PASSWORD"));
         let mut options = match (user, password) {
             (Some(user), Some(password)) => ConnectOptions::with_user_and_password(user, password),
+            // A user name without a password is a token.
             (Some(token), None) => ConnectOptions::with_token(token),
             (None, _) => ConnectOptions::new(),
         };
@@ -122,6 +127,7 @@ impl Broker for NatsServer {
     /// Creates the stream `name` unless a stream has the subjects.
     fn open(&self, name: &str) -> Result<Opened> {
         let executor = Executor::new()?;
+        // The first error is a signal, and the second is that of the connection.
         let (stream, state) = executor.run(EventStream::open(self, name))??;
         Ok((Box::new(NatsSink { stream, executor }), state))
     }
@@ -184,6 +190,7 @@ impl EventStream {
     /// Returns the name of the stream that stores the subjects of `prefix`.
     async fn find_or_create(&self, prefix: &str) -> Result<String> {
         let subjects = vec![prefix.to_owned(), format!("{prefix}.>")];
+        // Any of the publisher's subjects finds its stream, whose name may differ from the prefix.
         let name = match self
             .context
             .stream_by_subject(format!("{prefix}.transaction"))
@@ -224,6 +231,7 @@ impl EventStream {
         Ok(name)
     }
 
+    /// Reads the stream's last message, whose header has the position.
     async fn last(&self) -> Result<LastMessage> {
         let stream = self
             .context
@@ -231,6 +239,7 @@ impl EventStream {
             .await
             .map_err(|error| self.failure(Kind::Unavailable, error))?;
         let sequence = stream.cached_info().state.last_sequence;
+        // Sequence numbers start at 1, so the stream has never had a message.
         if sequence == 0 {
             return Ok(LastMessage {
                 sequence,
@@ -241,6 +250,7 @@ impl EventStream {
 
         let headers = match stream.get_raw_message(sequence).await {
             Ok(message) => message.headers,
+            // The stream has had messages, but the last one has been deleted.
             Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {
                 return Ok(LastMessage {
                     sequence,
@@ -315,6 +325,7 @@ impl EventStream {
         }
     }
 
+    /// Classifies the failure to publish an event of `topic`.
     async fn explain(&self, topic: &str, error: &PublishError) -> Failure {
         let code = error
             .source()

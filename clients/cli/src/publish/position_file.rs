@@ -1,4 +1,7 @@
 //! The hidden file that keeps a file sink's lock and position while the sink is rotated.
+//!
+//! A sink is rotated when another program renames or deletes its file. A position is the text from
+//! which a publisher resumes after an event.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -59,6 +62,7 @@ impl PositionFile {
         Ok(PositionFile { file, path })
     }
 
+    /// Returns true if the open file still has its name.
     pub(crate) fn exists(&self) -> bool {
         is_at(&self.file, &self.path)
     }

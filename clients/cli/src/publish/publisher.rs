@@ -1,4 +1,9 @@
 //! Reads the events of one branch, and sends them to a sink in batches.
+//!
+//! A sink is a file or a broker. A position is the text that identifies an event, and from which
+//! `maniac_events` resumes. A snapshot is a series of events with all current rows. Its mode says
+//! when one is sent: `initial` to a new sink, `when_needed` also if the position is lost, `always`
+//! at each start, and `no_data` never.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -57,6 +62,7 @@ impl<'a> Publisher<'a> {
             at: None,
         };
         let session = context.open(&args.store, &selection)?;
+        // Record the plain file's commits in this session, in case no other process does.
         if args.store.is_file() && args.branch.as_ref().is_none_or(|branch| branch == "main") {
             session.follow(&args.store)?;
         }
@@ -110,6 +116,7 @@ impl<'a> Publisher<'a> {
             }
             retries += 1;
 
+            // A broker may come back, and a full disk may be cleared. Other failures are final.
             let is_retriable = match destination {
                 Destination::Broker(_) => failure.is(Kind::Unavailable),
                 Destination::File(_) => failure.is(Kind::Full) && !self.args.once,
@@ -178,6 +185,7 @@ impl<'a> Publisher<'a> {
 
     /// Sends the events up to the head.
     fn send_pending(&mut self, sink: &mut dyn Sink) -> Result {
+        // The two NULLs leave the last version open, and select the session's branch.
         const EVENTS: &str = "SELECT version, op, topic, key, value, position FROM maniac_events(?, NULL, NULL, ?, ?, ?, ?, ?, ?, ?)";
         let Publisher {
             args,
@@ -192,6 +200,7 @@ impl<'a> Publisher<'a> {
             ..
         } = self;
         let explain = |error| session.explain(error);
+        // The version is 0 until the first query, which reads at least up to the current head.
         if *version == 0 {
             *version = session.head()?;
         }
@@ -230,6 +239,7 @@ impl<'a> Publisher<'a> {
             let last_position = last.position.clone();
             let count = batch.events.len();
             if let Err(failure) = sink.send(std::mem::take(&mut batch.events)) {
+                // A sink reports `Busy` only if another publisher has taken it over.
                 *is_fenced = failure.is(Kind::Busy);
                 return Err(failure);
             }
@@ -256,12 +266,15 @@ impl<'a> Publisher<'a> {
                 Err(error) => break Err(explain(error)),
             };
             *version = row.version.max(*version);
+            // Until a batch is confirmed, report the version before the first event that is
+            // pending.
             if batch.events.is_empty() {
                 progress
                     .counters()
                     .version
                     .get_or_insert(0.max(row.version - 1));
             }
+            // A batch preferably ends with a transaction, so the lower limit applies only there.
             let max_events = if row.ends_version {
                 BATCH_EVENTS
             } else {
@@ -326,8 +339,11 @@ impl<'a> Publisher<'a> {
 /// Where a publisher continues.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Resume {
+    /// After this position, or from the beginning if there is none.
     After(Option<String>),
+    /// With a new snapshot, because the position is lost.
     Snapshot,
+    /// Nowhere: the position is lost, and continuing could skip events.
     Lost,
 }
 
@@ -348,7 +364,9 @@ pub(crate) fn resume_point(
         SinkState::At(position) | SinkState::Rotated { position, .. } => {
             Resume::After(Some(position))
         }
+        // A sink that is empty although this publisher has written to it has lost those events.
         SinkState::Empty if !has_published => Resume::After(args.after.clone()),
+        // The sink has deleted its last event, but this publisher still knows that position.
         SinkState::Expired if has_published => Resume::After(reached),
         SinkState::Expired if args.after.is_some() => Resume::After(args.after.clone()),
         _ if truncates && matches!(args.snapshot.as_deref(), Some("when_needed" | "always")) => {
@@ -368,6 +386,8 @@ struct EventRow {
 
 impl EventRow {
     fn read(row: &Row<'_>) -> rusqlite::Result<EventRow> {
+        // The operation `end` closes a transaction, and `heartbeat` stands for a version that
+        // changes no published table.
         let ends_version = matches!(row.get_ref(1)?.as_bytes(), Ok(b"end" | b"heartbeat"));
         Ok(EventRow {
             version: row.get(0)?,

@@ -114,6 +114,7 @@ impl Application {
         signals::handle(&SIGNALS, move |number| {
             let _ = sender.send(number);
         })?;
+        // A signal that has arrived before the handler was replaced cancels the start.
         signals::check()?;
 
         let mut command = Command::new(&words[0]);
@@ -171,12 +172,14 @@ impl Application {
         }
         // `poll` waits for a signal, so this loop does not spin.
         while !self.poll()? && start.elapsed() < STOP_TIMEOUT {}
+        // This has no effect if the application has exited in time.
         self.child.kill()?;
         let status = self.child.wait()?;
 
         // End the processes that the application has left in its group.
         let start = Instant::now();
         if kill_process_group(id, Signal::TERM).is_ok() {
+            // The test sends no signal, and succeeds while the group has a member.
             while test_kill_process_group(id).is_ok() && start.elapsed() < LEFTOVER_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);
             }
@@ -198,12 +201,14 @@ pub(crate) fn run_as_init() -> Result<Option<u8>> {
         .into_iter()
         .chain(env::args_os().skip(1))
         .collect();
+    // The child is this command itself, so no variable is hidden from it.
     let command = Application::start(&words, &[])?;
     loop {
         match wait(WaitOptions::NOHANG).map_err(io::Error::from)? {
             Some((id, status)) if id == Pid::from_child(&command.child) => {
                 return Ok(Some(exit_code(ExitStatus::from_raw(status.as_raw()))));
             }
+            // An orphan has been reaped, and more may be waiting.
             Some(_) => (),
             None => command.forward_signal(),
         }

@@ -1,4 +1,7 @@
 //! The state that the parent passes to each new worker.
+//!
+//! The parent of `maniac run` runs the application. The worker is its child process that opens the
+//! stores, and is restarted if it dies.
 
 use std::fs;
 
@@ -24,6 +27,7 @@ pub(crate) struct Assignment {
 }
 
 impl Assignment {
+    /// Returns the assignment of the first worker.
     pub(crate) fn first(args: &Run) -> Result<Assignment> {
         let is_config = args
             .file
@@ -47,6 +51,7 @@ impl Assignment {
         })
     }
 
+    /// Returns the configuration of the file, or else one with the database of the arguments.
     pub(crate) fn config(&self, args: &Run) -> Result<Config> {
         if let Some(text) = &self.text {
             return Config::parse(&args.file, text);

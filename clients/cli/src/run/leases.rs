@@ -1,4 +1,8 @@
 //! Holds the leases in the parent, so that they outlast each worker.
+//!
+//! The parent of `maniac run` runs the application, and the worker is its child process that opens
+//! the stores. A prefix is the location in a bucket that holds one store's backup. Its lease says
+//! which running instance may upload there.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -48,6 +52,7 @@ impl Leases {
                 ownership
             }
         };
+        // The request below may wait for the bucket, so the list is unlocked first.
         drop(all);
 
         if action == LeaseAction::Release {
@@ -60,6 +65,7 @@ impl Leases {
     pub(crate) fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
         let mut request = None;
         for ownership in self.all().iter() {
+            // `Status` returns what the last renewal has seen, and makes no request.
             match ownership.lease(session, LeaseAction::Status)?.lease {
                 // After a start during an outage, the lease has yet to be taken.
                 Lease::Held | Lease::Released => (),
@@ -67,6 +73,7 @@ impl Leases {
                 Lease::Waiting { .. } => (),
                 Lease::Requested { by } => request = Some((ownership.url.clone(), by)),
                 Lease::Taken { by } => return Err(ownership.loss(&by)),
+                // Another process holds the lease for the same store.
                 Lease::Shared => return Err(ownership.loss("another instance")),
             }
         }

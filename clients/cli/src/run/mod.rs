@@ -7,6 +7,9 @@
 //!
 //! The parent opens no store, so no failure of a store can end it. See
 //! docs/design/services.md#running-an-application.
+//!
+//! A prefix is the location in a bucket that holds one store's backup. Its lease says which running
+//! instance may upload there.
 
 pub(crate) mod application;
 mod assignment;
@@ -28,6 +31,7 @@ pub(crate) fn run(context: &Context, args: &Run) -> Result<u8> {
         worker::run(context, args)?;
         return Ok(0);
     }
+    // As process 1 of a container, this process only reaps orphans, and a child does the work.
     match run_as_init()? {
         Some(code) => Ok(code),
         None => parent::run(context, args),

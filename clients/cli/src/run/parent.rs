@@ -1,4 +1,8 @@
 //! Supervises the application, and keeps a worker running beside it.
+//!
+//! The worker is the child process that opens the stores and uploads them. The parent holds the
+//! leases, which say that this instance may upload to the buckets. In a handover, it stops its
+//! application so that another instance can take the leases.
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -95,12 +99,15 @@ impl Parent<'_> {
         code
     }
 
-    /// Runs workers until one has finished, or has prepared the databases and awaits the start.
+    /// Runs workers until one has finished, or has prepared the databases and awaits the start. In
+    /// the second case, it returns the sender that tells the worker of the application's start.
     fn drive(&mut self, goal: Goal) -> Result<Option<Sender<()>>> {
         let mut deaths = 0;
         let mut is_stopping = false;
         loop {
             let worker = self.worker()?;
+            // Each worker is asked to stop once: at the end, or if a signal arrives before the
+            // start.
             if !is_stopping && (goal == Goal::Stopped || signals::check().is_err()) {
                 worker.link.notify(ToWorker::Stop);
                 is_stopping = true;
@@ -145,9 +152,11 @@ impl Parent<'_> {
                 start_at = Instant::now() + backoff.next_delay();
             }
 
+            // `None` means that no other instance asks for a handover.
             let Some((url, by)) = self.leases.request(session)? else {
                 continue;
             };
+            // Only a worker can confirm that the uploads work, so the handover waits for one.
             let Some(worker) = &self.worker else {
                 continue;
             };
@@ -195,6 +204,8 @@ impl Parent<'_> {
         Ok(self.worker.insert(worker))
     }
 
+    /// Logs a worker's failure, and drops it. With `is_fault`, the next one first checks the
+    /// stores.
     fn discard_worker(&mut self, failure: &Failure, is_fault: bool) {
         let message = format!("{}; restarting the worker", failure.message);
         log(self.context, "error", "process", &message);

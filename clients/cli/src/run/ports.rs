@@ -1,4 +1,7 @@
 //! Opens the dashboard's port in the parent, and checks that the other ports are free.
+//!
+//! The parent of `maniac run` runs the application, and the worker is its child process that opens
+//! the stores. Quack is DuckDB's protocol for remote clients.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -63,6 +66,7 @@ impl DashboardProxy {
 /// Fails if another process listens where a node or a Quack server will.
 pub(crate) fn check_ports(config: &Config) -> Result {
     let of_node = |node: &JsonObject| {
+        // Without `listen`, a node uses the address that `members` has for its name.
         let address = node
             .get("listen")
             .or_else(|| node.get("members")?.get(node.get("name")?.as_str()?));
@@ -77,6 +81,7 @@ pub(crate) fn check_ports(config: &Config) -> Result {
         .iter()
         .filter_map(|mirror| Some(mirror.quack.as_ref()?.address().to_string()));
     for address in nodes.chain(quacks) {
+        // The port is only tried, and is closed again at once.
         if let Err(error) = TcpListener::bind(&address)
             && matches!(
                 error.kind(),

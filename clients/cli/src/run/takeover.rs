@@ -3,6 +3,17 @@
 //! ```text
 //!   probe --> check the key --> lease --> keep or replace the store --> fence --> write the file
 //! ```
+//!
+//! The file is the application's plain SQLite database, whose commits the store records. To stage a
+//! store is to download it beside the local one. In a handover, the running instance stops its
+//! application and releases the lease on request.
+//!
+//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
+//! that names all others, and replacing it fences the previous writer. Its lease says which running
+//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
+//! accept. A store is `Equal` to its prefix, `Ahead` if it has further commits, `Behind` if it
+//! lacks some, `Diverged` if each may have commits that the other lacks, and `Unrelated` if the
+//! prefix belongs to another store.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
@@ -84,6 +95,7 @@ impl Takeover {
     /// waiting if the application `may_start_offline`, and this disk has its database.
     pub(crate) fn probe(&self, session: &Session, may_start_offline: bool) -> Result<bool> {
         self.check_mounts()?;
+        // Fail now if the key cannot be read.
         self.key_id(session)?;
 
         let Ownership { url, options, .. } = &self.ownership;
@@ -98,6 +110,7 @@ impl Takeover {
             }
             Ok(result)
         };
+        // The disk has the store, and also the file if the database has one.
         let has_database =
             self.has_store() && self.file.is_some() == self.existing_file().is_some();
         let risk = "If another instance has taken over, the application reads stale rows, and its commits become a \
@@ -105,6 +118,7 @@ impl Takeover {
 
         let result = match self.within(OUTAGE_TIMEOUT, probe) {
             Err(failure) if may_pass(&failure) && has_database && may_start_offline => {
+                // The bucket answers after all, so the start waits for the lease as usual.
                 if self.has_other_lease_holder()? {
                     return self.probe(session, false);
                 }
@@ -209,6 +223,7 @@ impl Takeover {
                 // The store must be rebuilt. Check that this would be allowed.
                 None => {
                     if let Some(rebuilder) = &self.rebuilder {
+                        // This instance does not own the prefix yet, which the closure reports.
                         rebuilder.borrow_mut().stage(|| Ok(false))?;
                     }
                 }
@@ -216,11 +231,13 @@ impl Takeover {
             Ok(())
         })
         .map_err(|failure| self.with_advice(failure))?;
+        // Remove the key from the process, because the next database may have another, or none.
         session.value("SELECT maniac_key(NULL)", [])?;
         Ok(())
     }
 
-    /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first.
+    /// Runs a step that uses the store. Returns `None` if the store has to be rebuilt first. With
+    /// `blames_bucket`, an unavailable bucket does not cause an inspection of the store.
     fn unless_defective<T>(
         &self,
         blames_bucket: bool,
@@ -233,6 +250,7 @@ impl Takeover {
             return Ok(None);
         }
         match step() {
+            // The file exists, so a rebuild may connect it to the prefix's history again.
             Err(failure) if failure == self.unrelated() && self.existing_file().is_some() => {
                 rebuilder.require(&format!(
                     "{} has another store already, or the local one was lost",
@@ -244,6 +262,8 @@ impl Takeover {
                 rebuilder.require(&failure.message);
                 Ok(None)
             }
+            // Any other failure may come from corruption, which an inspection confirms or rules
+            // out.
             Err(failure) if rebuilder.explains_failure(&failure, blames_bucket)? => Ok(None),
             outcome => outcome.map(Some),
         }
@@ -256,6 +276,7 @@ impl Takeover {
         if self.has_store() {
             let store = self.open()?;
             return match self.ownership.compare(&store)? {
+                // The store belongs to an earlier history of the prefix, so it is merely outdated.
                 Comparison::Unrelated if self.ownership.is_in_replaced_history(&store)? => Ok(true),
                 Comparison::Unrelated => Err(self.unrelated()),
                 comparison => Ok(matches!(
@@ -265,6 +286,7 @@ impl Takeover {
             };
         }
 
+        // There is neither a store nor a backup, so nothing is lacking.
         let Some(current) = current else {
             return Ok(false);
         };
@@ -280,6 +302,7 @@ impl Takeover {
             );
             return Err(Failure::new(Kind::Input, message));
         }
+        // A file without a store cannot be shown to continue the prefix's history.
         if self.existing_file().is_some() {
             return Err(self.unrelated());
         }
@@ -370,6 +393,7 @@ impl Takeover {
 
     /// Takes the lease and claims the prefix. A defective store is rebuilt first.
     fn claim_or_rebuild(&self, session: &Session) -> Result {
+        // This waits for the lease without asking for a handover.
         self.acquire(session, false)?;
         if let Some(rebuilder) = &self.rebuilder {
             for _ in 0..MAX_REBUILDS {
@@ -377,6 +401,8 @@ impl Takeover {
                 if claimed.is_some() {
                     return Ok(());
                 }
+                // This instance has not written to the prefix yet, so it does not count as its
+                // owner.
                 rebuilder.borrow_mut().rebuild(|| Ok(false))?;
             }
         }
@@ -386,6 +412,7 @@ impl Takeover {
     /// Brings the store up to date, and makes it the prefix's writer.
     fn claim(&self, session: &Session) -> Result {
         self.update_store(session)?;
+        // The prefix is empty, and the store is created once the application has a file.
         if !self.has_store() {
             return Ok(());
         }
@@ -395,6 +422,7 @@ impl Takeover {
         let Err(failure) = self.ownership.claim(&store) else {
             return Ok(());
         };
+        // The claim has failed. If the prefix has advanced, `Busy` makes the caller start over.
         match self.ownership.compare(&store)? {
             Comparison::Behind | Comparison::Diverged => Err(Failure::new(
                 Kind::Busy,
@@ -459,6 +487,7 @@ impl Takeover {
             }
         }
         if self.has_store() {
+            // The old store moves into the staging directory, whose cleanup deletes it.
             rename(store, &staging.path("replaced"))?;
         }
         rename(&new, store)
@@ -507,6 +536,8 @@ impl Takeover {
                     .ownership
                     .refusal(Comparison::Diverged, &diverged)
                     .message;
+                // The start that uploads these commits fails, so that the operator notices them. A
+                // later one finds them uploaded, and continues.
                 if diverged.uploaded {
                     return Err(Failure::new(
                         Kind::Input,
@@ -564,6 +595,7 @@ impl Takeover {
         if self.open()?.head()? == 0 {
             return Ok(());
         }
+        // The file may exist as an empty placeholder.
         remove_durably(file)?;
         restore_and_follow(&self.context, &self.ownership.store, file)
     }
@@ -583,6 +615,7 @@ impl Takeover {
         } else {
             return Ok(None);
         };
+        // Setting the key returns its identifier. NULL then removes it from the process again.
         let id = session.value("SELECT maniac_key(?)", [key])?;
         session.value("SELECT maniac_key(NULL)", [])?;
         Ok(id.as_str().map(str::to_owned))
@@ -622,6 +655,8 @@ impl Takeover {
         failure
     }
 
+    /// Returns the failure for a prefix that belongs to another store. `unless_defective`
+    /// recognizes it by its message.
     fn unrelated(&self) -> Failure {
         let Ownership { url, store, .. } = &self.ownership;
         let local = self.file.as_ref().unwrap_or(store).display();

@@ -1,4 +1,8 @@
 //! The child process that prepares the databases, and then runs their services.
+//!
+//! Its parent, `maniac run`, runs the application and holds the leases of the buckets. A `Takeover`
+//! makes this instance the writer of one database's bucket, and restores the database if necessary.
+//! A database starts offline if its bucket does not answer.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -63,6 +67,7 @@ struct Serving {
 }
 
 impl Worker {
+    /// Prepares the databases unless the application runs already, and serves them until the stop.
     fn work(&self, parent: &Link, args: &Run) -> Result {
         let mut assignment: Assignment = parent.call(ToParent::Assignment, Duration::MAX)?;
         let mut config = assignment.config(args)?;
@@ -81,6 +86,7 @@ impl Worker {
             let prepared = ToParent::Prepared {
                 is_offline: assignment.is_offline,
             };
+            // This returns once the parent has started the application.
             parent.call::<()>(prepared, Duration::MAX)?;
             // The preparation has checked the stores, unless it had to skip a database.
             if !assignment.is_offline {
@@ -156,6 +162,7 @@ impl Worker {
     fn takeovers(&self, config: &Config) -> Result<Vec<Takeover>> {
         let mut takeovers = Vec::new();
         for service in &config.database {
+            // A database without a bucket, or in a cluster, needs no takeover.
             if let Some(takeover) = Takeover::new(&self.context, service)? {
                 takeovers.push(takeover);
             }

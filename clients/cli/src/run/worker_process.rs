@@ -1,4 +1,7 @@
 //! Starts one worker, answers its calls, and reports its end.
+//!
+//! The worker is the child process of `maniac run` that opens the stores. The link is the socket
+//! over which the two call each other.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -78,6 +81,7 @@ impl WorkerProcess {
                     is_offline,
                     started,
                 });
+                // The worker's call returns only once the application has started.
                 start
                     .recv()
                     .map_err(|error| Failure::new(Kind::Interrupted, error))?;
@@ -97,6 +101,7 @@ impl WorkerProcess {
         let options = env::args_os().skip(1).take_while(|word| word != "--");
         let child = own_command()
             .args(options)
+            // The command line requires an application, for which `-` stands in.
             .args(["--worker", "--", "-"])
             .stdin(OwnedFd::from(worker_end))
             .spawn()?;
@@ -110,6 +115,7 @@ impl WorkerProcess {
 
     /// Waits for the next event, up to `timeout`.
     pub(crate) fn event(&mut self, timeout: Duration) -> Option<WorkerEvent> {
+        // A timeout returns `None` at once. A received `None` is the end of the link.
         if let Some(event) = self.events.recv_timeout(timeout).ok()? {
             return Some(event);
         }

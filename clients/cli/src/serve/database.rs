@@ -1,4 +1,12 @@
 //! Keeps one store open: follows its file, runs its node, and uploads it.
+//!
+//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
+//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
+//! that names all others, and replacing it fences the previous writer. Its lease says which running
+//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
+//! accept. An instance that does not own the prefix stands by. The rebuilder replaces a corrupt or
+//! lost store by one from the bucket. The bucket note is a file that tells other processes why the
+//! store is not connected yet.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,6 +40,7 @@ pub(crate) fn run_once(service: &DatabaseSettings, context: &Context) -> Result<
         .with_rebuild(|started| upload_once(service, context, &mut started.rebuilder))
 }
 
+/// Does the work of `run_once` on the store as it is.
 fn upload_once(
     service: &DatabaseSettings,
     context: &Context,
@@ -45,6 +54,7 @@ fn upload_once(
     let uploads = match start_once(service, &session, ownership.as_mut(), rebuilder) {
         Ok(uploads) => uploads,
         Err(failure) => {
+            // A failure must not leave behind the empty store that was created for the file.
             if is_new {
                 session.discard_if_empty(&directory);
             }
@@ -146,6 +156,7 @@ impl DatabaseService {
             Some(ownership) => ownership.forget_comparison(),
             None => self.ownership = self.service.ownership(&self.context)?,
         }
+        // The closure tells the rebuilder whether the file can be trusted to be current.
         rebuilder.rebuild(|| match &self.ownership {
             Some(ownership) => ownership.owns_prefix(),
             None => Ok(false),
@@ -164,10 +175,12 @@ impl DatabaseService {
         step(self)
     }
 
+    /// Returns true if a failure has revealed that the store must be rebuilt.
     fn is_store_at_fault(&mut self, failure: &Failure) -> Result<bool> {
         let Some(rebuilder) = &mut self.rebuilder else {
             return Ok(false);
         };
+        // Once the store is open, an unavailable resource is taken to be the bucket.
         let blames_bucket = self.stage != Stage::Opening;
         rebuilder.explains_failure(failure, blames_bucket)
     }
@@ -180,6 +193,7 @@ impl DatabaseService {
 
     /// Returns true if waiting may correct a failure of the current stage.
     fn may_pass(&self, failure: &Failure) -> bool {
+        // A pending rebuild is retried, unless it needs a decision of the operator.
         if self.rebuilder.as_ref().is_some_and(Rebuilder::is_pending) {
             return !failure.is(Kind::Input);
         }
@@ -195,6 +209,7 @@ impl DatabaseService {
     /// attempt returns false if the service stands by and has nothing to upload.
     fn connect(&mut self, session: &Session, attempt: Attempt) -> Result<bool> {
         let directory = self.service.directory()?;
+        // A node of a cluster needs no lease, because its leader is the one that uploads.
         if self.ownership.is_none()
             && self.service.cluster.is_none()
             && session
@@ -210,6 +225,7 @@ impl DatabaseService {
         let connected = self.start_uploads(session, attempt);
         match &connected {
             Ok(is_uploading) => self.set_owner(*is_uploading),
+            // `Stale` means that another instance has taken over.
             Err(failure) if failure.is(Kind::Stale) => self.set_owner(false),
             // Neither an outage nor a doubt about the lease changes who owns the prefix.
             Err(_) => {}
@@ -238,6 +254,8 @@ impl DatabaseService {
                 rebuilder,
                 "the store was exchanged for one that lacks commits of the bucket",
             )),
+            // Without a followed file, the store cannot be rebuilt, so it replaces the bucket's
+            // history.
             (ConnectOutcome::StoreWasExchanged, None) => {
                 ownership.adopt_store(session)?;
                 Ok(true)
@@ -258,6 +276,7 @@ impl DatabaseService {
             self.log.waiting(failure.message.clone());
             self.store.set_failure(ServedPart::Store, failure);
         }
+        // A later start must not create the cluster again.
         self.service.creates_cluster = false;
         // Each call appends a version, which a standby must not do for as long as it waits.
         if !is_configured {
@@ -265,6 +284,7 @@ impl DatabaseService {
         }
 
         self.stage = Stage::Connecting;
+        // Report the bucket as unreached before the attempt, which may take long.
         if self.service.remote.is_some() && bucket_note::read(&directory).is_none() {
             bucket_note::write(&directory, NO_ANSWER);
         }
@@ -275,6 +295,7 @@ impl DatabaseService {
         self.connect(session, Attempt::Repeatable)?;
 
         self.stage = Stage::Running;
+        // `--replace` applies only to the first successful start.
         self.service.replaces = false;
         self.store.clear_failure();
         release_cache(session)?;
@@ -306,6 +327,7 @@ impl DatabaseService {
         Ok(())
     }
 
+    /// Opens the store and starts its work. `stage` records how far the attempt has come.
     fn try_start(&mut self) -> Result {
         if let Some(failure) = self.service.missing_file() {
             self.stage = Stage::AwaitingFile;
@@ -400,6 +422,7 @@ impl DatabaseService {
         let missing = self.service.missing_file();
         let has_file = service.file.is_some() && missing.is_none();
         let has_store = service.directory()?.exists();
+        // There is nothing to record or upload.
         if !has_file && !has_store && (self.session.is_none() || service.is_match) {
             return Ok(());
         }
@@ -417,6 +440,8 @@ impl DatabaseService {
 
         // A failure to record is reported last, so that the earlier commits are still uploaded.
         let recorded = match missing {
+            // A missing file is no failure if a pattern had matched it, or if it never had a
+            // commit.
             Some(_) if service.is_match || session.head()? == 0 => Ok(()),
             Some(failure) => Err(failure),
             None => match service.record(&session) {
@@ -430,6 +455,7 @@ impl DatabaseService {
             None => false,
         };
         let needs_connection = self.stage != Stage::Running || has_lost_bucket;
+        // A store that was opened only now, and could not record its file, has nothing new.
         let may_have_commits = recorded.is_ok() || !is_first;
         if needs_connection && may_have_commits {
             let is_uploading = self.connect(&session, Attempt::Last)?;
@@ -483,6 +509,7 @@ impl DatabaseService {
         close(&self.context, &directory, (session, self.session.take()));
         match uploaded {
             Ok(_) => return Ok(()),
+            // `Busy` means that the wait has timed out.
             Err(failure) if failure.is(Kind::Busy) => {}
             Err(failure) => return Err(failure),
         }
@@ -548,6 +575,7 @@ impl Supervised for DatabaseService {
     }
 
     fn report(&mut self, failure: Failure) -> Result {
+        // A command that serves only this database exits on a failure that waiting cannot correct.
         if self.service.is_alone && !self.may_pass(&failure) {
             // The empty store of a node stays, so that no application creates a standalone one.
             let directory = self.service.directory()?;
@@ -604,9 +632,12 @@ fn check_history(
     let Some(rebuilder) = rebuilder else {
         return Ok(());
     };
+    // Unless the file is known to belong to the prefix, a mismatch is no reason to rebuild.
     if !rebuilder.knows_file() {
         return Ok(());
     }
+    // A store that has its bucket's settings is not a new one, so only the operator's
+    // `--rebuild-store` makes it worth a comparison.
     if has_bucket(session)? && !rebuilder.trusts_file() {
         return Ok(());
     }
@@ -636,6 +667,7 @@ fn require_rebuild(rebuilder: &mut Rebuilder, reason: &str) -> Failure {
 /// Returns the current errors that a corrupt store can cause.
 fn store_errors(status: &StoreStatus) -> Vec<&str> {
     let mut errors = Vec::new();
+    // A capture pauses for a full disk, which is not a sign of corruption.
     if let Some(capture) = &status.capture
         && capture.state != CaptureState::Paused
     {
@@ -657,6 +689,7 @@ fn store_errors(status: &StoreStatus) -> Vec<&str> {
 fn close<Sessions>(context: &Context, directory: &Path, sessions: Sessions) {
     let context = context.clone();
     let store = directory.display().to_string();
+    // The sender is dropped when this function returns, which ends the thread.
     let (_closing, closed) = mpsc::channel::<()>();
     // Ignore a failure to start the thread, because only the messages are then missing.
     let _ = threads::spawn("maniac-closing", move || {

@@ -1,4 +1,8 @@
 //! Runs one `[[mirror]]` of `maniac serve`, and reports its state to the dashboard.
+//!
+//! The mirror runs in a child process of DuckDB, which takes commands on a local socket. It has
+//! tenants if it follows many stores or branches at once. A lake is a DuckLake, and Quack is
+//! DuckDB's protocol for remote clients.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -65,7 +69,8 @@ impl MirrorService {
         }
     }
 
-    /// Returns the database's file. The rows of an encrypted store reach a disk only on request.
+    /// Returns the database's file, or `None` for a database in memory. The rows of an encrypted
+    /// store reach a disk only on request.
     fn database(&self) -> Result<Option<PathBuf>> {
         let MirrorSettings {
             store,
@@ -75,6 +80,7 @@ impl MirrorService {
             has_tenants,
             ..
         } = &self.settings;
+        // There is no single local store beside which a default file could lie.
         if *has_tenants || !self.settings.is_local() {
             return Ok(database.clone());
         }
@@ -212,6 +218,7 @@ impl MirrorService {
             proven.insert(key, self.settings.clone());
             return Ok(());
         };
+        // These are the first settings of this mirror, so there are none to return to.
         let Some(previous) = proven.get(&key) else {
             return Err(failure);
         };
@@ -279,6 +286,7 @@ impl MirrorService {
 
     /// Returns the kind of error of a mirror that has stopped, if a restart may correct it.
     fn restart_cause(&self, mirror: &Value) -> Option<Kind> {
+        // A mirror with a time for its retry recovers by itself.
         if mirror["state"] != "Error" || !mirror["retry_at"].is_null() {
             return None;
         }
@@ -328,6 +336,7 @@ fn with_timeouts(server: &str) -> String {
 
 /// Lets `maniac query` find the process by a path.
 fn listen_for_queries(socket: &Socket, path: &Path) -> Result {
+    // The answer is false if another mirror has taken this name, so the next one is tried.
     for Socket(name) in Socket::all_of(path) {
         if socket.ask(&Command::Listen(name))? == true {
             return Ok(());
@@ -356,6 +365,7 @@ impl Supervised for MirrorService {
     }
 
     fn start(&mut self) -> Result {
+        // `None` keeps DuckDB's default block size.
         let mut duckdb = DuckDb::start(self.database()?.as_deref(), None, |command| {
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
@@ -377,6 +387,7 @@ impl Supervised for MirrorService {
         self.observer.state().socket = None;
 
         signals::check()?;
+        // If the process has died, its exit status says more than the failed request.
         outcome.map_err(|failure| duckdb.explain(failure))
     }
 
@@ -431,6 +442,7 @@ impl Observer for MirrorObserver {
         let ProcessState {
             failure, restarts, ..
         } = self.state().clone();
+        // The process does not answer, or has not recovered from its last failure.
         let mut rows = if status.is_null() || failure.is_some() {
             vec![json!({"mirror": self.name, "state": "Down", "last_error": failure})]
         } else {

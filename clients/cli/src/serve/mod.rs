@@ -1,4 +1,9 @@
 //! `maniac follow` and `maniac serve`: runs the services of a configuration, and reloads it.
+//!
+//! A pattern is a `file` with wildcards, and each of its matches gets a service. An observer
+//! reports one service's state to the dashboard. A stop is the cancellation token of a thread,
+//! which a signal or the supervisor requests. `signals::check` and `signals::sleep` fail once it is
+//! requested.
 
 pub(crate) mod database;
 pub(crate) mod mirror;
@@ -105,6 +110,7 @@ pub(crate) fn run_observed(
     raise_file_limit(context);
 
     let observers = Observers::default();
+    // There is no earlier listing yet.
     let matches = list_matches(&config, &[]);
     let mut supervisor = Supervisor::new(context, observers.clone());
     supervisor.update(services(context, &config, &matches)?);
@@ -221,6 +227,7 @@ struct ActiveConfig<'a> {
 impl ActiveConfig<'_> {
     /// Returns all services after a reload, or if a pattern matches other files than before.
     fn changes(&mut self) -> Option<Services> {
+        // Without a configuration file, there is nothing to reload, and there are no patterns.
         let path = self.config.path.clone()?;
         let context = self.context;
         let log = |level, message: &str| log(context, level, &path.display().to_string(), message);
@@ -267,6 +274,7 @@ impl ActiveConfig<'_> {
             match self.listen(config.dashboard.as_ref()) {
                 Ok(server) => self.server = server,
                 Err(failure) => {
+                    // Open the previous server again.
                     self.server = self.listen(self.config.dashboard.as_ref())?;
                     return Err(failure);
                 }
@@ -301,6 +309,7 @@ struct FailedListing {
 impl FailedListing {
     fn new(context: &Context, pattern: &Path, cause: Failure) -> FailedListing {
         let name = location(pattern);
+        // The monitor shows the pattern as a store that has failed, and that is not a node.
         let store = ServedStore::new(context.database(pattern), false);
         let failure = Failure::new(
             cause.kind,

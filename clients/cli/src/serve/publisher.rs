@@ -1,4 +1,7 @@
 //! A `[[publish]]` of `maniac serve`.
+//!
+//! A publisher sends a branch's change events to a sink: a file or a broker. It is fenced when
+//! another publisher takes over that sink.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -115,6 +118,7 @@ impl PublishService {
         }
     }
 
+    /// Returns true once `main` has a version after the empty version 0.
     fn has_commit(&self) -> Result<bool> {
         let branch = self
             .context
@@ -125,6 +129,7 @@ impl PublishService {
 
     /// Returns the age of the first version after `version`, or 0 if there is none.
     fn lag_ms(&self, version: i64) -> Result<Value> {
+        // The difference of two Julian days is converted to milliseconds.
         const LAG: &str = "SELECT ifnull((SELECT max(0, round((julianday() - julianday(time)) * 86400000)) \
                            FROM maniac_log WHERE version > ? LIMIT 1), 0)";
         let branch = self

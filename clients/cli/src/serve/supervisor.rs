@@ -6,6 +6,9 @@
 //!
 //! A service has a thread only while it starts or finishes, because those steps may wait for a
 //! bucket or a cluster. The calling thread checks the running ones in rotation.
+//!
+//! A `Stop` is a cancellation token. Each service has one, which is a child of the supervisor's.
+//! Inside `Stop::enter`, `signals::check` and `signals::sleep` fail once that token is requested.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -107,6 +110,8 @@ impl Supervisor {
         let mut observers = Vec::new();
         self.waiting.clear();
         for service in services {
+            // A service that is being stopped for a reload must be started again, even with the
+            // same settings. During the final stop, it need not be.
             let is_current = |old: &&Launched| {
                 old.settings == service.settings()
                     && (self.stop.is_requested() || !old.stop.is_requested())
@@ -162,6 +167,7 @@ impl Supervisor {
     /// Starts the waiting services whose predecessors have ended.
     fn launch(&mut self) -> Result {
         for service in std::mem::take(&mut self.waiting) {
+            // Its predecessor of the same name is still finishing.
             if self.launched.contains_key(&service.name()) {
                 self.waiting.push(service);
                 continue;
@@ -173,6 +179,7 @@ impl Supervisor {
                 observer: service.observer(),
             };
             self.launched.insert(service.name(), launched);
+            // This is a first start, so there is no failed check to report.
             self.start(service, stop, None)?;
             self.receive(START_DELAY);
         }
@@ -211,6 +218,7 @@ impl Supervisor {
                 without_panic(|| service.check())
             });
             match outcome {
+                // A failure during a stop causes no restart. `finish_stopped` ends that service.
                 Err(failure) if !stop.is_requested() => self.start(service, stop, Some(failure))?,
                 _ => self.running.push_back((service, stop)),
             }
@@ -254,6 +262,8 @@ impl Supervisor {
                 ServiceEvent::Ended(name, outcome) => {
                     self.launched.remove(&name);
                     match outcome {
+                        // The first failure after the stop decides the exit code, and all others
+                        // are logged.
                         Err(failure) if self.stop.is_requested() && self.failure.is_none() => {
                             self.failure = Some(failure)
                         }
@@ -286,6 +296,7 @@ fn start_with_retries(service: &mut dyn Supervised, mut failure: Option<Failure>
                 break;
             }
         }
+        // The start has succeeded.
         let Err(next) = without_panic(|| service.start()) else {
             break;
         };

@@ -1,4 +1,7 @@
 //! Runs the verification of a configuration at its interval.
+//!
+//! A verification, or drill, restores each backup, and compares it, the followed file and the
+//! mirrors with the store.
 
 use std::fs;
 use std::path::PathBuf;
@@ -103,6 +106,7 @@ impl Supervised for Schedule {
     }
 
     fn start(&mut self) -> Result {
+        // The store that was verified longest ago decides.
         let success = self
             .markers()
             .filter_map(|marker| marker.metadata().ok()?.modified().ok())
@@ -120,6 +124,7 @@ impl Supervised for Schedule {
         while signals::sleep(delay.min(interval)).is_ok() {
             let mut drill = Drill::new(self.settings.directory.as_deref());
             drill.configuration(&self.context, &self.config);
+            // An interrupted verification has neither passed nor failed.
             if signals::check().is_err() {
                 break;
             }

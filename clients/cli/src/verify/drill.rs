@@ -1,4 +1,8 @@
 //! Compares stores with their files, their buckets and their mirrors.
+//!
+//! A drill is one verification. A store's file is the plain SQLite database whose commits it
+//! records. A served mirror is one that `maniac serve` runs, and a kept one is the cache of `maniac
+//! query`. A mirror with tenants follows many stores or branches, each in a mirror of its own.
 
 use std::path::Path;
 
@@ -120,6 +124,7 @@ impl<'a> Drill<'a> {
     pub(crate) fn finish(self) -> Result {
         let messages = Vec::from_iter(self.failures.iter().map(|failure| failure.message.as_str()));
         match self.failures.first() {
+            // Corruption is what a verification looks for, so it gets the exit code of a problem.
             Some(first) if first.is(Kind::Corrupt) => {
                 Err(Failure::new(FailureKind::Problem, messages.join("; ")))
             }
@@ -161,9 +166,11 @@ impl<'a> Drill<'a> {
         }
 
         let directory = self.directory.map(utf8).transpose()?;
+        // This restores the backup into `directory`, and compares it and the file with the store.
         let result = match session.json("SELECT maniac_verify(?)", [directory]) {
             // Find out whether the bucket is at fault, and repair it if so.
             Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
+                // This time, all objects are downloaded and checked.
                 let outcome = match verify_bucket(&session, false) {
                     Ok(repair) => {
                         repair.unwrap_or_else(|| "the bucket's objects are intact".to_owned())
@@ -222,6 +229,7 @@ impl<'a> Drill<'a> {
 
     /// Compares the mirror `name`, which `process` runs, with its source.
     fn mirror(&mut self, process: &Mirror, name: &str) -> Result {
+        // For a tenant, the caller has already waited for the whole process.
         if name == process.name() {
             process.wait()?;
         }

@@ -64,12 +64,14 @@ impl Inspection {
                 }
             }
         }
+        // The child has normally ended by now. After a signal, it is killed here.
         child.kill()?;
         let status = child.wait()?;
         signals::check()?;
 
         let output = reader?.join().unwrap_or_else(|_| Ok(String::new()))?;
         let (inventory_line, corruption_line) = output.split_once('\n').unwrap_or_default();
+        // SIGBUS is how an unreadable page of a mapped file ends the child.
         let corruption = match status.signal() {
             Some(libc::SIGBUS) => Some("a page cannot be read".to_owned()),
             _ => serde_json::from_str(corruption_line).map_err(|_| {
@@ -93,6 +95,7 @@ pub(crate) fn inspect(context: &Context, store: &Path) -> Result {
         'branches', json((SELECT json_group_array(json_array(name, head_version)) FROM maniac_branches WHERE name != 'main')), \
         'tags', json((SELECT json_group_array(json_array(name, version)) FROM maniac_tags))) FROM maniac_store";
     let inventory = || Session::new(context.database(store).read(None, None)?).json(INVENTORY, []);
+    // A store that cannot be opened has the inventory null, and is still checked below.
     writeln!(io::stdout(), "{}", inventory().unwrap_or_default())?;
 
     let check =
@@ -112,6 +115,8 @@ pub(crate) fn inspect(context: &Context, store: &Path) -> Result {
             }
         }
         Err(failure) => {
+            // The check itself has failed. That counts as corruption if its error says so, or if
+            // the log's directory is empty.
             let has_lost_log = store
                 .join("log")
                 .read_dir()

@@ -1,4 +1,11 @@
 //! Decides whether a store must be rebuilt and may be, and replaces it.
+//!
+//! The store records the commits of a followed file: a plain SQLite database, which is the truth as
+//! long as no other instance has uploaded newer commits. A prefix is the location in a bucket that
+//! holds one store's backup. Its root is the one object that names all others, and replacing it
+//! fences the previous writer. Its lease says which running instance may upload. A diverged history
+//! is a separate backup of commits that the prefix cannot accept. To stage a store is to prepare it
+//! in a directory beside the old one. See docs/design/services.md#running-an-application.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -186,6 +193,8 @@ impl Rebuilder {
             if has_new_file || has_expired {
                 self.options.checks_store = true;
             }
+            // Forget a defect whose circumstances have changed. Without a file, there is nothing to
+            // rebuild from.
             if !has_file || has_new_store || has_new_file || has_expired {
                 self.defect = None;
                 self.dismissed.clear();
@@ -199,11 +208,13 @@ impl Rebuilder {
         Ok(self.defect.is_some())
     }
 
+    /// Checks the store in a child process, and records a corruption or a changed page size.
     fn inspect(&mut self) -> Result {
         let Inspection {
             inventory,
             corruption,
         } = Inspection::of(&self.context, self.store())?;
+        // Before the first commit, this is `None` or 0, and any file fits the store.
         let store_page_size = inventory.as_ref().and_then(|inventory| inventory.page_size);
         if let Some(corruption) = corruption {
             let reason = format!("the store is corrupt: {corruption}");
@@ -254,6 +265,7 @@ impl Rebuilder {
         failure: &Failure,
         blames_bucket: bool,
     ) -> Result<bool> {
+        // These failures have ordinary causes, and say nothing about the store's files.
         let is_expected = [Kind::Busy, Kind::Stale, Kind::Full, Kind::Interrupted]
             .iter()
             .any(|kind| failure.is(*kind));
@@ -264,6 +276,7 @@ impl Rebuilder {
         // A store that has lost its files needs no inspection.
         let has = |name| self.store().join(name).exists();
         // `maniac_follow(NULL)` also removes SOURCE, so only the operator can declare it lost.
+        // The file `REMOTE` has the bucket's settings, and `SOURCE` the path of the followed file.
         let has_lost_source = self.options.trusts_file && has("REMOTE") && !has("SOURCE");
         if self.defect.is_none() && self.knows_file() && (!has("log") || has_lost_source) {
             let reason = if has("log") {
@@ -306,6 +319,7 @@ impl Rebuilder {
                 return Err(refusal.clone());
             }
             if matches!(defect.cause, Cause::PageSize(_)) {
+                // The bucket's history has the old page size, so the file cannot continue it.
                 return self.stage_from_file(owns_prefix);
             }
         }
@@ -340,6 +354,7 @@ impl Rebuilder {
         // The evidence is gathered after the root is read, so that it covers that root.
         let current = self.current_history()?;
         let staging = Staging::open(self.store())?;
+        // An empty prefix has no commits that the file could lack.
         if current.is_some() && !self.is_file_current(owns_prefix)? {
             return Err(self.refuse_stale_file(staging)?);
         }
@@ -353,6 +368,7 @@ impl Rebuilder {
         if let Some(retention) = inventory.and_then(|inventory| inventory.retention.as_ref()) {
             session.value("SELECT maniac_retain(?)", [retention])?;
         }
+        // Copy the file into the new store. The capture checks it for corruption on the way.
         session.follow(&self.file)?;
         let corruption = session.value("SELECT corruption FROM maniac_capture", [])?;
         drop(session);
@@ -450,6 +466,8 @@ impl Rebuilder {
             replaces_root,
         );
         report.write(&staged)?;
+        // Make the new store follow the file. If this process is root, also give the store to the
+        // file's owner.
         assign(&self.context, &staged, &self.file)?;
         access_for_copy(&self.file, store)
             .and_then(|access| hand_over(&staged, access))
@@ -480,6 +498,7 @@ impl Rebuilder {
             Ok(staging) => return Ok(staging),
             Err(failure) => failure,
         };
+        // An encrypted backup that needs its key fails with one of these kinds.
         let may_need_key = failure.is(Kind::Input) || failure.is(Kind::Corrupt);
         if self.context.keyfile.is_none() || !may_need_key {
             return Err(failure);
@@ -534,6 +553,7 @@ impl Rebuilder {
             return Ok(false);
         }
         let head = session.value("SELECT maniac_head()", [])?;
+        // `replace` lets the store accept a file with other content, which then adds a version.
         Ok(session.value("SELECT maniac_follow(?, 'replace')", [utf8(&self.file)?])? == head)
     }
 

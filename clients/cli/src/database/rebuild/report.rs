@@ -1,4 +1,6 @@
 //! The file `REBUILT`, from which `maniac status` lists what the last rebuild has lost.
+//!
+//! A rebuild replaces the store of a followed file by a new one, usually from its bucket.
 
 use std::fmt::{self, Display};
 use std::fs::{self, File};
@@ -37,6 +39,7 @@ struct Lost {
 }
 
 impl RebuildReport {
+    /// Compares the inventories of the two stores. `old` is `None` if that could not be read.
     pub(super) fn new(
         reason: String,
         kept: Option<PathBuf>,
@@ -44,6 +47,7 @@ impl RebuildReport {
         new: &Inventory,
         replaces_root: Option<String>,
     ) -> RebuildReport {
+        // A branch or a tag counts as lost unless the new store has it at the same version.
         let missing = |old: &[(String, u64)], new: &[(String, u64)]| {
             old.iter()
                 .filter(|entry| !new.contains(entry))
@@ -64,6 +68,7 @@ impl RebuildReport {
         }
     }
 
+    /// Returns `None` if the store has never been rebuilt, or its report is unreadable.
     pub(crate) fn read(store: &Path) -> Option<RebuildReport> {
         serde_json::from_slice(&fs::read(store.join(NAME)).ok()?).ok()
     }
