@@ -25,10 +25,16 @@
 
 #![warn(missing_docs)]
 
+mod mirror;
+mod service;
 mod store;
 #[cfg(test)]
 mod tests;
 mod wire;
 
-pub use store::{CaptureRow, CaptureState, NodeRow, RemoteRow, StoreRow, WriteLockRow};
+pub use mirror::{MirrorRow, ReportedState, StatusReply, StorageRow, TierRow};
+pub use service::{PublisherRow, VerificationRow};
+pub use store::{
+    BranchRow, CaptureRow, CaptureState, MigrationRow, NodeRow, RemoteRow, StoreRow, WriteLockRow,
+};
 pub use wire::{Time, column_values};

@@ -61,9 +61,53 @@ fn the_rows_of_a_store_keep_their_form() {
         "upload_interval_ms": null, "store_corruption": null, "warning": null,
         "diverged_histories": 0,
     }));
+    round_trip::<BranchRow>(json!({
+        "name": "main", "parent": null, "fork_version": 0, "head_version": 5, "created_at": null,
+        "pages": 2, "commits": 5,
+    }));
+    round_trip::<MigrationRow>(json!({
+        "name": "a", "branch": "main", "state": "ready", "percent": 100, "lag_versions": 0,
+        "lag_ms": 0, "cutover_version": null, "error": null, "script": "", "warnings": null,
+    }));
     round_trip::<WriteLockRow>(json!({
         "branch": null, "node": 2, "node_name": null, "process_id": 7, "held_ms": 0,
     }));
+}
+
+#[test]
+fn a_status_reply_keeps_its_form() {
+    let mirror = MirrorRow {
+        mirror: Some("shop".into()),
+        state: ReportedState::CatchingUp,
+        transactions_per_second: Some(0.0),
+        retry_at: Some(1_799_060_400_120_000),
+        ..MirrorRow::default()
+    };
+    let tier = json!({
+        "bytes": 9, "files": 1, "mirror": "shop", "rows": 2, "table": "orders", "tier": "warm",
+    });
+
+    let reply: StatusReply =
+        round_trip(json!({"mirrors": [mirror], "lacks_memory": false, "tiers": [tier]}));
+
+    assert_eq!(json!(mirror)["state"], "CatchingUp");
+    assert_eq!(reply.mirrors, [mirror]);
+}
+
+#[test]
+fn only_a_row_of_the_command_has_restarts() {
+    let mut wire = json!(MirrorRow::default());
+    assert_eq!(wire.get("restarts"), None);
+
+    wire["restarts"] = json!(3);
+
+    assert_eq!(round_trip::<MirrorRow>(wire).restarts, Some(3));
+}
+
+#[test]
+fn only_a_lake_has_snapshots() {
+    round_trip::<StorageRow>(json!({"database": "memory", "bytes": 0, "snapshots": null}));
+    round_trip::<StorageRow>(json!({"database": "lake", "bytes": 9, "snapshots": 2}));
 }
 
 #[test]
