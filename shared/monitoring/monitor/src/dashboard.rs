@@ -1,4 +1,7 @@
 //! Answers the requests for metrics, health and the dashboard's page and data.
+//!
+//! The observer is the monitored process, which supplies the state of its mirrors and stores. A
+//! request is authenticated if the server has a token, and the client has presented it.
 
 use std::cmp::Reverse;
 use std::io;
@@ -120,6 +123,7 @@ impl Dashboard {
     }
 
     fn health(&self) -> Response {
+        // The sizes of databases and lakes are skipped, because a lake's catalog may be blocked.
         let problems = problems(&Observation::without_storage(&*self.observer));
         if problems.is_empty() {
             return Response::text(200, "ok");
@@ -210,6 +214,7 @@ impl Dashboard {
     }
 
     fn timeline(&self, request: &Request) -> Result<Value, Failure> {
+        // The last argument is the smallest value that is accepted.
         let after = integer(request, "after", 0)?;
         let up_to = integer(request, "up_to", 0)?;
         let rows = versions::range(&*self.store(request)?, branch(request), after, up_to)?;
@@ -220,6 +225,7 @@ impl Dashboard {
     }
 
     fn changes(&self, request: &Request) -> Result<Value, Failure> {
+        // Version 0 is the empty store, which has no changes.
         let version = integer(request, "version", 1)?;
         versions::changes(&*self.store(request)?, branch(request), version)
     }

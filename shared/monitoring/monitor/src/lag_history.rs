@@ -32,6 +32,7 @@ impl LagHistory {
         threads::spawn("maniac-lag", move || {
             loop {
                 record(&*observer, &shared);
+                // Nothing is ever sent, so the wait ends early only when the history is dropped.
                 if stopped.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }

@@ -1,6 +1,9 @@
 //! Defines the metrics, and encodes them in Prometheus's text format.
 //!
 //! Names and units follow the "Metric and label naming" page of Prometheus's manual.
+//!
+//! A subject is the thing that a metric describes, such as a mirror, a store or a node. Its labels
+//! identify it.
 
 use maniac_status::{
     MirrorRow, NodeRow, PublisherRow, ReportedState, StorageRow, VerificationRow, WriteLockRow,

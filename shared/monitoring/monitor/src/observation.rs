@@ -1,4 +1,8 @@
 //! Defines what a host supplies to the monitor.
+//!
+//! A host is the monitored process: DuckDB with the extension, or `maniac serve`. A store's capture
+//! records the commits of a plain SQLite file, and its remote is the bucket to which it is
+//! uploaded.
 
 use maniac_base::Kind;
 use maniac_status::{
@@ -146,6 +150,7 @@ impl StoreStatus {
     /// Reads the tables that can be read, and records the first error.
     pub fn read(reader: &dyn StoreReader) -> StoreStatus {
         let mut failure = reader.startup_failure();
+        // Each of these three tables has at most one row.
         let store = rows_or_record(read(reader, &Query::Store), &mut failure).pop();
         let capture = rows_or_record(read(reader, &Query::Capture), &mut failure).pop();
         let remote = rows_or_record(read(reader, &Query::Remote), &mut failure).pop();
@@ -207,6 +212,7 @@ impl StoreStatus {
             Some(leader) if leader.is_local => {
                 2 * voters().filter(is_live).count() > voters().count()
             }
+            // Another node leads. This one must hear from it, and must itself be a member.
             Some(leader) => is_live(&leader) && self.local_node().is_some(),
             None => false,
         };

@@ -1,4 +1,8 @@
 //! Decides what is wrong with a mirror or a store, and what the user can do about it.
+//!
+//! A capture records the commits of a plain SQLite file in a store. A diverged history is a
+//! separate backup of commits that the bucket's own history could not accept. A publisher sends
+//! change events to a file or a broker.
 
 use maniac_base::CODES;
 use maniac_disk::threads;
@@ -85,6 +89,7 @@ pub fn mirror_problems(status: &MirrorRow) -> Vec<Problem> {
         detail: detail.clone(),
         advice,
     };
+    // `maniac serve` reports this state in place of a process that gives it no status.
     if status.state == ReportedState::Down {
         let summary = "the mirror's DuckDB is starting, has failed, or does not answer".to_owned();
         return vec![problem(
@@ -227,6 +232,7 @@ fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
         );
     }
 
+    // Only one cause is reported: the failed connection, the failed upload, or else the delay.
     if let Some(failure) = &status.backup_failure {
         add("backup", &failure.message, &advice_for(&failure.kind));
     } else if let Some(error) = remote.and_then(|remote| remote.last_error.as_ref()) {
@@ -285,6 +291,7 @@ fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
                 "Resume or restart that process, and check its disk.",
             );
         }
+        // Comparing and following are normal, and a corruption is reported below.
         CaptureState::Comparing | CaptureState::Corrupt | CaptureState::Following => {}
     }
     if let Some(corruption) = &capture.corruption {
@@ -297,6 +304,7 @@ fn check_capture(status: &StoreStatus, add: AddProblem<'_>) {
 }
 
 fn check_cluster(status: &StoreStatus, add: AddProblem<'_>) {
+    // `None` would mean that the store is not a node.
     if status.has_leader() == Some(false) {
         let summary = if status.local_node().is_some() {
             "this node is not in contact with a leader that has a quorum"

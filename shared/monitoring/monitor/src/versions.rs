@@ -16,6 +16,7 @@ const MAX_VALUE_BYTES: usize = 1_000;
 
 /// Returns the version after which the history can be read without a download from the bucket.
 fn local_start(store: &dyn StoreReader) -> Result<i64, Failure> {
+    // Without a bucket, all retained history is local.
     if store.rows(&Query::Remote)?.is_empty() {
         return Ok(0);
     }
