@@ -39,10 +39,12 @@ pub fn cluster(store: &Store) -> Result<Rows, StoreError> {
             is_local: node.is_here,
             term: node.term as i64,
             version: node.version.map(|version| version as i64),
+            // The lag is measured against this store's own newest version.
             lag_versions: node
                 .version
                 .map(|version| head.0.saturating_sub(version) as i64),
             last_contact_ms: node.silent_ms.map(|ms| ms as i64),
+            // The expiry is a time in seconds since 1970, and the column is the time that remains.
             certificate_expires_in_ms: node
                 .certificate_expiry
                 .map(|seconds| seconds as i64 * 1000 - now_ms),

@@ -1,4 +1,6 @@
 //! Answers the monitor's queries from a store in this process.
+//!
+//! A `Relation` declares a system table's name and columns, and `Rows` iterates over its rows.
 
 use std::sync::Arc;
 
@@ -97,6 +99,7 @@ impl StoreTables {
                 version,
                 limit,
             } => {
+                // The changes of one version are those after its predecessor, up to itself.
                 let selection = ChangesOf {
                     from: Some(Point::Version(version - 1)),
                     to: Some(Point::Version(version)),
