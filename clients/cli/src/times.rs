@@ -71,6 +71,7 @@ pub(crate) fn report_restore(
     }
 }
 
+/// Logs that the time `at` has chosen `version`. With a session, it adds the time of that commit.
 fn report(context: &Context, subject: &str, at: &str, version: i64, session: Option<&Session>) {
     const COMMIT_TIME: &str = "SELECT time FROM maniac_log WHERE version = ?";
     let Some(time) = Time::parse(at).and_then(|time| time.timestamp()) else {
