@@ -198,7 +198,8 @@ pub fn has_row(session: &Session, target: &Target) -> Result<bool> {
     Ok(rows.len() == 1)
 }
 
-/// Appends the configuration and the list of stopped tables. Earlier rows are kept as a history. A
+/// Appends the configuration, and in `stopped` the JSON of the mapper's state, which includes the
+/// stopped tables. Earlier rows are kept as a history. A
 /// *stopped* table is one that the mirror no longer updates.
 ///
 /// # Errors
