@@ -52,6 +52,7 @@ struct ToolTable {
     migration_column: Option<&'static str>,
 }
 
+/// Returns `None` for a table of the application.
 fn recognize(table: &Table) -> Option<ToolTable> {
     let has = |name: &str| table.position(name).is_some();
     if table.name.ends_with("_migrations")
@@ -65,6 +66,7 @@ fn recognize(table: &Table) -> Option<ToolTable> {
     let mut named = TABLES
         .iter()
         .filter(|(name, _)| table.name.eq_ignore_ascii_case(name));
+    // The name alone is no proof, so the table must also have the tool's column.
     let (name, column) = named.find(|(_, column)| column.is_none_or(has))?;
     if *name == AMBIGUOUS_NAME && table.columns.len() != 3 {
         return None;

@@ -1,4 +1,9 @@
 //! Runs the last stage of a merge: applies its plan in a savepoint, and resolves constraints.
+//!
+//! "Ours" is the branch that is merged into, and "theirs" is the source. A plan's *refusals* are
+//! conflicts that no policy resolves. `rolled_back` in a result means that the merge must not
+//! commit. The *ledger* is the table `maniac_changed_ids`, which records the rows that have got
+//! other ids.
 
 use std::collections::HashSet;
 
@@ -25,6 +30,7 @@ use crate::sides::{Incoming, Sides};
 
 /// Returns the conflicts of a plan, and whether they prevent it.
 pub(crate) fn planned(plan: &MergePlan, policy: Policy) -> Applied {
+    // An unresolved conflict of the schema prevents the whole merge, so no row is resolved either.
     let unresolved = plan.schema_conflicts.iter().any(Conflict::is_unresolved);
     let resolution = if unresolved {
         Resolution::Aborted
@@ -99,6 +105,7 @@ impl Check<'_> {
         {
             applied.refuse_empty_undo();
         }
+        // The reasons speak of two branches, which an undo does not have.
         if is_undo {
             for conflict in &mut applied.conflicts {
                 conflict.name_sides_of_undo();
@@ -109,6 +116,7 @@ impl Check<'_> {
             trial.keep()?;
             return Ok((merged, source_changed));
         }
+        // Dropping the savepoint rolls the attempt back.
         drop(trial);
         self.sides.add_remedies(&mut applied.conflicts)?;
         Ok((merged, false))
@@ -116,6 +124,7 @@ impl Check<'_> {
 
     /// Runs the merge in the open transaction. Returns true if the source branch has changes.
     pub(crate) fn attempt(&mut self, policy: Policy, applied: &mut Applied) -> Result<bool> {
+        // An undo has been planned already. That plan serves only the first pass.
         let mut prepared = self.sides.prepared.take();
         let db = self.db;
         let guard = self.guard;
@@ -127,6 +136,7 @@ impl Check<'_> {
                 Some(plan) => plan,
                 None => self.sides.plan(policy, &theirs_first)?,
             };
+            // `refused` lists the virtual tables whose modules this connection lacks.
             let missing_modules = virtual_tables::refused(db, &plan);
             let misplaced = misplaced(db, [ours, theirs], &plan, policy)?;
             plan.refusals.extend(missing_modules);
@@ -140,10 +150,14 @@ impl Check<'_> {
             let trial = Savepoint::begin(db)?;
             self.atomic.hide_temp_triggers()?;
             if let Some(matching) = &self.sides.matching {
+                // `ours` may be a draft in which the rows have moved, but `db` has the stored
+                // version.
                 let stored = &matching.sides[OURS].snapshot;
                 let rules = matching.identities.rules_in(stored)?;
                 relocate(db, stored, &matching.alignment.sides[OURS], &rules)?;
             }
+            // A returned table has rejected our rows. Roll back, and plan to fill it with theirs
+            // first.
             if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
                 theirs_first.insert(table);
                 continue;
@@ -151,11 +165,13 @@ impl Check<'_> {
 
             // Add the conflicts that only the executed plan reveals.
             refuse_omitted_changes(&plan, applied);
+            // These are rows in which an undo's policy has mixed the values of two different rows.
             let mixed_rows = self.sides.mixed_rows(&applied.conflicts)?;
             applied.rolled_back |= !mixed_rows.is_empty();
             applied.conflicts.extend(mixed_rows);
             if !applied.rolled_back {
                 self.record_restored_ids()?;
+                // Report the values that triggers count, and that the merge may have left wrong.
                 let counters = plan
                     .counted
                     .conflicts(&applied.conflicts, &plan.rules, policy);
@@ -164,10 +180,12 @@ impl Check<'_> {
                 applied.renumbered_source = self.sides.reused.new_ids.rows().collect();
             }
             if !applied.rolled_back {
+                // The values that have lost by a rule are listed too, although they need no policy.
                 applied.conflicts.append(&mut plan.superseded);
             }
 
             // Record the changed ids, so that later merges can follow their rows.
+            // A merge of two merge bases keeps its changed ids in memory instead.
             if let Some(Matching { alignment, .. }) = &self.sides.matching
                 && !applied.rolled_back
                 && !matches!(self.sides.source, Incoming::Base)
@@ -189,6 +207,8 @@ impl Check<'_> {
             reused,
             ..
         } = &self.sides;
+        // Combine the ids that the rows have got since the restored version with those that they
+        // get now, because later rows have taken theirs.
         let moves = restored_ids.then(&reused.new_ids);
         // A followed file belongs to its application, and a single branch has nothing to merge, so
         // neither gets a record.
@@ -276,6 +296,8 @@ pub(crate) fn misplaced(
     plan: &MergePlan,
     policy: Policy,
 ) -> Result<Vec<Conflict>> {
+    // No check is needed without colliding keys, if the resolution of constraints moves such rows
+    // itself, or if the collision aborts the merge anyway.
     if plan.collisions.is_empty() || plan.resolves_constraints || policy == Policy::Abort {
         return Ok(Vec::new());
     }

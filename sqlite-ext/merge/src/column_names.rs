@@ -82,27 +82,32 @@ impl<'s> Parents<'s> {
         let table = table.to_ascii_lowercase();
         let column = column.to_ascii_lowercase();
         let find = |name: &str| self.0.get(name).copied();
+        // Each arm looks for a table that is named like the column without its suffix "id".
         match column
             .strip_suffix("id")
             .map(|stem| stem.trim_end_matches('_'))
         {
             Some("parent") => find("parent").or_else(|| find(&table)),
+            // Such a general name may mean the table whose name begins that of this table.
             Some(stem @ ("entity" | "object" | "owner")) => {
                 find(stem).or_else(|| find(table.rsplit_once('_')?.0))
             }
             // A name such as `discogs_albumid` is that of another system's id, so only the whole
             // stem may match.
             Some(stem) if !column.ends_with("_id") => find(stem),
+            // Drop the leading words one at a time, as from `first_album` to `album`.
             Some(stem) => find(stem).or_else(|| {
                 stem.match_indices('_')
                     .find_map(|(at, _)| find(&stem[at + 1..]))
             }),
             None if column == "parent" => find(&column).or_else(|| find(&table)),
+            // A column that is named like its own table is a value, and not a reference.
             None => find(&column).filter(|parent| !parent.name.eq_ignore_ascii_case(&table)),
         }
     }
 }
 
+/// Returns true for an ordinary table that belongs neither to SQLite, Maniac nor a migration tool.
 pub(crate) fn is_application_table(table: &Table) -> bool {
     let is_internal = ["sqlite_", "maniac_"]
         .iter()

@@ -1,4 +1,7 @@
 //! Describes the conflicts that `maniac_conflicts` lists.
+//!
+//! "Ours" is the database or branch that is changed. "Theirs" is the source of the incoming
+//! changes.
 
 use std::collections::BTreeMap;
 
@@ -169,6 +172,7 @@ impl Conflict {
         )
     }
 
+    /// Returns a conflict about a virtual table that no policy resolves.
     pub(crate) fn of_virtual_table(table: &str, reason: &str) -> Conflict {
         Conflict {
             kind: Kind::VirtualTable,
@@ -208,6 +212,8 @@ impl Conflict {
 
     /// Returns true if a deletion has lost against a row that refers to the deleted one.
     pub(crate) fn restores_parent(&self) -> bool {
+        // The losing side's row is `current` if the incoming change has won, and otherwise `new`. A
+        // deletion has no row.
         let lost = if self.resolution == Resolution::Replaced {
             &self.current
         } else {
@@ -216,6 +222,7 @@ impl Conflict {
         self.kind == Kind::ForeignKey && !self.is_unresolved() && lost.is_none()
     }
 
+    /// Returns an unresolved conflict about a change. `current` is the existing row as JSON.
     pub(crate) fn of_change(kind: Kind, change: TableRow, current: Option<String>) -> Conflict {
         let TableRow {
             table,

@@ -28,6 +28,7 @@ pub fn declare_rule(
     rule: Option<&str>,
 ) -> Result<usize> {
     let Some(rule) = rule else {
+        // No rule has ever been declared, so there is none to remove.
         if definition(db, RULES_TABLE)?.is_none() {
             return Ok(0);
         }
@@ -40,10 +41,12 @@ pub fn declare_rule(
         ))
     };
     let rule = Rule::parse(rule).map_err(refuse)?;
+    // With `true`, the write lock is taken at once, so the table cannot change after its check.
     let atomic = Atomic::begin(db, vfs, true)?;
     let (table, column) =
         resolve(db, target)?.ok_or_else(|| refuse("there is no such ordinary table".into()))?;
     rule.check(&table, column).map_err(refuse)?;
+    // The rule's parent table must exist, and have an INTEGER PRIMARY KEY.
     if let Rule::References(parent) = &rule {
         referenced_id(parent, definition(db, parent)?.as_ref()).map_err(refuse)?;
     }
@@ -63,7 +66,9 @@ pub fn declare_rule(
 }
 
 /// Splits a target into its table and its column.
+/// The column is empty for a whole table. Returns `None` if there is no such table.
 fn resolve<'t>(db: &Connection, target: &'t str) -> Result<Option<(Table, &'t str)>> {
+    // Both names may contain dots, so try each way to split the target.
     for (table, column) in splits(target) {
         if let Some(table) = definition(db, table)? {
             return Ok(Some((table, column)));
@@ -73,6 +78,7 @@ fn resolve<'t>(db: &Connection, target: &'t str) -> Result<Option<(Table, &'t st
 }
 
 /// Reads a table through the connection, because its transaction may have created the table.
+/// Returns `None` if the table is missing or virtual.
 fn definition(db: &Connection, name: &str) -> Result<Option<Table>> {
     let row: Option<(String, String)> = db
         .query_row(DEFINITION, [name], |row| row.try_into())

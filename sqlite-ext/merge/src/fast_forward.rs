@@ -1,4 +1,8 @@
 //! Merges into a branch that has no changes of its own, by taking the source's pages.
+//!
+//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
+//! ancestor. *Local* tables have the rule 'local', and a merge must leave their rows alone. The
+//! `Ledger` is the table that records the rows to which merges have given other ids.
 
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::has_same_pages;
@@ -38,6 +42,7 @@ pub(crate) fn fast_forward(
     }
     if !options.is_dry_run {
         let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
+        // A commit has arrived before the lock was taken, so the checks above no longer hold.
         if writer.head().version() != ours.version() {
             return Ok(None);
         }
@@ -52,6 +57,7 @@ pub(crate) fn fast_forward(
 }
 
 /// Returns true if taking the source's pages has the result of a merge by rows, and saves time.
+/// `checks_keys` is true if the connection enforces foreign keys.
 pub(crate) fn can_fast_forward(
     bases: &MergeBases,
     [ours, theirs]: [&Snapshot; 2],
@@ -60,6 +66,7 @@ pub(crate) fn can_fast_forward(
 ) -> Result<bool> {
     let base = &bases.newest;
     let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
+    // Only a row merge handles several or lost bases, and checks the renames that the caller gave.
     if !has_one_base
         || !options.renames.is_empty()
         || is_small(base, theirs)?
@@ -84,6 +91,7 @@ pub(crate) fn can_fast_forward(
     Ok(!checks_keys || Violations::count(&to_snapshot(theirs)?)? == 0)
 }
 
+/// Returns true if two snapshots differ in at most [`MAX_SMALL_PAGES`] pages, or `to` is empty.
 fn is_small(from: &Snapshot, to: &Snapshot) -> Result<bool> {
     // Deleting rows frees pages without writing them, so count the freed pages too.
     let freed = free_pages(from)?.abs_diff(free_pages(to)?)
@@ -103,6 +111,7 @@ fn free_pages(snapshot: &Snapshot) -> Result<u32> {
 
 /// Returns true if the branch has the content of the base, as it also does after a small merge.
 fn is_unchanged(base: &Snapshot, ours: &Snapshot) -> Result<bool> {
+    // Merged rows may lie in other pages, so compare the rows too. `None` selects all tables.
     Ok(has_same_pages(base, ours)?
         || (is_small(base, ours)? && difference_rows(base, ours, None)?.next().is_none()))
 }

@@ -6,6 +6,10 @@
 //! ```
 //!
 //! The lock of the origin ensures that one sync at a time uses the staging branch.
+//!
+//! A *local* table has the merge rule 'local'. The *origin* is the shared history that clones push
+//! to, and the tracking branch `maniac/origin` is this clone's copy of it. The staging branch is a
+//! scratch branch on which these copies are edited.
 
 use std::sync::Arc;
 
@@ -44,6 +48,7 @@ const BOOKKEEPING: [(&str, &str); 2] = [("sqlite_sequence", "name"), ("sqlite_st
 /// Fails if the store cannot be read.
 pub fn divergence(tracking: &Tracking, main: &Snapshot) -> Result<Divergence> {
     let pages = tracking.divergence(main).map_err(MergeError::Sync)?;
+    // Without an origin or without any differing page, there are no local rows to discount.
     if tracking.commits() == 0 || (!pages.has_incoming && !pages.has_outgoing) {
         return Ok(pages);
     }
@@ -87,6 +92,7 @@ impl LocalRows {
             return Ok(false);
         }
         let mut settings = [Settings::read(&self.snapshot)?, Settings::read(other)?];
+        // The AUTOINCREMENT counters of local tables are local too.
         for side in &mut settings {
             side.sequences.retain(|table, _| !self.has(table));
         }
@@ -115,6 +121,7 @@ impl LocalRows {
             ))?;
         }
         db.execute_batch("COMMIT")?;
+        // The closure says that the wait for the lock is never cancelled.
         clear_free_pages(staging.lock(&db, &|| true)?)?;
         staging.head().map_err(MergeError::Host)
     }
@@ -123,6 +130,7 @@ impl LocalRows {
     pub(crate) fn add_to(&self, main: &Branch, origin: &Snapshot) -> Result<Option<Snapshot>> {
         let theirs = LocalRows::of(origin)?.tables;
         let our_definitions = self.tables.iter().map(|table| &table.sql);
+        // Copying rows needs the same local tables, with the same definitions, on both sides.
         if !our_definitions.eq(theirs.iter().map(|table| &table.sql)) {
             return Ok(None);
         }
@@ -213,7 +221,9 @@ fn copy_all(
 }
 
 /// Replaces the selected rows of a table with those of another database, rowids included.
+/// `rows` is a WHERE clause, or is empty for all rows.
 fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqlite::Result<()> {
+    // SQLite's own tables keep the rows of other tables, whose rowids could collide with these.
     let keeps_rowid = rows.is_empty() && !table.without_rowid && table.rowid_alias.is_none();
     let mut columns = Vec::from_iter(
         table
@@ -258,11 +268,13 @@ fn clear_free_pages(writer: BranchWriter) -> std::result::Result<(), ConnectionE
 
     let mut trunk = number(&head.page(PageNo(1))?, FIRST_TRUNK_OFFSET);
     let mut seen = std::collections::HashSet::new();
+    // The set ends the walk if a damaged freelist has a cycle.
     while trunk != 0 && seen.insert(trunk) {
         let page = head.page(PageNo(trunk))?;
         let leaves = number(&page, LEAF_COUNT_OFFSET) as usize;
         let end = page.len().min(LEAVES_OFFSET + NUMBER_BYTES * leaves);
         for at in (LEAVES_OFFSET..end).step_by(NUMBER_BYTES) {
+            // A leaf is cleared entirely, and its trunk only after the list of leaves.
             clear(number(&page, at), 0)?;
         }
         clear(trunk, end)?;

@@ -2,6 +2,14 @@
 //!
 //! The planner compares snapshots, and knows nothing of the history between them. Where that
 //! history matters, it gets drafts instead: see `identity` and `virtual_base`.
+//!
+//! The three versions are the base (the common ancestor), our side and their side. A *draft* is a
+//! private, edited copy of a snapshot. The *keeper* is the side whose rows keep their ids, and the
+//! *mover* is the other one. The `Ledger` is the table in which earlier merges have recorded
+//! changed ids.
+//!
+//! Several merge bases are merged into a *virtual* one. If they conflict, the *rival* is their
+//! merge under the other policy, and the *disputes* are the values in which the two results differ.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -42,6 +50,7 @@ pub(crate) struct Identities {
 }
 
 impl Identities {
+    /// Finds the tables whose ids need aligning. `constraints` is `None` if no table is renumbered.
     pub(crate) fn read(
         [base, ours, theirs]: [&Snapshot; 3],
         constraints: Option<&Constraints>,
@@ -103,6 +112,7 @@ pub(crate) struct Matching {
 impl Matching {
     /// Aligns the ids of a merge, and also returns the base, our side and their side after the
     /// moves. No row of the side `keeper` moves.
+    /// `lookup_ids` are further moves of the mover's rows, which an upgrade of the schema needs.
     pub(crate) fn new(
         identities: &Rc<Identities>,
         base: &Base,
@@ -125,6 +135,7 @@ impl Matching {
         let mut aligned_base = identities.relocated(&base.node.snapshot, &alignment.base)?;
         let mut disputes = None;
         if let Some(rival) = &base.rival {
+            // The rival must have the same ids as the base, and may have further rows in the way.
             let ids = alignment.base.clone().with_displaced(&rival.snapshot)?;
             disputes =
                 Disputes::between(&aligned_base, &identities.relocated(&rival.snapshot, &ids)?)?;
@@ -223,6 +234,7 @@ impl Matching {
             newest,
             ..bases.clone()
         };
+        // Other bases remain only if they could not be merged into a virtual one.
         if !bases.others.is_empty() && self.identities.has_changed_ids {
             let reason = "the merge bases cannot be merged, so renumbered rows may be confused (either policy merges \
                           from the newest base; check the result with maniac_diff)";
@@ -238,6 +250,7 @@ impl Matching {
             if rows.is_subset(&replaced) {
                 break;
             }
+            // Without its row in the base, a reused id is an insert of the side that has reused it.
             bases.newest = reuse::without(&bases.newest, &rows)?;
             plan = plan_from(&bases)?;
             replaced.extend(rows);
@@ -245,6 +258,7 @@ impl Matching {
 
         reuse::explain(&mut plan.conflicts, &replaced);
         pruned::add_conflicts(&self.base.node, &self.sides, sides, &mut plan)?;
+        // Only a conflict about a row has the kind `Both`.
         let (of_rows, of_tables): (Vec<_>, _) = conflicts
             .into_iter()
             .partition(|conflict| conflict.kind == Kind::Both);
@@ -266,6 +280,7 @@ impl Matching {
             ..
         } = &*self.identities;
         let mut rows = BTreeSet::new();
+        // `shared_updates` has the ids that each side has updated, and that the other one uses.
         for (side, mut updates) in self.sides.iter().zip(plan.shared_updates.clone()) {
             reuse::add_children(
                 [&self.base.node.snapshot, &side.snapshot],
@@ -274,6 +289,7 @@ impl Matching {
                 &mut updates,
             )?;
             for (table, ids) in &updates {
+                // The alignment has already separated the rows of such a table.
                 if tables.contains(&table.to_ascii_lowercase()) {
                     continue;
                 }
@@ -323,6 +339,7 @@ fn may_both_have_restored(base: &Node, keeper: &Node, mover: &Node) -> Result<bo
     if !keeper.sides.is_empty() || !mover.sides.is_empty() {
         return Ok(false);
     }
+    // In a pull, only the clone's own unpushed commits can have restored rows.
     if is_origin(&keeper.snapshot, keeper.snapshot.branch()) {
         return Ok(!unpushed_sources(&mover.snapshot, &keeper.snapshot)?.is_empty());
     }

@@ -1,6 +1,11 @@
 //! Merges another branch's changes, or the inverse of a transaction, as a single version.
 //!
 //! In each function, `db` has `branch` open as `main`, and has no open transaction.
+//!
+//! "Ours" is that branch, "theirs" is the source, and the bases are their common ancestors. A
+//! *draft* is a private, writable copy of a snapshot, which is never committed. `SettingsGuard`
+//! turns off triggers and foreign key actions, and a `Check` applies the plan in the open
+//! transaction.
 
 use std::rc::Rc;
 
@@ -39,7 +44,9 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
     if let Some(merged) = up_to_date(&bases, &theirs) {
         return Ok(merged);
     }
+    // Fail early if the source's header cannot be parsed.
     maniac_connection::check_is_plain(&theirs)?;
+    // `None` means that the rows must be compared.
     if let Some(merged) = fast_forward(db, branch, &bases, &ours, &theirs, options)? {
         return Ok(merged);
     }
@@ -65,11 +72,13 @@ pub fn merge_diff(
         return Ok((merged, Box::new(std::iter::empty())));
     }
     maniac_connection::check_is_plain(&theirs)?;
+    // A fast-forward would give the branch exactly the source's content.
     let (merged, result) = if can_fast_forward(&bases, [&ours, &theirs], options, checks_keys)? {
         (Merged::default(), theirs)
     } else {
         preview(branch.vfs, &ours, source, options, checks_keys)?
     };
+    // With `None`, all tables are compared.
     Ok((merged, relations::diff(&ours, &result, None)?))
 }
 
@@ -94,6 +103,7 @@ pub(crate) fn merge_rows(
     options: &Options,
 ) -> Result<Merged> {
     let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
+    // A dry run takes no lock if a draft will do. Otherwise it runs below, and is rolled back.
     if options.is_dry_run {
         let ours = branch.head()?;
         let (_, theirs) = source.resolve(&ours)?;
@@ -118,6 +128,7 @@ pub(crate) fn merge_rows(
     let Check { atomic, sides, .. } = check;
 
     if has_changes && !options.is_dry_run {
+        // A pull records the conflicts that it has resolved, for the user to review.
         if matches!(source, Incoming::Origin) {
             keep_for_review(db, ours, &merged.applied.conflicts)?;
         }
@@ -178,6 +189,7 @@ fn on_draft<'m>(
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, checks_keys)?;
         let guard = &SettingsGuard::new(db)?;
         let sides = read_sides(db)?;
+        // With `true`, the write lock is taken at once. Nobody else uses the draft.
         let atomic = Atomic::begin(db, vfs, true)?;
         let mut check = Check {
             db,
@@ -198,6 +210,7 @@ fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
         let draft = to_snapshot(snapshot)?;
         let _draft_guard = SettingsGuard::new(&draft)?;
         for table in &schema_of(snapshot)?.tables {
+            // Compiling an insert resolves all that the table's constraints and indexes need.
             let insert = format!(
                 "INSERT INTO main.{} DEFAULT VALUES",
                 quote_identifier(&table.name)
@@ -205,6 +218,8 @@ fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
             let Err(error) = draft.prepare(&insert) else {
                 continue;
             };
+            // A virtual table may reject inserts for reasons of its own, so it counts only if the
+            // error has a known cause, such as a missing module.
             let is_lacking = table.kind == TableKind::Ordinary || Cause::of(&error).is_some();
             let callers_error = db.prepare(&insert).err();
             let fails_alike =
@@ -225,6 +240,7 @@ fn sides<'m>(
     source: Incoming<'m>,
     options: &Options,
 ) -> Result<Sides<'m>> {
+    // Only an undo has a scope.
     if options.scope.is_some() {
         return Sides::of_undo(source, ours, options);
     }
@@ -248,6 +264,7 @@ fn merge_drafts(
     nodes: [&Node; 2],
     policy: Policy,
 ) -> Result<(Node, Vec<Conflict>)> {
+    // The caller's renames are about the two sides of the merge, and not about its bases.
     let options = Options {
         policy,
         renames: Vec::new(),
@@ -265,6 +282,7 @@ fn merge_drafts(
             sides,
         };
         merge.attempt(policy, &mut applied)?;
+        // An unresolved conflict becomes an error here. The text ends its message.
         applied.outcome("between merge bases")?;
         matching = merge.sides.matching;
         Result::Ok(merge.atomic.commit()?)

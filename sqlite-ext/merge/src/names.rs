@@ -38,6 +38,7 @@ impl Names {
         Names(tables)
     }
 
+    /// Returns all definitions of the table that has this name in any version.
     fn definitions(&self, table: &str) -> &[Definition] {
         let has_name = |definition: &Definition| definition.table.name.eq_ignore_ascii_case(table);
         self.0
@@ -67,6 +68,8 @@ impl Names {
         renamed.unwrap_or(column).to_ascii_lowercase()
     }
 
+    /// Returns the other name that a column has in `schema`, or `None` if it has none or needs
+    /// none.
     fn renamed_column(&self, schema: &Schema, table: &str, column: &str) -> Option<&str> {
         let target = schema.table(&self.table_in(schema, table))?;
         if target.position(column).is_some() {

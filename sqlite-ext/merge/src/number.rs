@@ -13,6 +13,7 @@ pub(crate) enum Number {
 impl Number {
     pub(crate) const ZERO: Number = Number::Integer(0);
 
+    /// Returns `None` for NULL, a text or a blob.
     pub(crate) fn of(value: &Value<'_>) -> Option<Number> {
         match value {
             Value::Integer(value) => Some(Number::Integer((*value).into())),

@@ -50,8 +50,10 @@ impl Options {
         let mut options = Options::default();
         let mut policies = Vec::new();
         for word in text.into_iter().flat_map(words) {
+            // A word with `=` is a rule for this call alone.
             if let Some((target, rule)) = word.split_once('=') {
                 match Rule::parse(rule).map_err(MergeError::BadArgument)? {
+                    // This rule must also hold for pushes, so it cannot be given for one call.
                     Rule::Local => {
                         return Err(MergeError::BadArgument(
                             "declare 'local' with maniac_merge_rule".into(),
@@ -112,6 +114,7 @@ impl Options {
 
 /// Splits a list at the commas that are outside quotes and parentheses.
 fn words(text: &str) -> impl Iterator<Item = &str> {
+    // This is the character that ends the current quote or parenthesis.
     let mut closing = None;
     text.split(move |letter| {
         closing = match (closing, letter) {

@@ -1,4 +1,8 @@
 //! The results of changesets and merges, and the advice for their conflicts.
+//!
+//! A *policy* ('ours' or 'theirs') chooses the side that wins conflicts. It is *viable* if a trial
+//! of the merge with it has succeeded. A *remedy* is a conflict's advice on which branch to migrate
+//! first.
 
 use maniac_base::Version;
 use maniac_sqlite_host::Cause;
@@ -25,6 +29,7 @@ pub struct Applied {
 }
 
 impl Applied {
+    /// Makes an undo fail because it would change nothing, and lists that as its first conflict.
     pub(crate) fn refuse_empty_undo(&mut self) {
         self.conflicts.insert(
             0,
@@ -89,6 +94,7 @@ impl Merged {
         } else {
             advice(&self.applied.conflicts, self.viable_policies.as_deref())
         };
+        // `advice` does not include the reasons of conflicts between two changes of a row.
         let explained = self
             .applied
             .conflicts
@@ -99,6 +105,7 @@ impl Merged {
             advice += &format!("; {reason}");
         }
 
+        // `Cause::of` classifies SQLite's message, and finds a violated UNIQUE constraint.
         let is_unique = |conflict: &Conflict| {
             conflict
                 .reason
@@ -118,12 +125,14 @@ impl Merged {
             advice += &format!("; consider the rule {rule}");
         }
 
+        // This fails with the advice if the merge was rolled back.
         let rows = self.applied.outcome(&advice)?;
         Ok((!self.is_fast_forward).then_some(rows))
     }
 }
 
 /// Returns advice for the error message. It promises only policies that were tried successfully.
+/// `viable_policies` is `None` if none were tried, and empty if both have failed.
 fn advice(conflicts: &[Conflict], viable_policies: Option<&[&str]>) -> String {
     let reason = |kind: Kind| {
         let mut of_kind = conflicts.iter().filter(|conflict| conflict.kind == kind);
@@ -132,6 +141,7 @@ fn advice(conflicts: &[Conflict], viable_policies: Option<&[&str]>) -> String {
     let remedy = conflicts
         .iter()
         .find_map(|conflict| conflict.remedy.as_deref());
+    // If no policy is known to help, the reason of such a conflict says what to do.
     if viable_policies.is_none_or(<[_]>::is_empty)
         && let Some(reason) = reason(Kind::VirtualTable).or(reason(Kind::Constraint))
     {

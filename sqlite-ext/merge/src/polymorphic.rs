@@ -2,6 +2,10 @@
 //!
 //! No rule says which rows of such a column refer to a table. They would keep the old id, and so
 //! pass to the other side's row.
+//!
+//! A polymorphic reference is a column that holds ids of several tables, beside another column that
+//! names the table. To *renumber* a row is to give it a new id, because both sides of a merge have
+//! inserted a row under its old one. A conflict's advice is a list of rules, each as `target=rule`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,6 +98,7 @@ fn written_ids(
             let value = change
                 .new
                 .and_then(|new| new.values().nth(header.columns() - from_end)?);
+            // Such a column often holds its ids as text.
             let id =
                 value.and_then(|value| value.as_integer().or_else(|| value.as_str()?.parse().ok()));
             written

@@ -2,6 +2,9 @@
 //!
 //! The log has no statements, so a merge cannot run a migration on the other branch's rows. The
 //! application's own migration can, and afterwards only rows remain to be merged.
+//!
+//! The base is the common ancestor of the branch that is merged into (ours) and the source
+//! (theirs). A `SchemaVersion` is a schema with the application's record of its migrations.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +34,7 @@ pub(crate) fn add(
             "migrate {behind} first: run the migration of {ahead} on {behind}, and then merge again"
         )
     };
+    // A branch that still has the base's schema is the one that lacks the migration.
     let remedy = if our_version == base_version {
         migrate(&target, source)
     } else if their_version == base_version {
@@ -44,6 +48,7 @@ pub(crate) fn add(
         let comes_from_schema = match conflict.kind {
             // A conflict that suggests a rule, as for a search index, is about rows.
             Kind::Schema | Kind::Broken => conflict.rules.is_empty(),
+            // Under equal constraints, a violation comes from the rows, and no migration helps.
             Kind::Constraint => {
                 constraints_of(&our_version.schema, &conflict.table)
                     != constraints_of(&their_version.schema, &conflict.table)

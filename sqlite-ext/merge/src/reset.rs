@@ -1,4 +1,7 @@
 //! Gives a branch the content of another branch, of a tag, or of its own past.
+//!
+//! The *records* are the rows of `maniac_changed_ids` (the `Ledger`), which tell later merges which
+//! rows have got other ids.
 
 use maniac_base::{PageSource, Version};
 use maniac_connection::{check_is_plain, has_same_pages};
@@ -32,7 +35,9 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
         });
         return Ok(writer.restore(&content)?);
     }
+    // Fail early if the target's header cannot be parsed.
     check_is_plain(&target)?;
+    // The branch has the target's history and content already, so no version is needed.
     if head.includes(&target) && has_same_pages(head, &target)? {
         return Ok(head.version());
     }
@@ -41,6 +46,7 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
 
 /// Returns `target` with the records of changed ids that `head` has, if other branches need them.
 fn with_later_records(target: &Snapshot, head: &Snapshot) -> Result<Snapshot> {
+    // A store with one branch has nothing to merge with.
     if head.store().refs().all_branches()?.len() == 1 {
         return Ok(target.clone());
     }
@@ -89,6 +95,8 @@ fn resolve_version(branch: &Branch, text: &str) -> Result<Snapshot> {
         };
     }
     match (store.refs().resolve(branch.id, at.clone())?, at) {
+        // A version of another branch resolves to this branch's last one before it, which is
+        // probably not what the caller means.
         (actual, VersionRef::Version(asked)) if actual != asked => refuse(format!(
             "branch \"{}\" never had version {asked}, and was at version {actual} then; name that version, another \
              branch or a tag",

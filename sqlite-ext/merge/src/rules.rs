@@ -1,5 +1,9 @@
 //! Reads merge rules. They are rows of `maniac_merge_rules`, an ordinary table, so that they travel
 //! with branches and clones.
+//!
+//! A rule's *target* is a table or a column, and an empty column name stands for the whole table.
+//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
+//! ancestor.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -94,6 +98,7 @@ impl Rule {
             {
                 Ok(Rule::IndexedBy(index.unquoted(), Some(column.unquoted())))
             }
+            // Accept only one token, with an optional minus sign, that is a constant.
             [word, value @ ..]
                 if word.is("default")
                     && matches!(value, [_] | [Token { text: "-", .. }, _])
@@ -112,9 +117,11 @@ impl Rule {
     pub(crate) fn check(&self, table: &Table, column: &str) -> std::result::Result<(), String> {
         let find = |name: &str| match table.position(name) {
             None => Err(format!("{} has no column {name}", table.name)),
+            // A key's values identify the row, so no rule may choose or supply them.
             Some(n) if table.key_position(n) != 0 && matches!(&*self.kind(), VALUES | DEFAULT) => {
                 Err(format!("{name} is part of the primary key"))
             }
+            // A generated column cannot be written, but it can identify a row.
             Some(n) if table.columns[n].generated != Generated::No && self.kind() != IDENTITY => {
                 Err(format!("{name} is a generated column"))
             }
@@ -139,6 +146,7 @@ impl Rule {
             (Rule::Sum, Some(target)) if target.affinity == Affinity::Text => {
                 Err(format!("{column} holds text"))
             }
+            // A table without a key is accepted, since its rowids can change.
             (Rule::Renumber, _) if table.rowid_alias.is_none() && !table.key.is_empty() => {
                 Err("its key is not an INTEGER PRIMARY KEY".into())
             }
@@ -176,6 +184,7 @@ const IDENTITY: &str = "identity";
 const DEFAULT: &str = "default";
 
 /// Evaluates a literal as the default of a column is evaluated.
+/// Returns `None` if the text is no constant.
 fn literal(sql: &str) -> Option<Value<'static>> {
     let sql = format!("CREATE TABLE t(c DEFAULT {sql})");
     let column = Table::from_sql("t", &sql, Encoding::default())
@@ -283,6 +292,7 @@ impl Rules {
     /// Returns the known rules, and the error for an unknown one.
     fn parse(snapshot: &Snapshot) -> Result<(Rules, Option<MergeError>)> {
         let schema = schema_of(snapshot)?;
+        // A database that has never declared a rule lacks the table.
         let Some(stored) = schema.table(RULES_TABLE).filter(|table| table.is_tracked()) else {
             return Ok((Rules::default(), None));
         };
@@ -319,6 +329,8 @@ impl Rules {
         let mut merged = BTreeMap::new();
         for key in ours.keys().chain(theirs.keys()) {
             let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
+            // A side that has changed the rule wins. If both have, ours does unless the policy
+            // prefers theirs.
             let takes_theirs = here == before || (there != before && policy == Policy::Theirs);
             let chosen = if takes_theirs { there } else { here };
             if let Some(rule) = chosen {
@@ -392,6 +404,7 @@ impl Rules {
 
     /// Returns true if the column has the rule 'references'.
     pub(crate) fn is_reference(&self, table: &str, column: &str) -> bool {
+        // 'references' and 'renumber' are of one kind.
         let rule = self.get(table, column, &Rule::Renumber.kind());
         matches!(rule, Some(Rule::References(_)))
     }
@@ -497,6 +510,7 @@ impl Rules {
         if definition.kind != TableKind::Ordinary {
             return Some(format!("{table} is not an ordinary table"));
         }
+        // A shared table must not depend on local rows, which other clones lack.
         if *rule == Rule::Local {
             let mut shared = schema
                 .tables
@@ -527,6 +541,7 @@ impl Rules {
                 else {
                     return Some(format!("there is no virtual table {index}"));
                 };
+                // Without a column, the rule means the index's rowid, which always exists.
                 let column = column.as_ref()?;
                 if call
                     .arguments

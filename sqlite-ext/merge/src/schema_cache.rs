@@ -18,6 +18,7 @@ thread_local! {
 
 /// Returns the same as [`maniac_history::schema_of`].
 pub(crate) fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError> {
+    // Let the uncached function report an unreadable schema, with its version.
     let Ok(rows) = stored_rows(snapshot) else {
         return maniac_history::schema_of(snapshot);
     };
@@ -39,6 +40,8 @@ pub(crate) fn schema_of(snapshot: &Snapshot) -> Result<Arc<Schema>, HistoryError
 /// version would not identify a draft.
 fn stored_rows(snapshot: &Snapshot) -> Result<Vec<u8>, FormatError> {
     let mut rows = Vec::new();
+    // An empty database has no header, and no rows. Otherwise the root of `sqlite_schema` is page
+    // 1.
     if let Some(database) = Database::open(snapshot)? {
         let mut walk = TreeWalk::new(&database, PageNo(1))?;
         while let Some(cell) = walk.next()? {

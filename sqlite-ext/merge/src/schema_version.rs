@@ -1,4 +1,7 @@
 //! What identifies a schema version: the schema, `user_version` and the applied migrations.
+//!
+//! The *stamp* is the part that the application records: `user_version`, and the rows in the tables
+//! of migration tools, such as `django_migrations`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +27,7 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
+    /// Reads `user_version`, and the migrations that the tables of known tools list.
     pub(crate) fn read(snapshot: &Snapshot, schema: &Schema) -> Result<Stamp> {
         let user_version = Settings::read(snapshot)?
             .header
@@ -35,6 +39,7 @@ impl Stamp {
             ..Stamp::default()
         };
         for table in &schema.tables {
+            // Only a migration tool's table has a column that names migrations.
             let Some(column) = migration_column(table) else {
                 continue;
             };
@@ -58,6 +63,7 @@ impl Stamp {
             Value::Real(number) => number.to_string(),
             value => value.as_str().unwrap_or_default().to_owned(),
         };
+        // Django and sqlite-utils name a migration only within its app or its set.
         let name = ["app", "migration_set", column]
             .into_iter()
             .filter_map(get)
@@ -72,6 +78,7 @@ impl Stamp {
         }
         self.is_unfinished |=
             is("dirty", 1) || is("success", 0) || get("finished_at") == Some(Value::Null);
+        // goose appends a row for a reverted migration, instead of deleting the earlier one.
         if is("is_applied", 0) {
             self.migrations.remove(&name);
         } else {
@@ -80,6 +87,8 @@ impl Stamp {
     }
 
     /// Describes a difference from the stamp of the other side, which is `there`.
+    /// `there` is a phrase for the message, such as "in the origin". Returns `None` for equal
+    /// stamps.
     pub(crate) fn difference(&self, other: &Stamp, there: &str) -> Option<String> {
         if self.user_version != other.user_version {
             return Some(format!(
@@ -136,6 +145,8 @@ impl SchemaVersion {
     }
 
     /// Returns the definitions that count in a comparison with `other`, by type and name.
+    /// Views, plain indexes, shadow tables, and the tables that either side does not sync are left
+    /// out.
     fn objects(&self, other: &SchemaVersion) -> BTreeMap<(&str, &str), &str> {
         let is_shadow = |name| {
             self.schema

@@ -1,4 +1,10 @@
 //! Prepares the three versions that a merge or an undo compares, and plans from them.
+//!
+//! The versions are "ours" (the branch that is merged into), "theirs" (the source) and their base
+//! (the common ancestor). A *draft* is a private, edited copy of a snapshot, and a *virtual* base
+//! is a draft into which several bases were merged. The *origin* is the shared history from which a
+//! clone pulls. Only an undo has a `scope`. A plan's *refusals* are conflicts that no policy
+//! resolves.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;
@@ -59,6 +65,8 @@ impl Incoming<'_> {
             Incoming::Origin => maniac_sync::TRACKING_BRANCH,
             Incoming::Base => unreachable!("merge bases are found by the merge that needs them"),
             Incoming::Revert { before, after } => {
+                // An undo merges the version before the mistake, with the version after it as the
+                // base.
                 let bases = MergeBases {
                     newest: after.clone(),
                     others: Vec::new(),
@@ -129,6 +137,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Returns the inputs of a merge or a pull. `db` has the content of `ours`.
+    /// `merge` merges two bases, if there are several.
     pub(crate) fn of_merge(
         db: &Connection,
         source: Incoming<'m>,
@@ -138,6 +147,7 @@ impl<'m> Sides<'m> {
     ) -> Result<Sides<'m>> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         sides.constraints = sides.read_constraints(db, ours)?;
+        // The ids of `main` never change, because other systems may hold them.
         if matches!(source, Incoming::Branch(_)) && sides.has_ids_of_main() {
             sides.keeper = OURS;
         }
@@ -154,6 +164,8 @@ impl<'m> Sides<'m> {
         let mut sides = Sides::new(source, source.resolve(ours)?, ours.clone(), options);
         if let Incoming::Revert { before, after } = source {
             let rules = sides.rules(options.policy)?;
+            // Rows that were renumbered within the undone versions are restored under their later
+            // ids.
             let (theirs, restored_ids) = moved_rows::with_later_ids(before, after, &rules)?;
             sides.theirs = theirs;
             sides.restored_ids = restored_ids;
@@ -165,6 +177,7 @@ impl<'m> Sides<'m> {
         }
 
         // If later rows have taken ids that the undo needs, resolve that and plan again.
+        // The empty set says that no table has yet rejected our rows.
         let mut plan = sides.plan(options.policy, &HashSet::new())?;
         if !plan.reused_ids.is_empty() {
             sides.reused = ReusedIds::resolve(
@@ -189,6 +202,7 @@ impl<'m> Sides<'m> {
         base: &Base,
         nodes: [&Node; 2],
     ) -> Result<Sides<'m>> {
+        // Our side keeps its ids, and no upgrade asks for further moves.
         let (matching, [newest, ours, theirs]) =
             Matching::new(identities, base, nodes, OURS, &Default::default())?;
         let bases = MergeBases {
@@ -201,6 +215,7 @@ impl<'m> Sides<'m> {
             matching: Some(matching),
             ..Sides::new(Incoming::Base, (bases, theirs), ours, options)
         };
+        // Also renumber the tables whose ids earlier merges have changed, even without a rule.
         let declared = sides.read_constraints(db, &sides.ours)?;
         let mut renumbered = declared.unwrap_or_default().renumbered;
         renumbered.extend(identities.tables.iter().cloned());
@@ -274,6 +289,8 @@ impl<'m> Sides<'m> {
             self.options.renames.clear();
             self.bases.newest = relocated(upgraded, &matching.alignment.base, &identities.rules)?;
         }
+        // Our rows keep their ids, so those of theirs that collide must move before the plan is
+        // made.
         if keeper == OURS && self.constraints.is_some() {
             let renumbered = self.renumbered_in_opposite_merge(&matching)?;
             self.theirs = matching.renumber_theirs(&self.theirs, &renumbered)?;
@@ -347,6 +364,7 @@ impl<'m> Sides<'m> {
         let Incoming::Revert { before, after } = self.source else {
             return Ok(Vec::new());
         };
+        // A forced undo matches rows by their ids alone.
         if self.options.is_forced {
             return Ok(Vec::new());
         }
@@ -387,6 +405,7 @@ impl<'m> Sides<'m> {
 
     /// Returns the rules that the merge follows.
     fn rules(&self, policy: Policy) -> Result<Rules> {
+        // An undo follows the current rules, and is not stopped by an unknown one.
         let declared = match self.options.scope {
             Some(_) => Rules::known(&self.ours)?.without_local(),
             None => Rules::merged(&self.bases.newest, &self.ours, &self.theirs, policy)?,
@@ -419,13 +438,16 @@ impl<'m> Sides<'m> {
             }
             None => plan_from(&self.bases)?,
         };
+        // Add the outcome for the ids of an undo that later rows have taken.
         self.reused.add_to(&mut plan);
 
+        // This is the side whose rows would get new ids.
         let mover = if self.keeper == THEIRS && self.matching.is_some() {
             &self.ours
         } else {
             &self.theirs
         };
+        // Do not advise renumbering if a column may hold these ids beside those of other tables.
         let withheld = polymorphic::withhold_renumbering(&mut plan, &self.bases.newest, mover)?;
         let checks_references = self
             .options
@@ -440,6 +462,8 @@ impl<'m> Sides<'m> {
 
         match self.source {
             Incoming::Revert { before, after } => {
+                // Refuse to mix a later write with another row that the undo brings back under its
+                // id.
                 let updated = &plan.shared_updates[THEIRS];
                 let replaced =
                     moved_rows::replaced_rows([before, after], updated, &self.restored_ids)?;
@@ -479,6 +503,7 @@ impl<'m> Sides<'m> {
 
         plan.conflicts
             .extend(self.upgrade.conflicts.iter().cloned());
+        // An upgraded base already has their migration, but the merge must still be recorded.
         plan.source_changed |= self.upgrade.base.is_some();
         Ok(plan)
     }

@@ -1,4 +1,8 @@
 //! Holds a changeset of any size in bounded memory. See docs/design/changes.md#large-transactions.
+//!
+//! A `Spool` keeps its newest changes in memory (the *tail*), and *spills* the rest to a temporary
+//! file in the store's directory. Each spilled part, and the tail, is a *piece* that can be parsed
+//! on its own.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -100,6 +104,7 @@ impl Spool {
         section.updates += usize::from(change.op == Op::Update);
         section.has_old |= change.old.is_some();
         section.has_new |= change.new.is_some();
+        // A change is encoded as its operation, its flag `indirect`, and its records.
         self.tail
             .extend([change.op as u8, u8::from(change.indirect)]);
         for record in [change.old, change.new].iter().flatten() {
@@ -114,6 +119,7 @@ impl Spool {
                 self.is_lost = true;
                 self.failure = Cell::new(Some(error));
             }
+            // The tail is cleared even after a failure, so that the memory stays bounded.
             self.tail.clear();
         }
     }
@@ -136,6 +142,7 @@ impl Spool {
                 has_new: false,
             });
         }
+        // Each piece must begin with a header, since it is parsed on its own.
         if is_new || self.tail.is_empty() {
             header.write(&mut self.tail);
         }
@@ -191,6 +198,7 @@ impl Spool {
         &self,
         range: Range<usize>,
     ) -> std::result::Result<Cow<'_, [u8]>, StoreError> {
+        // A spool without a store has never spilled, so all of it is in the tail.
         let Some(store) = &self.store else {
             return Ok(Cow::Borrowed(&self.tail[range]));
         };
@@ -240,6 +248,7 @@ impl Spool {
         &self,
         is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool,
     ) -> Result<Vec<u8>> {
+        // A default spool never spills, so its tail gets the whole selection.
         let mut selected = Spool::default();
         self.for_each(&mut |header, change| {
             if is_wanted(&header, &change) {
@@ -277,6 +286,7 @@ pub(crate) fn each<'c>(
 }
 
 /// Returns the defined values of a record, with their column indexes.
+/// An update leaves its unchanged fields undefined.
 pub(crate) fn defined<'c>(record: Record<'c>) -> impl Iterator<Item = (usize, Value<'c>)> {
     record
         .values()

@@ -130,6 +130,8 @@ impl Trigger {
         }
     }
 
+    /// Returns `None` if the statement is invalid, too deeply nested, or cannot be printed
+    /// faithfully.
     fn parse(sql: &str) -> Option<Trigger> {
         let arena = Bump::new();
         let words = tokens(sql)?;
@@ -173,6 +175,7 @@ impl Trigger {
 }
 
 impl Write {
+    /// Returns `None` for a SELECT, which writes nothing.
     fn read(command: &TriggerCmd<'_>, printer: Printer) -> Option<Write> {
         use TriggerCmd::{Delete, Insert, Update};
         let (Insert { tbl_name, .. } | Update { tbl_name, .. } | Delete { tbl_name, .. }) = command
@@ -211,6 +214,7 @@ impl Write {
                 .as_ref()
                 .map(|names| names.iter().map(|name| name_of(name.0)).collect());
             write.row = InsertedRow::read(columns, select, printer);
+            // An INSERT can have a chain of ON CONFLICT clauses.
             for upsert in std::iter::successors(*upsert, |upsert| upsert.next) {
                 if let UpsertDo::Set { sets, .. } = &upsert.do_clause {
                     write.add_assignments(sets, printer);
@@ -220,6 +224,7 @@ impl Write {
         Some(write)
     }
 
+    /// Adds the columns of a SET clause. In `(a, b) = value`, each gets the whole expression.
     fn add_assignments(&mut self, sets: &[Set<'_>], printer: Printer) {
         for Set { col_names, expr } in sets {
             self.assignments.extend(
@@ -263,6 +268,8 @@ impl Write {
                 self.add_condition(right);
             }
             Expr::Binary(left, Operator::Equals | Operator::Is, right) => {
+                // The table's column is unqualified or has the table's name, and may be on either
+                // side.
                 for (target, row) in [(left, right), (right, left)] {
                     if let Some(column) = column_of(target, &["", &self.table])
                         && column_of(row, &["new", "old"]).as_ref() == Some(&column)
@@ -277,6 +284,7 @@ impl Write {
 }
 
 impl InsertedRow {
+    /// Returns `None` unless the query is one list of expressions, without WITH and without a star.
     fn read(
         columns: Option<Vec<String>>,
         select: &Select<'_>,
@@ -396,6 +404,7 @@ impl Printer {
         let plain = Printer {
             restores_commas: false,
         };
+        // If the printed text has more OFFSETs than the original, the printer has added some.
         let restores_commas = offsets(&plain.text(statement)) > offsets(sql);
         if restores_commas && has_keyword(sql, "offset") {
             return None;
@@ -406,6 +415,7 @@ impl Printer {
     fn text(self, node: &impl ToTokens) -> String {
         let mut text = fmt::from_fn(|formatter| node.to_fmt(formatter)).to_string();
         if self.restores_commas {
+            // Replace from the end, so that the positions of the earlier tokens stay valid.
             for token in tokens(&text.clone())
                 .iter()
                 .flatten()

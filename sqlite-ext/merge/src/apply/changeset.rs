@@ -1,4 +1,7 @@
 //! Applies a changeset to one database of a connection, for `maniac_apply`.
+//!
+//! `SettingsGuard` turns off triggers and foreign key actions, whose effects a changeset already
+//! has. `Atomic` makes all writes one unit, which is rolled back unless it is committed.
 
 use maniac_changeset::Reader;
 use maniac_sqlite_host::{Atomic, Vfs};
@@ -29,8 +32,11 @@ pub fn apply(
     }
 
     let guard = SettingsGuard::new(db)?;
+    // With `false`, the write lock is not taken before the first write.
     let mut atomic = Atomic::begin(db, vfs, false)?;
     atomic.hide_temp_triggers()?;
+    // Where possible, turn the changes of shadow tables into changes of their virtual tables. The
+    // indexes for which that is impossible are checked after the rows have been applied.
     let translated = virtual_tables::translate(db, schema, changeset)?;
     let indexes = virtual_tables::RawIndexes::before(db, schema, &translated);
     let changeset = &translated.changeset;
@@ -38,6 +44,7 @@ pub fn apply(
 
     // Note the foreign keys that are already violated, so that only new violations count.
     let find_violations = || Violations::find(db, schema, &tables);
+    // The guard knows whether the connection enforced foreign keys before it turned them off.
     let earlier = if guard.foreign_keys() {
         find_violations()?
     } else {
@@ -51,9 +58,11 @@ pub fn apply(
     drop(engine);
 
     // Bring the indexes of virtual tables in line with the rows that were applied.
+    // An index is torn if a change of one of its shadow tables had a conflict.
     let torn = indexes.torn(&mut conflicts);
     let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
     if !rolled_back {
+        // The last argument asks for the rebuilds that are needed only after a conflict.
         virtual_tables::finish(db, schema, &translated.indexes, !conflicts.is_empty())?;
     }
     let refused = indexes.repair(&torn, rolled_back)?;

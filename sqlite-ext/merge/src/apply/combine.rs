@@ -1,4 +1,7 @@
 //! Combines the changesets of a merge plan into one, in the order in which it is applied.
+//!
+//! A `Spool` is a changeset that may be kept in a temporary file, and is read in pieces. Its
+//! `sibling` is a new, empty one. A `Group` reduces several changes of one row to their net change.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -38,6 +41,7 @@ pub(crate) fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Resu
     sorted(&[&all])
 }
 
+/// Returns bytes that identify the changed row: its table's name, a zero byte and its key.
 fn row_of(header: &TableHeader<'_>, change: &Change<'_>) -> Vec<u8> {
     [header.name.as_bytes(), &change.key(header)].join(&0)
 }
@@ -60,6 +64,7 @@ fn repeated_rows(sources: &[&Spool]) -> Result<HashMap<Vec<u8>, usize>> {
     for source in sources {
         source.for_each(&mut |header, change| {
             let row = row_of(&header, &change);
+            // `insert` returns true if the row may have been seen before.
             if seen.insert(&row) {
                 counts.insert(row, 0);
             }
@@ -107,6 +112,8 @@ fn sorted(sources: &[&Spool]) -> Result<Spool> {
         while let Some(item) = reader.next().transpose()? {
             let range = start..reader.offset();
             start = range.end;
+            // Any other item is a table header. Equal headers share one index, so that the changes
+            // of a table come together.
             let Item::Change(change) = item else {
                 table = *tables
                     .entry(bytes[range.clone()].to_vec())

@@ -41,6 +41,7 @@ pub(crate) type CompileErrors = BTreeMap<ObjectKey, CompileError>;
 pub(crate) fn compile_errors(db: &Connection) -> Result<CompileErrors> {
     let mut compile_errors = CompileErrors::new();
     for strict in [false, true] {
+        // DQS_DML lets a double-quoted word that names no column be a string literal.
         let quotes = if strict {
             vec![(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)]
         } else {
@@ -85,6 +86,7 @@ fn broken_objects(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
         }
     }
     for table in tables {
+        // Only a full-text index with external content has such a query.
         let error = if let Some(query) = content_query(&table.sql) {
             compile(db, &query)
         } else if has_parents(db, &table.name) {
@@ -137,10 +139,13 @@ fn is_shadowed(db: &Connection) -> Result<bool> {
         .map(|count| count > 0)
 }
 
+/// Renames a throwaway table, which makes SQLite resolve the names in all objects. Returns the
+/// object that the error blames, or `None` if the rename succeeds.
 fn first_alter_error(
     db: &Connection,
     objects: Vec<SchemaObject>,
 ) -> Result<Option<(SchemaObject, String)>> {
+    // The legacy behaviour of ALTER TABLE would skip that resolution.
     let _settings = Settings::set(db, &[(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)])?;
     db.execute_batch("SAVEPOINT maniac_check; CREATE TABLE main.maniac_check_table(x)")?;
     let error = db
@@ -177,6 +182,7 @@ fn compile(db: &Connection, statement: &str) -> Option<String> {
     db.prepare(statement).err().map(|error| error.to_string())
 }
 
+/// Returns true if the table has a foreign key.
 fn has_parents(db: &Connection, table: &str) -> bool {
     let count = "SELECT count(*) FROM main.pragma_foreign_key_list(?1, 'main')";
     db.query_row(count, [table], |row| row.get::<_, u32>(0))
@@ -191,6 +197,7 @@ fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
         let names = statement.query_map([table], |row| row.get::<_, String>(0))?;
         names.collect::<Result<Vec<String>>>()
     };
+    // The columns of a broken view cannot be listed. The UPDATE is then left out.
     let columns = columns().unwrap_or_default();
     let sets: Vec<String> = columns
         .iter()
@@ -254,6 +261,7 @@ fn one_by_one(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(Schem
     }
     let mut broken = Vec::new();
     for trigger in triggers {
+        // `in_main` qualifies the name, so that a TEMP table cannot receive the trigger.
         let error = match db.execute_batch(&in_main(&trigger.sql)) {
             Err(error) => Some(error.to_string()),
             Ok(()) => {
@@ -299,6 +307,7 @@ impl Scratch {
 
 /// Creates an index. Fails if a double-quoted name in it is not a column, unless it was already a
 /// string literal in the schema `origin`.
+/// The inner result is that of the CREATE INDEX statement.
 pub(crate) fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> Result<Result<()>> {
     let create = || db.execute_batch(&in_main(sql));
     let strict = {
@@ -306,6 +315,7 @@ pub(crate) fn create_index(db: &Connection, sql: &str, origin: &Scratch) -> Resu
         create()
     };
     match strict {
+        // The index needed a string literal on its own branch too, so allow such literals.
         Err(_) if !origin.accepts_index(sql)? => Ok(create()),
         created => Ok(created),
     }

@@ -3,6 +3,10 @@
 //! A change whose row does not have the expected values is a conflict, and the policy decides its
 //! outcome. A change that violates a constraint is retried at the end, because later changes may
 //! make it valid, as when two rows swap a unique value.
+//!
+//! Two keys are *spellings* of one key if SQLite finds them equal although their bytes differ, as
+//! 'a' and 'A' under NOCASE. A `Spool` is a changeset that is read in pieces. `Change::keyed` is
+//! the record that has the key: the new one of an insert, and otherwise the old one.
 
 use std::rc::Rc;
 
@@ -64,7 +68,9 @@ struct TableChange<'c> {
     change: Change<'c>,
     /// True if the change inserts a row of a keyless table under a new rowid.
     appends: bool,
+    /// The rowid that the inserted row gets if it is free. Only an undo has one.
     rowid: Option<PreferredRowid>,
+    /// The row that was removed to make room for this insert.
     replaced: Option<ReplacedRow>,
 }
 
@@ -100,6 +106,7 @@ impl Deferred {
         }
     }
 
+    /// Parses the stored change again.
     fn step(&self) -> TableChange<'_> {
         let mut items = Reader::new(&self.changeset);
         let (Some(Ok(Item::Table(header))), Some(Ok(Item::Change(change)))) =
@@ -137,7 +144,9 @@ impl<'c> Engine<'c> {
         }
     }
 
+    /// Applies a changeset. Its conflicts are added to `conflicts`, and are not errors.
     pub(crate) fn run(&mut self, changeset: &Spool) -> Result<()> {
+        // With `false`, inserts keep their keys instead of getting new rowids.
         self.apply(changeset, false)
     }
 
@@ -154,12 +163,14 @@ impl<'c> Engine<'c> {
         Ok(self.retry_deferred()?)
     }
 
+    /// Applies a part of a changeset. With `appends`, its inserts get new rowids.
     fn apply_piece(&mut self, changeset: &[u8], appends: bool) -> Result<()> {
         let mut current_table = None;
         let mut updates = CheckedUpdates::default();
         for item in Reader::new(changeset) {
             match item? {
                 Item::Table(header) => {
+                    // The previous table is complete, so its waiting inserts can be decided.
                     self.insert_respelled()?;
                     let table = TargetTable::find(self.statements.db, self.schema, &header)?;
                     current_table = Some((Rc::new(table), header));
@@ -171,6 +182,8 @@ impl<'c> Engine<'c> {
                     };
                     let with_table_name =
                         |error| HostError::from(error).context(format!("table {}", table.name));
+                    // Most updates have no conflict, and one statement both checks and applies
+                    // them. Any other change is compared with its row below.
                     if updates
                         .run(self.statements.db, &table, &change)
                         .map_err(with_table_name)?
@@ -193,6 +206,7 @@ impl<'c> Engine<'c> {
                         rowid,
                         replaced: None,
                     };
+                    // An appended row has no key that could conflict, so it needs no comparison.
                     let outcome = if appends {
                         self.write_or_defer(step)
                     } else {
@@ -205,6 +219,7 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
+    /// Applies the inserts that have waited in `respelled`, without letting them wait again.
     fn insert_respelled(&mut self) -> Result<()> {
         for insert in std::mem::take(&mut self.respelled) {
             self.apply_change(insert.step(), false)?;
@@ -241,6 +256,7 @@ impl<'c> Engine<'c> {
 
         // Decide whether the change conflicts with the row.
         let kind = match (step.change.op, &current) {
+            // `None` means that there is no conflict.
             (Op::Insert, None) => None,
             (Op::Insert, Some(now)) if may_defer && step.respells(now) => {
                 self.respelled.push(Deferred::new(step));
@@ -248,8 +264,10 @@ impl<'c> Engine<'c> {
             }
             (Op::Insert, Some(_)) => Some(Kind::Conflict),
             (_, None) => Some(Kind::NotFound),
+            // The rebuild may have converted the row's values, so they are not compared.
             (_, Some(_)) if self.reshaped.contains(&step.table.name) => None,
             (_, Some(now)) if step.expects(now) => None,
+            // The bytes differ, but SQLite may still find the values equal, as 1 and 1.0.
             (_, Some(_))
                 if step
                     .table
@@ -262,6 +280,7 @@ impl<'c> Engine<'c> {
 
         if let Some(kind) = kind {
             let resolution = match self.policy {
+                // There is no row to update or delete, so even the winning change is left out.
                 Policy::Theirs if kind == Kind::NotFound => Resolution::Omitted,
                 policy => policy.resolution(),
             };
@@ -269,6 +288,8 @@ impl<'c> Engine<'c> {
             if resolution != Resolution::Replaced {
                 return Ok(());
             }
+            // The insert wins over the row with its key. Keep that row, so that it can be restored
+            // if a constraint rejects the insert.
             if kind == Kind::Conflict {
                 let row = step
                     .table
@@ -282,6 +303,7 @@ impl<'c> Engine<'c> {
         self.write_or_defer(step)
     }
 
+    /// Writes a change without REPLACE. If a constraint rejects it, keeps it for a retry.
     fn write_or_defer(&mut self, step: TableChange<'_>) -> rusqlite::Result<()> {
         match self.write(&step, false) {
             Err(error) if is_constraint(&error) => self.deferred.push(Deferred::new(step)),
@@ -290,6 +312,7 @@ impl<'c> Engine<'c> {
         Ok(())
     }
 
+    /// Runs the statement of a change. `or_replace` deletes the rows that have its unique values.
     fn write(&mut self, step: &TableChange<'_>, or_replace: bool) -> rusqlite::Result<()> {
         let table = &step.table;
         let statements = &mut self.statements;
@@ -365,6 +388,7 @@ impl<'c> Engine<'c> {
             .current(&mut self.statements, step.change.keyed())?;
         // An appended row gets a new rowid, so the row at its old rowid is unrelated.
         let current = if step.appends { None } else { current };
+        // Try once more, to get SQLite's message for the report.
         let violation = match self.write(&step, false) {
             Err(error) if is_constraint(&error) => error.to_string(),
             written => return written,
@@ -372,6 +396,7 @@ impl<'c> Engine<'c> {
         let resolution = match self.policy {
             Policy::Abort => Resolution::Aborted,
             Policy::Ours => Resolution::Omitted,
+            // With `true`, the statement uses OR REPLACE. That still fails for a CHECK constraint.
             Policy::Theirs => match self.write(&step, true) {
                 Ok(()) => Resolution::Replaced,
                 Err(error) if is_constraint(&error) => {
@@ -411,6 +436,7 @@ impl<'c> Engine<'c> {
             return Ok(());
         };
         match step.table.restore(&mut self.statements, row) {
+            // The row is back, so its conflict has not ended in a replacement after all.
             Ok(_) => self.conflicts[*conflict].resolution = Resolution::Omitted,
             Err(error) if is_constraint(&error) => {}
             Err(error) => return Err(error),
@@ -422,6 +448,7 @@ impl<'c> Engine<'c> {
     fn together(&mut self, steps: &[TableChange<'_>]) -> rusqlite::Result<()> {
         let mut rows = Vec::new();
         for step in steps {
+            // Only an update has both records.
             let (Some(old), Some(new)) = (step.change.old, step.change.new) else {
                 continue;
             };

@@ -46,6 +46,7 @@ impl Violations {
 
     /// Returns the violations that are not in `earlier`, as conflicts.
     pub(crate) fn since(self, earlier: &Violations) -> Vec<Conflict> {
+        // A violation is also new if it occurs more often than before.
         let is_new = |(violation, count): &(Violation, usize)| {
             earlier.0.get(violation).is_none_or(|old| old < count)
         };
@@ -72,6 +73,8 @@ pub(crate) fn invalid_keys(
             columns,
             ..
         } = key;
+        // `to` is `None` if the key names no parent column, and the parent has no primary key that
+        // supplies one.
         let exists = |(_, to): &(_, Option<String>)| {
             tables
                 .table(&parent)
@@ -131,6 +134,7 @@ fn check(
 fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<Vec<Violation>> {
     let [child, parent] = [&key.child, &key.parent]
         .map(|table| format!("{}.{}", quote_identifier(schema), quote_identifier(table)));
+    // A WITHOUT ROWID table rejects this query.
     let has_rowid = db.prepare(&format!("SELECT _rowid_ FROM {child}")).is_ok();
     let rowid = if has_rowid {
         "CAST(c._rowid_ AS INTEGER)"
@@ -166,6 +170,7 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
         .collect()
 }
 
+/// Describes a violation as an unresolved conflict.
 pub(crate) fn conflict((table, rowid, parent): Violation) -> Conflict {
     let key = serde_json::json!({"_rowid_": rowid}).to_string();
     let current = Some(format!("refers to no row of {parent}"));

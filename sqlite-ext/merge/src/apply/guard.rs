@@ -32,6 +32,7 @@ const FLAGS: [(&str, bool); 5] = [
 /// Changes connection settings, and restores them when dropped.
 pub(crate) struct Settings<'c> {
     db: &'c Connection,
+    /// The values to restore.
     earlier: Vec<(DbConfig, bool)>,
 }
 

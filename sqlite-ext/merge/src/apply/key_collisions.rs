@@ -48,6 +48,8 @@ pub(crate) fn misplaced_rows(
         let collision = &plan.collisions[row.collision];
         // An id that SQLite has chosen on each side names two different parents. Their children
         // are then different rows too, even if they have one key and equal values.
+        // If the winner has the same referring row, it already belongs to the winning parent. A row
+        // that is a conflict itself is decided by the policy.
         let is_on_both_sides = winning.contains(&row) && !collision.is_automatic_id;
         if is_on_both_sides || conflicting.contains(&(&row.table, &row.key)) {
             continue;
@@ -73,6 +75,7 @@ fn references(
 ) -> rusqlite::Result<BTreeSet<ReferringRow>> {
     let mut referring = BTreeSet::new();
     for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
+        // Order the columns by their position in the key, as the values of a collision are.
         let parent_key = key_columns(side.db, parent, "pk")?;
         let is_parent: Vec<String> = parent_key
             .iter()
@@ -84,6 +87,7 @@ fn references(
             .filter(|key| key.parent.eq_ignore_ascii_case(parent))
         {
             let equal = |(position, (from, to)): (usize, &(String, Option<String>))| {
+                // A foreign key that names no parent columns refers to the primary key.
                 let to = to.as_ref().or(parent_key.get(position))?;
                 Some(format!(
                     "p.{} = c.{}",
@@ -92,6 +96,7 @@ fn references(
                 ))
             };
             let join: Vec<String> = columns.iter().enumerate().filter_map(equal).collect();
+            // These columns only describe the row, so they are in the table's order.
             let key = key_columns(side.db, child, "cid")?;
             let selected: Vec<String> = key
                 .iter()
@@ -129,6 +134,7 @@ fn references(
 }
 
 /// Returns the columns of a table's primary key, or all columns if it has none.
+/// `order` is the column of `table_info` to sort by.
 fn key_columns(db: &Connection, table: &str, order: &str) -> rusqlite::Result<Vec<String>> {
     let columns = "main.pragma_table_info(?1, 'main')";
     let sql = format!(

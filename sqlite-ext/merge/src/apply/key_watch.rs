@@ -13,9 +13,11 @@ use crate::planner::MergePlan;
 #[derive(Default)]
 pub(crate) struct KeyWatch {
     keys: Vec<WatchedKey>,
+    /// The statements that drop the TEMP objects.
     cleanup: String,
 }
 
+/// A foreign key, with the statements that check its collected values.
 struct WatchedKey {
     key: ForeignKey,
     /// Deletes the collected values that have a parent row.
@@ -26,6 +28,8 @@ struct WatchedKey {
 
 impl KeyWatch {
     /// Starts collecting. Returns `None` if the plan or one of the keys needs the full check.
+    /// `touched` are the tables that the plan changes. The full check is SQLite's
+    /// `foreign_key_check`.
     pub(crate) fn begin(
         db: &Connection,
         plan: &MergePlan,
@@ -79,6 +83,7 @@ impl KeyWatch {
                 "CREATE TEMP TABLE {values} AS SELECT {} FROM {parent} WHERE 0;",
                 to.join(", ")
             );
+            // An orphan arises when a child takes a new value, or a parent gives up an old one.
             for (name, table, columns, event, row) in [
                 (&key.child, &child, &from, "INSERT", "new"),
                 (&key.parent, &parent, &to, "DELETE", "old"),
@@ -157,6 +162,7 @@ fn plain_columns<'k>(
     table: &str,
     names: impl Iterator<Item = Option<&'k String>>,
 ) -> Option<Vec<&'k Column>> {
+    // Only ordinary and shadow tables are tracked, which excludes virtual ones.
     let table = schema.table(table).filter(|table| table.is_tracked())?;
     let find = |name: &String| {
         let column = &table.columns[table.position(name)?];

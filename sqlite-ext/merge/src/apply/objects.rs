@@ -2,6 +2,11 @@
 //!
 //! An object that compiled on its own branch but not after the merge is a conflict. If the policy
 //! prefers one side, that side's definition is tried, then the other's, and the check is repeated.
+//!
+//! "Ours" is the branch that is merged into, and "theirs" is the source. An `ObjectKey` is the type
+//! of an object and its lower-case name. A `Scratch` is an empty in-memory copy of a schema. A
+//! compile error is `plain` under the connection's settings, and `strict` if double-quoted string
+//! literals are disabled.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +42,7 @@ fn find<'m>(objects: &'m [SchemaObject], sought: &ObjectKey) -> Option<&'m Schem
         .find(|object| object.kind == sought.0 && object.name.eq_ignore_ascii_case(&sought.1))
 }
 
+/// Returns the copy of a schema, and creates it at the first call.
 fn scratch<'s>(cell: &'s OnceCell<Scratch>, objects: &[SchemaObject]) -> Result<&'s Scratch> {
     if let Some(scratch) = cell.get() {
         return Ok(scratch);
@@ -94,6 +100,7 @@ impl<'m> Objects<'m> {
                     changed = true;
                 }
             }
+            // No object has another definition to try, so the remaining problems stay unresolved.
             if !changed {
                 for (object, (name, why)) in &problems {
                     resolved.push(self.with_texts(object, Conflict::broken(&object.0, name, why)));
@@ -133,6 +140,7 @@ impl<'m> Objects<'m> {
                     continue;
                 }
                 if let Err(error) = self.create(object, definition)? {
+                    // Only SQLite's rejection of the definition is a conflict. An I/O error is not.
                     if !is_refusal(&error) {
                         return Err(error.into());
                     }
@@ -157,10 +165,12 @@ impl<'m> Objects<'m> {
         Ok(count > 0)
     }
 
+    /// Creates an object. The inner result is that of its CREATE statement.
     fn create(&self, sought: &ObjectKey, object: &SchemaObject) -> Result<rusqlite::Result<()>> {
         if object.kind != "index" {
             return Ok(self.db.execute_batch(&in_main(&object.sql)));
         }
+        // The index's own schema shows whether a double-quoted word in it is meant as a string.
         let origin = if self.is_ours(sought, &object.sql) {
             self.ours()?
         } else {
@@ -213,6 +223,7 @@ impl<'m> Objects<'m> {
         let Some(strict) = &compile_error.strict else {
             return Ok(None);
         };
+        // The error is not new if the object did not compile in this way before the merge.
         if compile_error.plain.is_some() || before.strict.is_some() {
             return Ok(None);
         }
@@ -241,6 +252,7 @@ impl<'m> Objects<'m> {
             Policy::Ours => (ours, theirs),
             Policy::Theirs => (theirs, ours),
         };
+        // A table has no entry here, because its definition has been decided already.
         let Some(broken) = self.chosen.get(object).copied() else {
             return Ok(false);
         };

@@ -1,4 +1,9 @@
 //! Executes a merge plan in the open transaction of a connection, which need not have a store.
+//!
+//! "Ours" is the branch that is merged into, and "theirs" is the source. Most tables keep our rows,
+//! and get their changes. A table that is refilled with their rows gets our changes *replayed*
+//! instead. *Appended* rows are inserts into tables without a key, which need new rowids. Setting
+//! `applied.rolled_back` tells the caller to roll back.
 
 use maniac_history::{columns, row};
 use maniac_sqlite_host::private_connection::to_snapshot;
@@ -33,6 +38,7 @@ pub(crate) fn execute_plan(
     sides: [&Snapshot; 2],
     applied: &mut Applied,
 ) -> Result<Option<String>> {
+    // The last argument adds a side's conflicting changes if the policy prefers that side.
     let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
     let replayed = combined(
         &plan.replayed,
@@ -54,7 +60,9 @@ pub(crate) fn execute_plan(
     } else {
         None
     };
+    // Start to collect the keys of changed rows, for the full-text indexes that follow them.
     search::update::begin(db, &plan.searches)?;
+    // Triggers are disabled, so those that must maintain an index run as TEMP copies.
     let [create_triggers, drop_triggers] = plan.temp_triggers();
     execute_all(db, &create_triggers)?;
     let earlier = if checks_keys && !resolves && watch.is_none() {
@@ -90,10 +98,12 @@ pub(crate) fn execute_plan(
             otherwise,
         } = statement;
         let mut outcome = db.execute_batch(sql);
+        // `otherwise` has the same effect by other means, as when a TEMP table hides the table.
         if outcome.as_ref().is_err_and(is_refusal) && !otherwise.is_empty() {
             outcome = execute_all(db, otherwise);
         }
         match outcome {
+            // The statement copies our rows into a rebuilt table, whose constraints reject them.
             Err(error) if *fills && is_constraint(&error) => return Ok(Some(name.clone())),
             Err(error) if is_refusal(&error) => {
                 applied.rolled_back = true;
@@ -127,6 +137,7 @@ pub(crate) fn execute_plan(
         applied.conflicts.append(&mut engine.conflicts);
         applied.rolled_back |= policy == Policy::Abort && !applied.conflicts.is_empty();
     }
+    // These are rows of shadow tables whose module depends on their rowids.
     let mut engine = Engine::new(db, "main", Policy::Abort);
     engine.by_hidden_rowid = true;
     engine.run(&plan.by_hidden_rowid)?;
@@ -163,17 +174,20 @@ pub(crate) fn execute_plan(
     if applied.rolled_back {
         return Ok(None);
     }
+    // The last argument asks for the rebuilds that are needed only after a conflict.
     virtual_tables::finish(db, "main", &plan.indexes, !applied.conflicts.is_empty())?;
     add_conflicts(applied, search::update::finish(db, &plan.searches, policy)?);
     if applied.rolled_back {
         return Ok(None);
     }
+    // Write the header fields and the AUTOINCREMENT counters.
     settings::finish(db, plan, policy)?;
 
     // Check the foreign keys, unless their violations were resolved above.
     if checks_keys {
         applied.unchecked = invalid_keys(db, &plan.tables, &tables)?;
     }
+    // Resolving one of these conflicts may have removed a row that others refer to.
     let has_lost_rows = applied
         .conflicts
         .iter()
@@ -219,6 +233,7 @@ fn add_conflicts(applied: &mut Applied, conflicts: Vec<Conflict>) {
 fn increment(db: &Connection, plan: &MergePlan, applied: &mut Applied) -> Result<()> {
     plan.increments.try_for_each(&mut |header, change| {
         let names = columns(&plan.tables, &header);
+        // The statement changes one row, or none if the row or its number is missing.
         let sql = row_sql(&names, &header, &change, NewValues::Increments);
         let (kind, reason) = match db.execute(&sql, []) {
             Ok(1) => {

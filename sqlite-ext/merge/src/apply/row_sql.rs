@@ -10,6 +10,7 @@ use crate::spool::defined;
 /// The meaning of a change's new record.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum NewValues {
+    /// The values replace the current ones.
     Exact,
     /// An inserted row also gets this rowid.
     Restored(PreferredRowid),
@@ -34,6 +35,8 @@ pub(crate) fn row_sql(
     meaning: NewValues,
 ) -> String {
     let table = format!("main.{}", quote_identifier(Target::of(header).table));
+    // `defined` leaves out the columns that an update does not change. An appended row also loses
+    // its first field, the old rowid.
     let fields = |record: Option<Record<'_>>| {
         let values = record
             .into_iter()
@@ -53,6 +56,7 @@ pub(crate) fn row_sql(
         value,
     } in fields(change.old)
     {
+        // An increment applies to any current value, so only exact changes test the old ones.
         if is_key {
             tests.push(format!("{name} = {value}"));
         } else if meaning == NewValues::Exact {
@@ -76,6 +80,7 @@ pub(crate) fn row_sql(
         let (mut names, mut values): (Vec<_>, Vec<_>) = new.unzip();
         if let NewValues::Restored(rowid) = meaning {
             names.push(rowid.column.into());
+            // The expression is NULL if the rowid is taken, so that SQLite chooses another.
             values.push(rowid.expression(&table, &rowid.value.to_string()));
         }
         return format!(

@@ -1,4 +1,8 @@
 //! Builds and runs the statements that apply changes to one table.
+//!
+//! A *record* is a row in the encoding of changesets. In an update, the unchanged fields are
+//! *undefined*, and `defined` yields the others with their indexes. A parameter `keyed` is a record
+//! that has the row's key.
 
 use std::collections::HashMap;
 
@@ -72,6 +76,7 @@ impl<'c> Statements<'c> {
     }
 }
 
+/// Returns true for a virtual table, which has no root page.
 fn is_virtual(db: &Connection, schema: &str, table: &str) -> Result<bool> {
     let sql = "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
     let count = db.query_row(
@@ -186,6 +191,7 @@ impl TargetTable {
         let declared: Vec<usize> = (0..columns.len())
             .filter(|&n| columns[n].key_position != 0)
             .collect();
+        // Rows with NULL in their key are identified by their rowids, in a section of their own.
         let null_key = target
             .null_key
             .then(|| declared.iter().map(|n| n + 1).collect());
@@ -209,7 +215,8 @@ impl TargetTable {
             );
         }
 
-        // The table may have more columns than the changeset. These take their defaults.
+        // The table may have more columns than the changeset. These take their defaults, and
+        // must have the key position 0, which means that they are not part of the key.
         let same_key = header.columns() <= columns.len()
             && columns
                 .iter()
@@ -219,6 +226,8 @@ impl TargetTable {
             return refuse("its columns or its key do not match the changeset");
         }
 
+        // A rowid that is not the first column is kept in `rest`, so that a restored row has it
+        // again.
         let rowid = rowid.filter(|rowid| columns[0].name != *rowid);
         let further = columns.split_off(header.columns());
         let collations = key_collations(db, schema, target.table)?;
@@ -260,6 +269,7 @@ impl TargetTable {
         format!(" WHERE {}", parts.collect::<Vec<_>>().join(" AND "))
     }
 
+    /// Returns a record's values of the key columns, as the parameters of [`TargetTable::by_key`].
     fn key_values<'c>(&self, record: Record<'c>) -> impl Iterator<Item = Value<'c>> {
         defined(record)
             .filter(|(n, _)| self.key.iter().any(|(column, _)| column == n))
@@ -308,6 +318,8 @@ impl TargetTable {
                 None => format!("+{} IS ? COLLATE BINARY", self.columns[n]),
             }
         }));
+        // The statement needs the whole key and something to set. Virtual tables and rows with a
+        // NULL key take the general path.
         let is_possible = !self.is_virtual
             && self.null_key.is_none()
             && !sets.is_empty()
@@ -335,6 +347,7 @@ impl TargetTable {
     }
 
     /// Inserts a row. `or_replace` deletes the rows that it conflicts with.
+    /// The row gets the rowid `rowid` if that is free.
     pub(crate) fn insert(
         &self,
         statements: &mut Statements<'_>,
@@ -394,6 +407,8 @@ impl TargetTable {
         statements.run(&sql, values.map(Option::unwrap_or_default))
     }
 
+    /// Sets the fields that `new` defines in the row with the key of `old`, without comparing its
+    /// values. `or_replace` deletes the rows that it conflicts with.
     pub(crate) fn update(
         &self,
         statements: &mut Statements<'_>,
@@ -444,6 +459,7 @@ impl TargetTable {
         }))
     }
 
+    /// Inserts a removed row again, with its rowid and all its columns.
     pub(crate) fn restore(
         &self,
         statements: &mut Statements<'_>,
@@ -471,6 +487,7 @@ impl TargetTable {
         statements.run(&sql, self.key_values(keyed))
     }
 
+    /// Returns a record as a JSON object, which is empty if the record cannot be parsed.
     pub(crate) fn json(&self, record: &[u8]) -> String {
         let mut object = JsonObject::default();
         if let Ok(record) = Record::parse(record, self.columns.len()) {
@@ -486,7 +503,9 @@ impl TargetTable {
 #[derive(Default)]
 pub(crate) struct CheckedUpdates<'c> {
     /// The statements, by which fields of both records are defined.
+    /// `None` means that no single statement can apply such an update.
     statements: HashMap<Vec<u8>, Option<Statement<'c>>>,
+    /// The key of the current change in `statements`. It is a field only to reuse its memory.
     mask: Vec<u8>,
 }
 
@@ -499,6 +518,7 @@ impl<'c> CheckedUpdates<'c> {
         table: &TargetTable,
         change: &Change<'_>,
     ) -> rusqlite::Result<bool> {
+        // Only an update has both records.
         let (Some(old), Some(new)) = (change.old, change.new) else {
             return Ok(false);
         };
@@ -526,6 +546,7 @@ impl<'c> CheckedUpdates<'c> {
             statement.raw_bind_parameter(n + 1, sql_value(&value))?;
         }
         match statement.raw_execute() {
+            // The caller defers such a change, and retries it later.
             Err(error) if is_constraint(&error) => Ok(false),
             rows => Ok(rows? > 0),
         }

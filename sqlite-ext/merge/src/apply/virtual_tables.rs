@@ -1,4 +1,9 @@
 //! Keeps virtual tables consistent with their shadow tables when changes are applied.
+//!
+//! Shadow tables are the ordinary tables in which a module such as FTS5 stores its data. An index
+//! is *raw* if a changeset's rows are written directly to those tables, and *torn* if one of these
+//! changes had a conflict. An external-content index stores no text, and can be rebuilt from its
+//! content table.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +22,8 @@ use crate::virtual_tables::translate::{ShadowChanges, Translated};
 /// Returns a conflict for each virtual table whose module this connection lacks.
 pub(crate) fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
     let mut refused = Vec::new();
+    // The other two steps do not show that the merge needs the module: without it there is no cache
+    // to discard, and there may be no conflict.
     let needed = plan.indexes.iter().filter(|index| {
         !matches!(
             index.step,
@@ -61,6 +68,7 @@ pub(crate) fn finish(
                 IndexStep::RebuildAfterConflicts if has_conflicts => {
                     rebuild(db, schema, &index.table)
                 }
+                // `Write` only notes that rows are written through the module, so it needs no step.
                 IndexStep::Write | IndexStep::RebuildAfterConflicts => Ok(()),
             };
             outcome.map_err(|error| {
@@ -168,6 +176,7 @@ impl<'c> RawIndexes<'c> {
         translated: &'c Translated,
     ) -> RawIndexes<'c> {
         let index = |raw: &'c ShadowChanges| {
+            // Only for these modules, note a failure of the check that the changes have not caused.
             let compared = matches!(raw.module.as_str(), "fts3" | "fts4");
             let complete = raw.content.is_some() && is_complete(db, schema, raw);
             RawIndex {
@@ -206,6 +215,8 @@ impl<'c> RawIndexes<'c> {
         let mut refused = Vec::new();
         for index in &self.indexes {
             let raw = index.raw;
+            // `is_renumbered` means that the index refers to rowids which the changeset does not
+            // carry.
             let needs_rebuild = torn.contains(raw.table.as_str())
                 || raw.is_renumbered
                 || (!rolled_back
@@ -214,6 +225,8 @@ impl<'c> RawIndexes<'c> {
             if !needs_rebuild {
                 continue;
             }
+            // A rebuild indexes every row of the content table, so it would change an index that
+            // has only some of them, or has no such table.
             if !index.complete {
                 let reason = if !raw.is_renumbered {
                     "its content was changed here too, and can't be merged with that of a changeset"
@@ -236,6 +249,7 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
     let Some((content, rowid)) = &raw.content else {
         return false;
     };
+    // The shadow table `_docsize` has a row for each indexed document.
     let id = if raw.module == "fts5" { "id" } else { "docid" };
     let sizes = format!(
         "{}.{}",

@@ -1,4 +1,9 @@
 //! Fetches the origin's commits, merges them into `main`, and pushes `main`.
+//!
+//! The *origin* is the shared history that all clones push to. The *tracking branch* is this
+//! clone's copy of it. *Local* tables have the rule 'local', and their rows never leave the clone.
+//! `divergence` says whether the origin has changes that `main` lacks (incoming), and the reverse
+//! (outgoing). An *upgrade* is a change of the application's schema version.
 
 use std::time::Duration;
 
@@ -32,6 +37,8 @@ pub fn pull(
     options: &Options,
 ) -> Result<Merged> {
     let tracking = origin.fetch().map_err(MergeError::Sync)?;
+    // After this store was restored from a backup, the origin may have commits of its earlier copy.
+    // Their rows may be ours, so they must not be renumbered or summed a second time.
     let may_repeat = origin.has_commits_of_copy().map_err(MergeError::Sync)?;
     let renumbers = match options.renumbers {
         Renumbers::Declared if may_repeat => Renumbers::Nothing,
@@ -49,6 +56,7 @@ pub fn pull(
     Ok(merged)
 }
 
+/// Merges the tracking branch into `main`. `should_continue` can end the wait for the write lock.
 fn merge_fetched(
     db: &Connection,
     main: &Branch,
@@ -68,6 +76,7 @@ fn merge_fetched(
     }
 
     // A clone without changes of its own takes the origin's pages, with its local rows added.
+    // `add_to` returns `None` if the local rows do not fit the origin's tables or rows.
     if !divergence.has_outgoing
         && !options.is_dry_run
         && let Some(content) = LocalRows::of(&head)?.add_to(main, &tracking.snapshot)?
@@ -104,6 +113,8 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
         return Err(MergeError::Sync(origin.pull_first()));
     }
 
+    // Other clones see only the net changes, so first record the ids that now mean other rows. That
+    // takes a commit, after which the new head must be checked too.
     while record_reused_ids(main, &tracking, &head)? {
         head = main.head()?;
     }
@@ -115,6 +126,7 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
     }
 
     // Push the states around each upgrade first, so that the upgrade is a commit of its own.
+    // An empty origin has no earlier schema that another clone could still have.
     let earlier = if tracking.commits() > 0 {
         milestones(&tracking.snapshot, &head)?
     } else {
@@ -127,6 +139,7 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
                 .map_err(MergeError::Sync)?;
             tracking = origin.fetch().map_err(MergeError::Sync)?;
         }
+        // The pushed state may have been the head itself, or another clone may have pushed since.
         let sides = divergence(&tracking, &head)?;
         if !sides.has_outgoing {
             return Ok(true);
@@ -136,6 +149,7 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
         }
     }
 
+    // With `false`, the commit is not marked as an upgrade.
     origin
         .push(&tracking, &LocalRows::of(&head)?.remove(main)?, false)
         .map_err(MergeError::Sync)?;
@@ -143,6 +157,7 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
 }
 
 /// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.
+/// `foreign_keys` says whether that connection enforces foreign keys.
 ///
 /// # Errors
 /// `Conflicts`, `Sync` if the push fails, or an error of [`pull`].
@@ -157,6 +172,7 @@ pub fn sync(
     // The connection that has started the sync may be closing while it holds the write lock, so
     // wait briefly for that lock.
     db.busy_timeout(Duration::from_secs(1))?;
+    // The last argument ignores the reports of progress.
     let open = |location| {
         Origin::open(
             main.vfs.process(),
@@ -171,6 +187,7 @@ pub fn sync(
         .map_err(MergeError::Sync)?;
     let mut attempts = 0;
     loop {
+        // `outcome` turns unresolved conflicts into an error.
         pull(&db, main, &origin, options)?.outcome()?;
         attempts += 1;
         match push(main, &origin) {

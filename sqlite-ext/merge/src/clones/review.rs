@@ -1,4 +1,7 @@
 //! Records the conflicts that a pull has resolved, in `maniac_resolved_conflicts`.
+//!
+//! A pull merges the shared history (the *origin*) into this clone's `main`. *Local* tables have
+//! the rule 'local', and their rows never leave the clone.
 
 use std::sync::Arc;
 
@@ -52,6 +55,7 @@ pub(crate) fn keep_for_review(
             reason,
             ..
         } = conflict;
+        // These are the columns `key`, `base`, `origin` and `local` of the log.
         let values = [Some(key), old.as_ref(), new.as_ref(), current.as_ref()];
         let [key, old, new, current] = if rules.is_local(table) {
             [None; 4]
@@ -73,6 +77,7 @@ pub(crate) fn keep_for_review(
     Ok(())
 }
 
+/// Tags a version of `main`, unless it has that tag already, and returns the tag's name.
 fn tag_before_pull(store: &Arc<Store>, version: Version) -> Result<String> {
     let name = format!("before-pull-{version}");
     if store.refs().tags()?.iter().all(|tag| tag.name != name) {

@@ -1,4 +1,7 @@
 //! Predicts from a schema and its rules which tables will conflict when several clones write.
+//!
+//! The rules are the merge rules of `maniac_merge_rule`. *Local* tables have the rule 'local', so
+//! their rows are never merged. A *counter* is a column that a trigger increments or aggregates.
 
 use maniac_sqlite_format::{Affinity, Schema, Table, quote_literal};
 use maniac_sqlite_host::private_connection::to_snapshot;
@@ -54,6 +57,7 @@ pub struct SyncWarning {
 /// # Errors
 /// `BadRule` or `Host`.
 pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
+    // Fail early if the database's header cannot be parsed.
     maniac_connection::check_is_plain(snapshot)?;
     let schema = schema_of(snapshot)?;
     let rules = Rules::read(snapshot)?;
@@ -91,6 +95,7 @@ fn is_time_of_change(column: &str) -> bool {
         .any(|word| name.contains(word) && TIME_AFFIXES.contains(&name.replace(word, "").as_str()))
 }
 
+/// Returns the SQL that declares a rule.
 fn declaration(target: &str, rule: &Rule) -> String {
     format!(
         "SELECT maniac_merge_rule({}, {})",
@@ -116,6 +121,7 @@ impl SyncCheck<'_> {
         });
     }
 
+    /// Returns true if a column is part of a foreign key, whether the schema or a rule declares it.
     fn is_reference(&self, table: &Table, column: usize) -> bool {
         let name = (
             table.name.to_ascii_lowercase(),
@@ -130,6 +136,8 @@ impl SyncCheck<'_> {
     /// Warns of columns that seem to hold the ids of another table, but have no foreign key.
     fn references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
+            // Skip the columns that cannot hold integer ids, or that only share a table's name, and
+            // those whose parent rows are never merged.
             if let Some((n, column)) = table.changeset_columns().nth(field)
                 && !matches!(column.affinity, Affinity::Text | Affinity::Real)
                 && !self.rules.is_local(&parent.name)
@@ -157,6 +165,7 @@ impl SyncCheck<'_> {
             return;
         }
         let renumber = declaration(&table.name, &Rule::Renumber);
+        // A key that refers to another table is not assigned here, so its parent gets the warning.
         if table
             .rowid_alias
             .is_some_and(|id| !self.is_reference(table, id))
@@ -227,6 +236,7 @@ impl SyncCheck<'_> {
             } else {
                 continue;
             };
+            // Suggest only a rule that the column can have.
             if rule.check(table, name).is_ok() {
                 let target = format!("{}.{name}", table.name);
                 self.warn(

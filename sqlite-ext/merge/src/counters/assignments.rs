@@ -1,4 +1,8 @@
 //! Finds the assignments with which a trigger counts.
+//!
+//! A trigger *counts* in a column if it computes the value from the column's old one, as in `n = n
+//! + 1`, or as an aggregate of other rows. A `Write` is one INSERT, UPDATE or DELETE in a trigger's
+//! body.
 
 use maniac_sqlite_format::{ROWID_NAMES, Table, Token, TokenKind, tokens};
 
@@ -20,6 +24,8 @@ const AGGREGATES: [&str; 9] = [
 /// an aggregate of other rows. `is_own_row` is the result of [`writes_own_row`].
 pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<String> {
     let counts = |column: &str, value: &[Token<'_>]| {
+        // An aggregate that a trigger writes to its own row, such as the next position, is an
+        // initial value and not a running count.
         if is_aggregate(value) {
             !is_own_row
         } else {
@@ -35,6 +41,7 @@ pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) ->
             .flatten()
             .skip_while(|token| !token.is("select")),
     );
+    // A REPLACE has no assignments, so any column outside the key may get the computed value.
     if write.replaces {
         let columns = table
             .changeset_columns()
@@ -58,6 +65,7 @@ pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) ->
 
 /// Returns true if a statement only changes the row of `fired_by` that has fired its trigger.
 pub(crate) fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bool {
+    // These are the columns that the statement's condition equates with those of the firing row.
     let matched = &write.matched_columns;
     let mut key = table
         .key
@@ -73,6 +81,7 @@ pub(crate) fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bo
 /// Returns true if an expression mentions the column, other than as that of another table's row.
 fn reads(value: &[Token<'_>], column: &str, is_own_row: bool) -> bool {
     let is_row = |token: &Token<'_>| matches!(name(token).as_deref(), Some("new" | "old"));
+    // `new.x` and `old.x` are columns of the row that has fired the trigger.
     let is_foreign = |n: usize| {
         !is_own_row && matches!(&value[..n], [.., row, dot] if dot.is_sign(".") && is_row(row))
     };

@@ -3,6 +3,9 @@
 //! A merge runs without triggers, and never computes such a value. The rule 'sum' is right only if
 //! the merge makes every change of both sides exactly once. See
 //! docs/design/merges.md#rules-and-counters.
+//!
+//! A trigger *counts* in a column if it increments it, or assigns it an aggregate of other rows.
+//! "Here" is our side, the branch that is merged into, and "there" is the source.
 
 mod assignments;
 
@@ -30,6 +33,7 @@ struct Counter {
 }
 
 impl Counter {
+    /// Returns each column in which a trigger of the schema counts.
     fn all(schema: &Schema) -> BTreeMap<ColumnName, Counter> {
         let mut counters = BTreeMap::<ColumnName, Counter>::new();
         for (row, trigger) in Trigger::all(schema) {
@@ -41,6 +45,7 @@ impl Counter {
                 else {
                     continue;
                 };
+                // This is true if the statement only changes the row that has fired the trigger.
                 let is_own_row = writes_own_row(write, table, &fired_by);
                 for column in counted_columns(write, table, is_own_row) {
                     let counter = counters.entry((write.table.clone(), column)).or_default();
@@ -50,6 +55,8 @@ impl Counter {
                         continue;
                     }
                     for part in trigger.when.iter().chain([&write.sql]) {
+                        // Any name after FROM that is also a table's name is taken for a table that
+                        // is read.
                         let read = names(part)
                             .skip_while(|name| name != "from")
                             .filter(|name| schema.table(name).is_some());
@@ -127,6 +134,7 @@ impl Counters {
         // A row may survive its deletion, whichever column the other side has updated.
         let may_survive = updated.iter().flatten().count() == 1;
         for ((counter_table, column), (counter, overlaps)) in &mut self.0 {
+            // The counter's own column is its output, so a change of it is not one of an input.
             let is_read = |name: &String| {
                 counter.names.contains(name) && (counter_table, column) != (&table, name)
             };
@@ -169,6 +177,8 @@ impl Counters {
                     || doubtful
                         .iter()
                         .any(|(table, column)| sources.contains(table) && names.contains(column));
+                // A counter with another rule than 'sum' is decided by that rule, and one that
+                // involves a local table is not shared between clones.
                 let is_summed = || {
                     matches!(rules.own(table, column), None | Some(Rule::Sum))
                         && !tables().any(|name| rules.is_local(name))

@@ -6,6 +6,12 @@
 //!   before   1: x     1: y, 2: x   1: x, 2: z
 //!   after    2: x     1: y, 2: x   2: x, 3: z
 //! ```
+//!
+//! The base is the common ancestor of a merge's two sides. The *keeper* is the side whose rows keep
+//! their ids, and the *mover* is the other one. The *ledger* is the table `maniac_changed_ids`,
+//! whose records each belong to an *event*, such as one side of a merge. A `Tracer` follows rows
+//! through the history, and a `Node` is a stored version or a merge of several bases. The *origin*
+//! is the shared history from which a clone pulls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +35,9 @@ use crate::spool::Spool;
 /// The rows that move before a merge compares its three versions.
 #[derive(Default)]
 pub(crate) struct Alignment {
+    /// The new ids of the base's rows.
     pub base: NewIds,
+    /// The new ids of our rows and of theirs.
     pub sides: [NewIds; 2],
     /// The ids that a side has freed, and that the other side uses. They are recorded, so that the
     /// deletion of their rows is known without the log.
@@ -66,6 +74,7 @@ impl Aligner<'_> {
     pub(crate) fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
         let mut alignment = Alignment::default();
         let [ours, theirs] = self.sides.map(|side| &side.snapshot);
+        // In a pull, note the ids that we may have reused in a part of our log that is pruned.
         if self.keeper == THEIRS && is_origin(theirs, theirs.branch()) {
             alignment.doubtful = doubtful_ids(self.base, ours)?;
         }
@@ -80,6 +89,7 @@ impl Aligner<'_> {
         let schema = schema_of(&self.base.snapshot)?;
         for table in tables_with_ids(&schema) {
             let name = table.name.to_ascii_lowercase();
+            // A table whose rows neither side has changed needs no alignment.
             if tables.contains(&name)
                 && changes
                     .iter()
@@ -103,6 +113,7 @@ impl Aligner<'_> {
                 .filter_map(|pair| pair.old.zip(pair.new))
                 .filter(|(old, new)| old.name != new.name)
             {
+                // Only a table with an INTEGER PRIMARY KEY has ids that can move.
                 let Some(rows) = RowsById::open(&self.base.snapshot, &old.name)? else {
                     continue;
                 };
@@ -131,6 +142,7 @@ impl Aligner<'_> {
     fn align(&self, table: &str, changes: &[Spool; 2], out: &mut Alignment) -> Result<()> {
         let [base, ours, theirs] = [self.base, self.sides[OURS], self.sides[THEIRS]]
             .map(|node| RowsById::open(&node.snapshot, table));
+        // There is nothing to align unless all three versions have the table with integer ids.
         let (Some(base), Some(ours), Some(theirs)) = (base?, ours?, theirs?) else {
             return Ok(());
         };
@@ -143,6 +155,8 @@ impl Aligner<'_> {
             let other = 1 - side;
             // A row that has taken the id of another one looks like an update.
             let updated = changed_ids(&changes[side], table, Op::Update)?;
+            // The other side's AUTOINCREMENT counter shows which ids it has used. If it has no row
+            // with such an id, it has deleted that row.
             if let Some(counter) = rows[other].counter()? {
                 let inserted = changed_ids(&changes[side], table, Op::Insert)?;
                 for &id in inserted.iter().chain(&updated) {
@@ -163,6 +177,7 @@ impl Aligner<'_> {
         }
 
         let source = &rows[THEIRS].snapshot;
+        // For a pull, note the origin's deletions from a table with AUTOINCREMENT.
         if is_origin(source, source.branch()) && base.counter()?.is_some() {
             let deleted = BTreeSet::from_iter(changed_ids(&changes[THEIRS], table, Op::Delete)?);
             if !deleted.is_empty() {
@@ -198,11 +213,15 @@ impl Aligner<'_> {
                 .ok_or_else(|| unmatched(table, "it has no unused id above its largest".into()))?;
             Result::Ok(last_id)
         };
+        // These are the mover's rows that come from the base. Each gets its id in this loop.
         let inherited = BTreeSet::from_iter(moving.iter().flatten());
         for ((&old, kept), moving) in suspects.iter().flatten().zip(kept).zip(&moving) {
+            // `None` means that the side has deleted the row.
             let id = match (kept, *moving) {
                 (Some(id), _) => id,
                 (None, Some(id)) if !rows[keeper].has(id)? => id,
+                // Both have deleted the row, so it can keep its id in the base unless that is
+                // reused.
                 (None, None) if !rows[keeper].has(old)? && !rows[mover].has(old)? => old,
                 (None, _) => unused_id()?,
             };
@@ -218,6 +237,8 @@ impl Aligner<'_> {
 
 /// Where several rows seem to have become one, keeps the one that is unchanged. The others have
 /// lost a conflict, or the log of their deletion is pruned.
+/// `old` are the ids of the rows in `base`, and `new` their traced ids in `side`. Fails if none of
+/// such rows is unchanged.
 fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) -> Result<Ids> {
     let mut claims = BTreeMap::<i64, Vec<(usize, i64)>>::new();
     for (n, ids) in old.iter().zip(&new).enumerate() {
@@ -232,6 +253,7 @@ fn distinct(table: &str, [base, side]: [&RowsById; 2], old: &Ids, mut new: Ids) 
             let is_unchanged = record.is_some() && record == before;
             if is_unchanged {
                 new[n] = Some(id);
+                // Take the record, so that no second row can claim it.
                 record = None;
             } else {
                 new[n] = None;
@@ -262,6 +284,7 @@ impl Alignment {
         [ours, theirs]: [&Snapshot; 2],
         plan: &MergePlan,
     ) -> Result<[Vec<Renumbered>; 2]> {
+        // Prepares a query for whether the merged table has an id. The merge may have renamed it.
         let lookup = |side: usize, table: &String| {
             let renamed = [&plan.renamed, &plan.renamed_source][side];
             let merged_name = renamed
@@ -273,6 +296,7 @@ impl Alignment {
                 quote_identifier(merged_name)
             ))
         };
+        // A record whose two ids are equal says that the row has stayed.
         for (table, ids) in &self.deleted {
             let mut lookup = lookup(OURS, table)?;
             let event = keep_event(ours.store(), theirs.version());
@@ -286,6 +310,7 @@ impl Alignment {
             }
         }
         for key in &self.doubtful {
+            // A record without a new id says that the row of this id is gone, or may be.
             ledger::record(db, key, None)?;
         }
 

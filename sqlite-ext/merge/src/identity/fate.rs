@@ -1,4 +1,7 @@
 //! Describes what has become of a row that is followed through the history.
+//!
+//! A *checksum* of a deleted row's values lets the trace recognize the row if it is inserted again.
+//! A *followed file* is an SQLite file of an application whose commits a store records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +25,7 @@ impl Fate {
     }
 
     /// Returns the fate of the row that had `id` in `rows`, and has been deleted since.
+    /// `rows` is `None` if that version is no longer stored. The values are then unknown.
     pub(crate) fn deleted(rows: Option<&RowsById>, id: i64) -> Result<Fate> {
         let checksum = match rows {
             Some(rows) => rows.checksum(id)?,
@@ -62,6 +66,7 @@ pub(crate) fn add_deletions(
 ) -> Result<()> {
     let taken = BTreeSet::from_iter(fates.iter().filter_map(|fate| fate.id()));
     for (fate, &earlier) in fates.iter_mut().zip(earlier) {
+        // Only a row of which nothing is known after the merge takes what the parent knows.
         *fate = match (*fate, earlier) {
             (Fate::Gone, Fate::At(id)) => Fate::deleted(before, id)?,
             // The undo of a followed file arrives as an insert of the same values, so such an

@@ -1,6 +1,11 @@
 //! Reads the commits, merges, undos and resets between two versions.
 //!
 //! A parameter named `any_snapshot` only gives access to the store and its history.
+//!
+//! A row that was deleted can come back through an undo or a reset, which *restores* an earlier
+//! version, or through a merge of a version that still has it. `side.paths_from(base)` is the graph
+//! of all commits and merges between the two. A version is *pruned* once the store no longer keeps
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +38,7 @@ pub(crate) fn read_log(
         Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. }) => return Ok(()),
         entries => entries?,
     };
+    // `local` does not fetch pruned entries from the store's bucket.
     for entry in entries.local().up_to(until).transactions() {
         match entry {
             Err(StoreError::HistoryPruned { .. } | StoreError::BranchDropped { .. }) => break,
@@ -53,6 +59,7 @@ pub(crate) enum MergeKind {
 pub(crate) fn merge_kind(any_snapshot: &Snapshot, merge: Point) -> Result<Option<MergeKind>> {
     let mut kind = None;
     let (version, _) = merge;
+    // Read only the merge's own entry.
     read_log(any_snapshot, Version(version.0 - 1), merge, &mut |entry| {
         kind = Some(if entry.fast_forward {
             MergeKind::FastForward
@@ -99,6 +106,8 @@ pub(crate) fn branches_reset_to(base: &Snapshot, side: &Snapshot) -> Result<BTre
     let graph = side.paths_from(base);
     let mut points = BTreeSet::new();
     for (&at, parents) in &graph {
+        // A reset to another branch is recorded as a fast-forward. Its source is outside the graph
+        // if it does not descend from `base`.
         if let Parents::Merge([_, source]) = *parents
             && !graph.contains_key(&source)
             && merge_kind(side, at)? == Some(MergeKind::FastForward)
@@ -138,11 +147,13 @@ pub(crate) fn sources_of_rows(
 
     // The branch may also have had undos and resets before it merged a base, so add the versions
     // that those restored.
+    // This is the last version of the branch's own history that `other` has too.
     let shared = if side.branch() == BranchId::MAIN {
         other.newest_of_main()
     } else {
         side.fork_point(other)
     };
+    // The origin's branch only receives fetched commits, so it has no undos or resets.
     if !is_origin(side, side.branch()) {
         read_log(
             side,

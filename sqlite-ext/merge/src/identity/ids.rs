@@ -1,4 +1,7 @@
 //! Maps integer ids, and looks rows up by them.
+//!
+//! An id is the value of an INTEGER PRIMARY KEY. A row *moves* if a merge or an undo gives it
+//! another id. `Database::open` returns `None` for an empty database, which has no rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +25,7 @@ pub(crate) type Ids = Vec<Option<i64>>;
 pub(crate) struct NewIds(BTreeMap<String, BTreeMap<i64, i64>>);
 
 impl NewIds {
+    /// Notes a move, unless the row keeps its id.
     pub(crate) fn insert(&mut self, table: &str, old: i64, new: i64) {
         if old != new {
             self.0.entry(table.to_owned()).or_default().insert(old, new);
@@ -69,6 +73,7 @@ impl NewIds {
             combined.insert(&row.table, row.old, *last);
         }
         for (table, ids) in later.tables() {
+            // A row that moves twice has been handled above, under its first id.
             let moved_before = BTreeSet::from_iter(self.of(table).values());
             for (old, new) in ids.iter().filter(|(old, _)| !moved_before.contains(old)) {
                 combined.insert(table, *old, *new);
@@ -83,6 +88,7 @@ impl NewIds {
             let Some(rows) = RowsById::open(snapshot, table)? else {
                 continue;
             };
+            // A target id is in the way if it has a row that does not move itself.
             let mut taken = Vec::from_iter(
                 ids.values()
                     .filter(|id| !ids.contains_key(id))
@@ -107,6 +113,7 @@ pub(crate) fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Arc<Tabl
 /// Returns the ids of a table's rows that have a change of this kind.
 pub(crate) fn changed_ids(changes: &Spool, table: &str, op: Op) -> Result<Vec<i64>> {
     let mut ids = Vec::new();
+    // Do not read the changeset unless it has the table.
     if changes
         .sections()
         .iter()
@@ -176,6 +183,7 @@ impl RowsById {
     }
 
     /// Returns the counter of AUTOINCREMENT.
+    /// Returns `None` if the table has none.
     pub(crate) fn counter(&self) -> Result<Option<i64>> {
         Ok(Settings::read(&self.snapshot)?
             .sequences

@@ -2,6 +2,10 @@
 //!
 //! The table is part of the database, so its rows commit with their merge, outlive the log, and
 //! reach every branch that includes that merge.
+//!
+//! A *record* has an event, a table, an old id and a new id, which is NULL if the row is gone. An
+//! *event* names the operation that changed the id. The *origin* is the shared history that clones
+//! push to. A *draft* is a private, edited copy of a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,6 +136,7 @@ pub(crate) fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<
 pub(crate) struct Ledger(Vec<Connection>);
 
 impl Ledger {
+    /// Opens a connection to each of the snapshots that has the table.
     pub(crate) fn open(snapshots: &[&Snapshot]) -> Result<Ledger> {
         let mut connections = Vec::new();
         for snapshot in snapshots {
@@ -154,6 +159,7 @@ impl Ledger {
 
     /// Returns true if a merge or an undo in this store has changed an id of the table.
     pub(crate) fn has_moves(&self, store: &Store, table: &str) -> Result<bool> {
+        // The range selects the events with a prefix, because '~' sorts after their characters.
         let sql = format!(
             "SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
         );
@@ -261,7 +267,9 @@ impl Ledger {
         Ok(&self.records(prefix, table)? - &older.records(prefix, table)?)
     }
 
+    /// Returns the keys of the table's records whose events begin with `prefix`.
     fn records(&self, prefix: &str, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {
+        // The range selects the prefix, because '~' sorts after the characters of an event.
         let sql = format!(
             "SELECT event, old_id FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
         );

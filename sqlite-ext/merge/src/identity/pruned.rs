@@ -1,6 +1,10 @@
 //! Finds the ids that may have been reused in a part of the log that is no longer retained.
 //!
 //! SQLite gives a new row the largest id plus one, so it has reused no id below an unchanged row.
+//!
+//! If a side of a merge deletes a row and gives its id to a new one, its net changes show an
+//! update. Only the log reveals the difference. An id is *doubtful* if that part of the log is
+//! missing. The `Ledger` stores such ids for other clones, under the event `PRUNED`.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +34,7 @@ fn has_gap(base: &Snapshot, side: &Snapshot) -> bool {
         let Parents::Commits((after, _)) = parents else {
             continue;
         };
+        // The log is pruned from its beginning, so it suffices to read the first transaction.
         let first = match side.store().entries(branch, after) {
             Ok(entries) => entries.local().up_to(until).transactions().next(),
             Err(error) => Some(Err(error)),
@@ -44,6 +49,7 @@ fn has_gap(base: &Snapshot, side: &Snapshot) -> bool {
 /// Returns true if the history lacks a transaction since the base, or a version that one of them
 /// has restored.
 fn is_history_incomplete(base: &Node, side: &Snapshot) -> Result<bool> {
+    // A base that was merged from several versions is checked for each of them.
     for part in base.stored_parts() {
         if has_gap(part, side) || restored_versions(part, side)?.iter().any(Option::is_none) {
             return Ok(true);
@@ -64,6 +70,8 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
     let schema = schema_of(base)?;
     let db = to_snapshot(base)?;
     let (changes, _) = changes(base, side)?;
+    // The rows of local tables and of migration tools are not merged one by one, and AUTOINCREMENT
+    // never reuses an id.
     let shared = tables_with_ids(&schema)
         .filter(|table| !rules.is_local(&table.name) && !is_bookkeeping(table));
     for table in shared
@@ -104,8 +112,10 @@ pub(crate) fn add_conflicts(
     aligned: [&Snapshot; 2],
     plan: &mut MergePlan,
 ) -> Result<()> {
+    // `shared_updates` has the ids that each side has updated, and that the other one uses.
     for (side_index, (side, updates)) in sides.iter().zip(&plan.shared_updates.clone()).enumerate()
     {
+        // A side that has `sides` is itself a merge of bases, and has no log.
         if updates.is_empty() || !side.sides.is_empty() {
             continue;
         }
@@ -113,6 +123,7 @@ pub(crate) fn add_conflicts(
         let older = Ledger::open(&[&base.snapshot])?;
         let newer = Ledger::open(&[&side.snapshot])?;
         for (table, ids) in updates {
+            // Add the doubts that clones have recorded about their own logs since the base.
             doubtful.extend(newer.since(&older, PRUNED, table)?);
             let lowest = doubtful
                 .iter()
@@ -131,6 +142,7 @@ pub(crate) fn add_conflicts(
 
 /// Refuses the merge for each of these ids that both sides have with different values. A policy
 /// cannot decide, because it would either mix two rows or tear one apart.
+/// `side` is the index of the side that may have reused them.
 fn refuse_doubtful_rows<'i>(
     table: &str,
     ids: impl Iterator<Item = &'i i64>,
@@ -163,10 +175,12 @@ fn refuse_doubtful_rows<'i>(
         let identity = plan.rules.identity(table);
         let is_identified =
             identity.is_some_and(|columns| has_equal_values(columns, [&current, &new]));
+        // Equal values, or those of the rule 'identified by', show that the two are one row.
         if current == new || is_identified || plan.refusals.iter().any(is_this_row) {
             continue;
         }
 
+        // The refusal replaces the row's ordinary conflict, which a policy could resolve.
         plan.conflicts.retain(|row| !is_this_row(row));
         let reason = format!(
             "{} may have deleted row {id} of \"{table}\" and reused its id, which the pruned log no longer shows \
@@ -197,6 +211,7 @@ fn has_equal_values(columns: &[String], rows: [&str; 2]) -> bool {
     })
 }
 
+/// Returns the row with an id as a JSON object, or `None` if there is none.
 fn row_json(db: &Connection, table: &str, id: i64) -> Result<Option<String>> {
     let sql = format!(
         "SELECT * FROM {} WHERE _rowid_ = ?",

@@ -1,4 +1,7 @@
 //! Moves rows to other ids, together with their references and their entries in indexes.
+//!
+//! A merge does this so that a row has one id in all three versions. A *draft* is a private, edited
+//! copy of a snapshot. `SettingsGuard` turns off triggers and foreign key actions.
 
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{HostError, edit_draft};
@@ -39,12 +42,14 @@ pub(crate) fn relocate(
     if ids.is_empty() {
         return Ok(());
     }
+    // `columns` has, for each table, its id column and all columns that refer to it.
     let (mut plan, columns) = plan_relocation(
         snapshot,
         &constraints::read(db, snapshot, rules)?,
         rules,
         ids.rows().collect(),
     )?;
+    // Start to collect the keys of changed rows, for the full-text indexes that follow them.
     search::update::begin(db, &plan.searches)?;
     for (table, ids) in ids.tables() {
         let with_context = |error| {
@@ -67,9 +72,11 @@ pub(crate) fn relocate(
         }
     }
 
+    // Rebuild the other indexes. `false` says that no conflict has been resolved.
     virtual_tables::finish(db, "main", &plan.indexes, false)?;
     plan.refusals
         .extend(search::update::finish(db, &plan.searches, Policy::Abort)?);
+    // An index that cannot follow the rows makes the whole move fail.
     if let Some(conflict) = plan.refusals.pop() {
         return Err(MergeError::UnmatchedRows {
             table: conflict.table,
@@ -81,6 +88,7 @@ pub(crate) fn relocate(
 
 /// Replaces ids in columns. A column without affinity may hold an id as text, so both forms are
 /// replaced.
+/// `columns` are pairs of table and column, and `ids` pairs of old and new id.
 fn update(
     db: &Connection,
     columns: &[(String, String)],

@@ -2,6 +2,10 @@
 //!
 //! A push has only the net changes, so other clones would take such a row for a new one with a
 //! reused id. The push therefore records which deleted row it is.
+//!
+//! The *origin* is the shared history that clones push to, and `head` is this clone's `main`. A
+//! record is a row of the `Ledger`, the table of changed ids. A `Tracer` follows rows through the
+//! history, and a `Fate` says at which id a row is, or with which id and values it was deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +43,7 @@ pub(crate) fn unpushed_sources(head: &Snapshot, origin: &Snapshot) -> Result<Vec
 
 /// Returns false if the changes of a merge show that it has recorded no resolved conflict.
 fn may_have_resolved_conflicts(merge: &Entry) -> Result<bool> {
+    // The changeset of a derived entry is not stored, so it may have any table.
     let mut has_records = merge.derived;
     each(&merge.changeset, |header, _| {
         has_records |= header.name == RESOLVED_CONFLICTS_TABLE
@@ -79,8 +84,11 @@ impl Push<'_> {
 
         let store = self.head.store();
         let tracer = Tracer::new(self.ledger, table);
+        // A returned row may have had other ids before, so follow all that the ledger connects.
         let related_ids = self.ledger.related_ids(table, new_rows)?;
         for source in self.sources {
+            // Follow the rows from a version that both the source and the origin include, to `head`
+            // and to the origin. If no such version is stored, nothing can be proved.
             for shared in stored_bases(source, self.origin)?.unwrap_or_default() {
                 let Some(shared_rows) = RowsById::open(&shared, table)? else {
                     continue;

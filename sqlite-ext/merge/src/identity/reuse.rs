@@ -1,5 +1,9 @@
 //! Finds ids that have passed from a deleted row to a new one, which a difference shows as an
 //! update.
+//!
+//! The row that had the id is *replaced*. The `Ledger` is the table `maniac_changed_ids`, which
+//! records such ids for other clones. A `Tracer` follows rows through the history from a base, the
+//! common ancestor. `tracking` is this clone's copy of the history that it pushes to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,6 +40,7 @@ pub(crate) fn replaced(
         return Ok(Vec::new());
     }
     let tracer = Tracer::new(ledger, table);
+    // A row that is gone, or is at another id, is not the row that has its id now.
     let current_ids = tracer.follow(base, side, updated.iter().copied().map(Some).collect())?;
     Ok(updated
         .iter()
@@ -64,6 +69,7 @@ pub(crate) fn add_children(
             columns,
             ..
         } = key;
+        // Only a key of one column, in a table with integer ids, is followed.
         let (Some(old), Some(new), [(from, _)]) = (
             RowsById::open(base, &child)?,
             RowsById::open(side, &child)?,
@@ -139,10 +145,12 @@ pub(crate) fn record_reused_ids(
     head: &Snapshot,
 ) -> Result<bool> {
     let schema = schema_of(head)?;
+    // Before the first push, no other clone can have a row whose id could be reused.
     if tracking.commits() == 0 || tables_with_ids(&schema).next().is_none() {
         return Ok(false);
     }
     let base = head.merge_bases(&tracking.snapshot)?.newest;
+    // These ids may have been reused in a part of the log that is pruned.
     let doubtful = doubtful_ids(&Node::stored(&base), head)?;
     if doubtful.is_empty() && !may_have_deleted(&base, head)? {
         return Ok(false);
@@ -173,6 +181,7 @@ pub(crate) fn record_reused_ids(
         let reused = replaced(&ledger, nodes.each_ref(), table, &updated)?;
         let mut new_rows = BTreeSet::from_iter(changed_ids(&changes, table, Op::Insert)?);
         new_rows.extend(&reused);
+        // A record without a new id says that the row which had this id is gone.
         for id in reused {
             needed.insert(RecordKey::new(&event, table, id), None);
         }
@@ -200,6 +209,7 @@ pub(crate) fn record_reused_ids(
     // The connection that has started a sync may be closing while it holds the write lock, so wait
     // briefly for that lock.
     db.busy_timeout(Duration::from_secs(1))?;
+    // With `true`, the write lock is taken at once.
     let atomic = Atomic::begin(db, main.vfs, true)?;
     for key in recorded.keys() {
         ledger::remove(db, key)?;
@@ -213,6 +223,7 @@ pub(crate) fn record_reused_ids(
 
 /// Returns false if the log shows that a comparison would find no reused id and no returned row.
 fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
+    // This is the commit that has merged `base` into `main`, if there is one.
     let merge = head.merge_of(base);
     let mut may_have_deleted = false;
     let end = (head.version(), head.branch());

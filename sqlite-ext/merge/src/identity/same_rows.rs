@@ -2,6 +2,10 @@
 //!
 //! Two inserts are one row if the rule 'identified by' says so, or if both sides have restored the
 //! same deleted row. The row keeps the id that it has on the keeper's side, under every policy.
+//!
+//! The *keeper* is the side of the merge whose rows keep their ids, and the *mover* is the other
+//! one. The base is their common ancestor. Versions are *aligned* if each row of the base has one
+//! id in all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,12 +66,15 @@ impl Uniter<'_> {
                 continue;
             }
             let inserted = changed_ids(&mover_changes, name, Op::Insert)?;
+            // The history knows the rows by their stored ids, so reverse the moves so far.
             let earlier_ids =
                 BTreeMap::from_iter(self.moves.of(name).iter().map(|(old, new)| (new, old)));
             let stored_ids = inserted
                 .iter()
                 .map(|id| Some(**earlier_ids.get(id).unwrap_or(&id)));
             let tracer = Tracer::new(ledger, name);
+            // The result is `None` if the history is too incomplete to tell. No rows are united
+            // then.
             let keeper_ids = tracer.correspond(stored_mover, self.keeper, &stored_ids.collect())?;
 
             let mut pairs = Vec::new();
@@ -111,10 +118,12 @@ impl Uniter<'_> {
     fn identical_rows(&self, table: &Table, constraints: &Constraints) -> Result<Vec<Pair>> {
         let name = table.name.to_ascii_lowercase();
         let identity = self.rules.identity(&name).unwrap_or_default();
+        // An id that refers to another table follows that table's row, and cannot move alone.
         let has_own_ids = constraints
             .foreign_keys
             .iter()
             .all(|key| Some(&key.child) != id_column(table).as_ref());
+        // The rule needs a unique key among its columns, so that at most one row matches.
         let unique_key = constraints.unique_keys.iter().find(|(of, columns)| {
             *of == name && columns.iter().all(|column| identity.contains(column))
         });
@@ -151,6 +160,7 @@ impl Uniter<'_> {
         let (inserts, _) = changes(self.base, &self.mover)?;
         for mover_id in changed_ids(&inserts, &table.name, Op::Insert)? {
             let key = read.query_row([mover_id], |row| Ok(row_values(row)))?;
+            // Equal references prove nothing if each side has its own new parent under that id.
             let mut is_comparable = true;
             for (column, value) in columns.iter().zip(&key) {
                 let child = (name.clone(), column.clone());
@@ -184,6 +194,7 @@ impl Uniter<'_> {
         let Some((parent, id)) = parent.zip(id) else {
             return Ok(true);
         };
+        // Both sides mean the same parent if it has been united, or comes from the base.
         Ok(self.same_rows.get(table, id).is_some() || self.base_has(&parent.name, id)?)
     }
 
@@ -246,6 +257,7 @@ impl Uniter<'_> {
                 self.restored.push((table.to_owned(), keeper_id));
             }
         }
+        // `relocated` returns a private copy in which the rows and their references have moved.
         self.mover = relocated(&self.mover, &moves, self.rules)?;
         self.moves = self.moves.then(&moves);
         Ok(())

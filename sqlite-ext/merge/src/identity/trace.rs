@@ -1,6 +1,14 @@
 //! Follows rows from a merge base to a descendant, through all commits and merges between them.
 //!
 //! A parameter named `any_snapshot` only gives access to the store and its history.
+//!
+//! `Ids` has a slot for each followed row, which is `None` if the row is gone. A `Fate` also keeps
+//! the id and a checksum of a deleted row, so that the row is recognized if it returns. A `Point`
+//! is a version with its branch. A *virtual merge* combines several merge bases in memory.
+//!
+//! The `Ledger` is the table `maniac_changed_ids`. It records the ids that an *event* has changed,
+//! such as a merge, an undo or a push. The *origin* is the shared history that clones push to, and
+//! a commit of it has only the net changes of one push.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -108,6 +116,7 @@ fn moved(ids: &Ids, changes: &BTreeMap<i64, Option<i64>>) -> Ids {
 /// Returns the seemingly updated ids to which one transaction has moved other rows, as an
 /// application does that closes the gaps in its ids. Only a unique key proves that equal values
 /// are the same row.
+/// `vacated` are the ids that the transaction has deleted.
 fn overwritten(
     [before, after]: [&RowsById; 2],
     mut vacated: Vec<i64>,
@@ -199,6 +208,7 @@ impl<'t> Tracer<'t> {
         // Where a node is a virtual merge, follow the rows through each of its two sides.
         if !base.sides.is_empty() {
             for (part, new_ids) in base.sides.iter() {
+                // Translate the ids back to those that the rows had in this part.
                 let inverse = new_ids
                     .of(self.table)
                     .iter()
@@ -279,6 +289,7 @@ impl<'t> Tracer<'t> {
         // These are the rows that no common ancestor has.
         let mut newer_ids = ids.clone();
         for common in &bases {
+            // Follow the rows back to the common ancestor, and from there forward to `other`.
             let common_ids = self.trace_back(common, base, &ids)?;
             for (newer_id, common_id) in newer_ids.iter_mut().zip(&common_ids) {
                 if common_id.is_some() {
@@ -312,6 +323,8 @@ impl<'t> Tracer<'t> {
         if earlier.version() == later.version() {
             return Ok(ids.clone());
         }
+        // Rows can only be followed forward. So follow every id that the ledger connects with
+        // these, and see which one arrives at each.
         let later_ids = ids.iter().flatten().copied().collect();
         let candidates = Ledger::open(&[earlier, later])?.related_ids(self.table, &later_ids)?;
         let candidates = Vec::from_iter(candidates.into_iter().map(Some));
@@ -333,6 +346,7 @@ impl<'t> Tracer<'t> {
             ids: &ids,
             ledger: Ledger::open(&[side])?,
         };
+        // The graph is ordered by version, so the parents of a point come before it.
         let graph = side.paths_from(base);
         let last_uses: HashMap<_, _> = graph
             .iter()
@@ -342,6 +356,7 @@ impl<'t> Tracer<'t> {
         let mut states = BTreeMap::<Point, Vec<Fate>>::new();
         for (&at, parents) in &graph {
             let fates = match *parents {
+                // Only `base` has no parents in the graph.
                 Parents::None => ids.iter().copied().map(Fate::of).collect(),
                 Parents::Commits(from) => {
                     self.through_commits(&start, from, at, states[&from].clone())?
@@ -358,6 +373,7 @@ impl<'t> Tracer<'t> {
             .unwrap_or_default())
     }
 
+    /// Returns the table's rows at a point, or `None` if that version is pruned or lacks the table.
     fn rows_at(
         &self,
         any_snapshot: &Snapshot,
@@ -378,11 +394,13 @@ impl<'t> Tracer<'t> {
         mut fates: Vec<Fate>,
     ) -> Result<Vec<Fate>> {
         let any_snapshot = start.base;
+        // For each id, these are the indexes of the rows that have it, or had it when deleted.
         let mut indexes = by_last_id(&fates);
         let mut followed_ids = BTreeSet::from_iter(indexes.keys().copied());
         let mut reused = BTreeSet::new();
         let mut pushed = self.pushed_records(any_snapshot, from, to)?;
         read_log(any_snapshot, from.0, to, &mut |entry| {
+            // Only an undo or a reset has a version that it restores.
             let has_moved = if let Some(version) = entry.restored {
                 self.through_restore(start, &entry, version, &mut fates)?;
                 true
@@ -428,6 +446,7 @@ impl<'t> Tracer<'t> {
     /// with the values that it had, as by the undo of a followed file or of another clone, is the
     /// same row. So is one that another clone has kept against its deletion, unless its id is
     /// among the `reused` ones.
+    /// `indexes` has the positions in `fates` of the rows with each id.
     fn through_changes(
         &self,
         any_snapshot: &Snapshot,
@@ -480,10 +499,12 @@ impl<'t> Tracer<'t> {
         let Some(after) = self.rows_at(any_snapshot, (entry.version, entry.branch))? else {
             return Ok(());
         };
+        // `Fate::deleted` serves as a fingerprint of the row with an id, and is `Gone` without one.
         let is_written = |id: i64| {
             let written = Fate::deleted(Some(&after), id)?;
             Result::Ok(written != Fate::Gone && written != Fate::deleted(before.as_ref(), id)?)
         };
+        // An undo gives a restored row a new id if a later row has taken its old one.
         let event = undo_event(any_snapshot.store(), entry.branch, entry.base);
         let moves = Ledger::open(&[&after.snapshot])?.of_event(&event, self.table)?;
         let new_ids = BTreeSet::from_iter(moves.values().flatten());
@@ -501,12 +522,15 @@ impl<'t> Tracer<'t> {
                 (None, Fate::At(id) | Fate::Deleted { id, .. }) => Some(id),
                 (None, Fate::Gone) => None,
             };
+            // A record without a new id means that the row is gone. No record means the same id.
             let target_id = source_id.and_then(|id| moves.get(&id).copied().unwrap_or(Some(id)));
             if let Some(id) = target_id
                 && is_written(id)?
             {
                 *fate = Fate::At(id);
             } else if let Fate::At(id) = *fate {
+                // The row was not restored. It is gone if it was deleted, or if a restored row was
+                // written over it.
                 let source_has_id = match &source {
                     Some(rows) => rows.has(id)?,
                     None => false,
@@ -567,6 +591,8 @@ impl<'t> Tracer<'t> {
                 if !pending.remove(&RecordKey::new(&event, self.table, id)) {
                     continue;
                 }
+                // Only the event of a returned row has a checksum. Any other record is of a
+                // replaced row.
                 if let Some((checksum, new_id)) = returned_checksum(&event).zip(new_id) {
                     returned.insert(Fate::Deleted { id, checksum }, new_id);
                 } else {
@@ -627,6 +653,7 @@ impl<'t> Tracer<'t> {
             }
             Ok(())
         })?;
+        // An id that was deleted twice has had a second row in between.
         Ok(deletions
             .into_iter()
             .filter(|(_, count)| *count == 1)
@@ -644,6 +671,8 @@ impl<'t> Tracer<'t> {
     ) -> Result<Vec<(Op, i64)>> {
         let mut changes = Vec::new();
         let rows = |version| self.rows_at(any_snapshot, (version, entry.branch));
+        // The log has no usable changeset if it is to be derived, is stored as positions of rows,
+        // or comes with a change of the schema.
         if !entry.derived && entry.references.is_none() && entry.schema.is_empty() {
             each(&entry.changeset, |header, change| {
                 if header.name == self.table {
@@ -658,6 +687,8 @@ impl<'t> Tracer<'t> {
                         .map(|(_, id)| *id),
                 )
             });
+            // A row that has moved onto a followed id looks like an update. Count the overwritten
+            // row as deleted.
             if !deleted.is_empty()
                 && updated.iter().any(|id| followed_ids.contains(id))
                 && let (Some(before), Some(after)) = (rows(entry.base)?, rows(entry.version)?)
@@ -689,6 +720,7 @@ impl<'t> Tracer<'t> {
     ) -> Result<Vec<Fate>> {
         let any_snapshot = start.base;
         let traced = parents.map(|parent| states.get(&parent));
+        // A parent that does not descend from the base was not traced, but may have the rows too.
         let parent_fates = |side: usize| match traced[side] {
             Some(fates) => Ok(Some(fates.clone())),
             None => match any_snapshot.ancestor((parents[side].1, parents[side].0))? {
@@ -730,6 +762,7 @@ impl<'t> Tracer<'t> {
             Result::Ok(Some(ids))
         };
 
+        // Start with a parent that was traced, and consult the other one only for missing rows.
         let first = if traced[THEIRS].is_some() {
             THEIRS
         } else {
@@ -787,10 +820,12 @@ impl<'t> Tracer<'t> {
         for (index, id) in ids.iter().enumerate() {
             let Some(id) = *id else { continue };
             let record = merged.record(id)?;
+            // The merged row comes from the other parent, so it may be another row than ours.
             if record.is_some() && record != parent.record(id)? && record == other.record(id)? {
                 taken.push(index);
             }
         }
+        // Only then trace the other parent, which is costly, to see where it has these rows.
         if !taken.is_empty()
             && let Some(other_ids) = other_ids()?
         {

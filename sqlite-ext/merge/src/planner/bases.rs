@@ -44,6 +44,7 @@ pub(crate) fn plan(
         let reason = format!("the merge base {version} is no longer stored ({remedy})");
         conflicts.push(Conflict::of_object("database", "main", &reason, policy));
     }
+    // A source with new commits must be recorded as merged, even if their changes cancel out.
     plan.source_changed |= !bases.is_up_to_date;
     plan.schema_conflicts.extend(conflicts);
     Ok(plan)
@@ -82,6 +83,7 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Merg
     // Represent the changes of a table by the sum of their hashes, which does not depend on their
     // order.
     let mut digests = BTreeMap::<String, u128>::new();
+    // The same change has another effect in another changeset, so the index is hashed too.
     for (role, changeset) in changesets.into_iter().enumerate() {
         changeset.for_each(&mut |header, change| {
             let mut hasher = DefaultHasher::new();

@@ -16,6 +16,7 @@ pub(crate) fn integer_key(header: &TableHeader<'_>, change: &Change<'_>) -> Opti
 }
 
 /// Returns the normalized key of a row. Application-defined collations are treated as BINARY.
+/// Without `table`, all collations are.
 pub(crate) fn normalized_key(
     header: &TableHeader<'_>,
     row: &[Field<'_>],

@@ -16,6 +16,11 @@
 //! | 5. `crate::check` | the plan, applied in a savepoint |
 //!
 //! The steps that only an undo has are in `undo`.
+//!
+//! The *ancestor* or *base* is the version from which both sides descend. For an undo, it is the
+//! version after the mistake, and "theirs" is the version before it. A *lineage* is one table in
+//! all three versions. A *followed file* is an application's SQLite file whose commits a store
+//! records.
 
 mod bases;
 mod diff;
@@ -72,6 +77,7 @@ pub(crate) fn merge_plan(
     theirs: &Snapshot,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
+    // Only an undo has a scope.
     let plan_from = |base: &Snapshot, options: MergeOptions<'_>| match options.scope {
         Some(scope) => plan_undo([base, ours, theirs], scope, options),
         None => plan_merge([base, ours, theirs], options),
@@ -122,20 +128,25 @@ fn plan_stages(
     snapshots @ [_, ours, theirs]: [&Snapshot; 3],
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
+    // `None` means that their side has no changes, so there is nothing to do.
     let Some(diff) = Diff::read(snapshots, scan::changes)? else {
         return Ok(MergePlan::default());
     };
     let MergeOptions { policy, rules, .. } = options;
+    // `false` says that this is no undo.
     let mut plan = diff.empty_plan(options.rules, false);
 
     let mut matched = Matched::new(diff, options.renames)?;
     let Matched { diff, lineages } = &mut matched;
+    // Leave out their changes of the tables with the rule 'local', whose rows are not merged.
     let local = LocalTables::separate(
         rules,
         lineages,
         snapshots,
         [&mut diff.ours, &mut diff.theirs],
     )?;
+    // Find the updated rows that the other side uses too. They may really be new rows under reused
+    // ids.
     plan.shared_updates = shared_updates::find(
         rules,
         [
@@ -147,13 +158,16 @@ fn plan_stages(
     let mut decided = Decided::new(matched, &local, options, &mut plan)?;
     let schemas = &decided.diff.schemas;
     let edited = &decided.edited;
+    // Find the columns in which triggers count, since a merge runs no triggers.
     plan.counted = Counters::find(
         [&schemas.base, &schemas.ours, &schemas.theirs],
         [&edited.here, &edited.there],
     );
 
+    // Only an undo omits changes.
     decided.merge_rows(&Omitted::default(), options, &mut plan)?;
     renumbering::explain_collisions(&decided.lineages, options.renumber, &mut plan);
+    // A unique value that has moved to another id shows that this id now means another row.
     plan.conflicts.extend(shared_updates::exchanged_ids(
         snapshots,
         &plan.shared_updates,
@@ -169,10 +183,12 @@ fn plan_undo(
     scope: &Scope,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
+    // `None` means that there is nothing to undo.
     let Some(mut diff) = Diff::read(snapshots, scan::recent_changes)? else {
         return Ok(MergePlan::default());
     };
     let MergeOptions { policy, rules, .. } = options;
+    // `true` says that this is an undo.
     let mut plan = diff.empty_plan(options.rules, true);
 
     // Leave out the changes outside the selected table or row.
@@ -191,7 +207,9 @@ fn plan_undo(
 
     let mut matched = Matched::new(diff, options.renames)?;
     let diff = &mut matched.diff;
+    // Later steps remove changes from `diff.theirs`, but their tables still count as changed.
     diff.also_changed = diff.theirs.tables();
+    // Refuse to undo the changes of a row whose id has passed to another row.
     if !scope.is_forced {
         let sides = [
             (&diff.ours, ours, &*diff.schemas.ours),
@@ -205,6 +223,7 @@ fn plan_undo(
             }
         }
     }
+    // Columns with the rule 'sum' are undone by their differences, which keeps later increments.
     plan.increments = scope::take_increments(diff, rules)?;
 
     // Decide the rows that later versions have written too.
@@ -227,6 +246,7 @@ fn plan_undo(
         };
         overlap.resolve(&mut diff.theirs)?;
     }
+    // Set these conflicts aside, so that the merge of rows does not list their rows a second time.
     let overlapping = std::mem::take(&mut plan.conflicts);
 
     let mut decided = Decided::new(matched, &LocalTables::default(), options, &mut plan)?;
@@ -241,10 +261,13 @@ fn plan_undo(
         &mut plan,
     )?;
     overlap::add_conflicts(&mut plan.conflicts, overlapping);
+    // Each inserted row gets back the rowid that it had on its side.
     plan.rowids = [
         Some(decided.rowids(theirs, Lineage::theirs)),
         Some(decided.rowids(ours, Lineage::ours)),
     ];
+    // Violated constraints are resolved only under a policy, on a live connection, and not if a
+    // selection leaves out a change of the schema.
     plan.resolves_constraints &= policy != Policy::Abort
         && !scope.is_script
         && !scope.ignores_foreign_keys

@@ -1,4 +1,9 @@
 //! The result of planning a merge: statements, changesets and conflicts.
+//!
+//! The *ancestor* is the version from which both branches descend. A table is *refilled* if it is
+//! created again with their rows, after which our changes are *replayed* on it. A `Spool` is a
+//! changeset that may be kept in a temporary file. A *followed file* is an application's SQLite
+//! file whose commits a store records.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -183,6 +188,7 @@ pub(crate) struct KeyCollision {
 }
 
 impl MergePlan {
+    /// Adds a statement about the object of this type and name.
     pub(super) fn push(&mut self, kind: &'static str, name: &str, sql: String) {
         self.statements.push(Statement {
             sql,
@@ -228,6 +234,8 @@ impl MergePlan {
     /// Returns true if the plan is safe on a newer state with the same schema, because applying it
     /// compares each value that it overwrites.
     pub(crate) fn checks_every_write(&self) -> bool {
+        // Statements, header fields, counters and full-text updates overwrite without comparing.
+        // Increments compare nothing either, so they are accepted only beside other changes.
         self.statements.is_empty()
             && (self.increments.rows() == 0 || self.changes.rows() > 0)
             && self.reshaped.is_empty()

@@ -1,4 +1,8 @@
 //! Finds all that must follow when rows of one snapshot move to other ids.
+//!
+//! That is the columns that refer to the rows, and the virtual tables that index them. A table
+//! *feeds* an index if its triggers or a rule put its ids there. `searches` are the full-text
+//! indexes whose documents can be tied to rows, and are updated key by key.
 
 use std::collections::{HashMap, HashSet};
 
@@ -56,9 +60,11 @@ pub(crate) fn plan_relocation(
 
     let mut plan = MergePlan::default();
     let mut id_columns = IdColumns::new();
+    // The remaining indexes are handled below.
     let mut indexes = virtual_tables(&schema);
     indexes.retain(|name, _| !searches.contains(name));
     for name in HashSet::<&String>::from_iter(rows.iter().map(|row| &row.table)) {
+        // `referring` returns the id column, and all that refer to it through any foreign keys.
         let mut columns = schema
             .table(name)
             .and_then(|table| id_column(table))
@@ -67,6 +73,7 @@ pub(crate) fn plan_relocation(
             let Some(table) = schema.table(&column.0) else {
                 continue;
             };
+            // If a referring column is its table's own id, the rows of that table move too.
             let is_id = id_column(table) == Some(column);
             if is_id {
                 let moved = rows.iter().filter(|row| row.table == *name);
@@ -90,6 +97,7 @@ pub(crate) fn plan_relocation(
                         });
                     }
                     _ if !is_id || !feeds(&schema, rules, table, name) => {}
+                    // The first column of an R-Tree is its id.
                     Content::Entries { columns: names, .. } => {
                         columns.push((name.clone(), names[0].clone()))
                     }

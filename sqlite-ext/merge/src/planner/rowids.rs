@@ -60,6 +60,8 @@ impl RowidQuery {
         }
         let rowid = rowid_name([stored, merged])?;
         let tests = stored.key.iter().map(|part| {
+            // The connection to a snapshot lacks the application's collations, so name only
+            // SQLite's.
             let collation = match part.collation {
                 Collation::Unset | Collation::Other(_) => String::new(),
                 _ => format!(" COLLATE {}", part.collation.name()),
@@ -119,6 +121,7 @@ impl Rowids {
         header: &TableHeader<'_>,
         row: Record<'_>,
     ) -> Result<Option<PreferredRowid>, StoreError> {
+        // The caller handles only errors of the store, so wrap any other.
         let to_store_error = |error: MergeError| {
             StoreError::io(self.snapshot.store().path(), "read a rowid in")(std::io::Error::other(
                 error.to_string(),
@@ -127,6 +130,7 @@ impl Rowids {
         self.query(header, row).map_err(to_store_error)
     }
 
+    /// Looks up the rowid of the row with the key of `row`, and opens the connection at first use.
     fn query(
         &self,
         header: &TableHeader<'_>,
@@ -143,6 +147,7 @@ impl Rowids {
             }
         };
         let mut query = match db.prepare(sql) {
+            // SQLite rejects the query if the key needs a collation of the application.
             Err(error) if is_refusal(&error) => return Ok(None),
             query => query?,
         };

@@ -1,4 +1,10 @@
 //! Runs the stages 2 to 4 of a merge. Each takes the result of the one before.
+//!
+//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
+//! base is their common ancestor. A `Lineage` is one table in all three, and a `Decision` is the
+//! outcome for it. A table is *refilled* if it is created again with their rows. A merge
+//! `is_upgraded` if its base has been brought to the schema version of both sides. Only an undo has
+//! a `scope`, and only a pull `has_their_order` of columns.
 
 use std::collections::{HashMap, HashSet};
 
@@ -49,9 +55,11 @@ impl<'s> Matched<'s> {
         let base = SchemaAt::new(base, &schemas.base);
         let ours = SchemaAt::new(ours, &schemas.ours);
         let theirs = SchemaAt::new(theirs, &schemas.theirs);
+        // Pair each side's tables and columns with the base's. That may correct the side's changes.
         let here = descent(base, ours, renames, &mut diff.ours)?;
         let there = descent(base, theirs, renames, &mut diff.theirs)?;
 
+        // An asserted rename that matches nothing is probably a mistake of the caller.
         let is_used = |rename: &&Rename| {
             here.iter().chain(&there).any(|pair| {
                 rename.is_of_table(pair)
@@ -112,6 +120,7 @@ impl<'s> Decided<'s> {
                 || added.any(|(column, _)| rules.default_of(&table.name, &column.name).is_some())
         };
         let [_, ours, _] = diff.snapshots;
+        // An empty database has no header yet, and gets the default encoding.
         let encoding = Database::open(ours)?
             .map(|database| database.header().encoding)
             .unwrap_or_default();
@@ -124,8 +133,10 @@ impl<'s> Decided<'s> {
             encoding,
             &mut plan.schema_conflicts,
         );
+        // No table with the rule 'local' may be refilled with their rows.
         local.protect(&lineages, &mut decisions, plan);
         plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, policy);
+        // Only their rows can violate such an index.
         if !edited.there.is_empty() {
             plan.our_unique_indexes = schema::unique_only_in_ours(schemas);
         }
@@ -136,6 +147,7 @@ impl<'s> Decided<'s> {
             edited,
             decisions,
         };
+        // With an upgraded base, both sides have run the same migrations.
         if !options.is_upgraded {
             decided.find_incomplete_migrations(options, plan)?;
         }
@@ -143,6 +155,7 @@ impl<'s> Decided<'s> {
             .decisions
             .iter()
             .any(|decision| decision.drop || decision.make);
+        // Our unique indexes may be dropped while rows are applied, so they must be planned too.
         if decided.diff.has_schema_changes
             || changes_tables
             || !plan.schema_conflicts.is_empty()
@@ -188,6 +201,7 @@ impl<'s> Decided<'s> {
         for (row, trigger) in
             Trigger::all(&self.diff.schemas.ours).chain(Trigger::all(&self.diff.schemas.theirs))
         {
+            // A trigger without an event is one that could not be parsed.
             if trigger.event.is_none()
                 && trigger
                     .writes
@@ -221,6 +235,7 @@ impl<'s> Decided<'s> {
             else {
                 continue;
             };
+            // A table whose conflict the policy has decided is reported already.
             if decision.resolved || lineage.is_shadow() || lineage.is_virtual() {
                 continue;
             }
@@ -289,6 +304,7 @@ impl<'s> Decided<'s> {
             decisions,
             rules,
         };
+        // A script cannot compute the documents of a full-text index, so it has no such updates.
         let searches = if is_script {
             Default::default()
         } else {
@@ -313,6 +329,7 @@ impl<'s> Decided<'s> {
         };
         let replaced = &virtual_tables.run()?;
 
+        // `rewritten` replaces the changes of shadow tables by those of their virtual tables.
         let whole = &replaced.rewritten(self.refilled_rows()?, &replaced.whole)?;
         let moves = &self.match_rows(replaced, options, plan)?;
         searches.add_to(plan);
@@ -340,6 +357,7 @@ impl<'s> Decided<'s> {
         self.describe_tables(plan);
         plan.resolves_constraints = has_equal_constraints(schemas, lineages, plan);
         plan.refusals.extend(incomplete_rows(decisions, plan)?);
+        // An undo of one table or row leaves the header fields, such as `user_version`, alone.
         if !omitted.is_selection {
             settings.numbers(plan);
         }
@@ -428,6 +446,7 @@ impl<'s> Decided<'s> {
         let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
             let mut content = HashMap::new();
             for (n, lineage) in lineages.iter().enumerate() {
+                // A document whose rowid is the key of another table's row cannot have moved.
                 if replaced.is_document(n)
                     && !replaced.keyed.contains(&n)
                     && let Some(index) = &lineage.ours
@@ -465,6 +484,8 @@ impl<'s> Decided<'s> {
                 continue;
             }
             plan.with_moved_rows.push(lineage.name().to_owned());
+            // The moves of an ordinary table are a conflict only if a changed row cannot be
+            // matched.
             let reason = if replaced.is_document(n) {
                 MOVED_DOCUMENT
             } else if moves.unmatched.contains(&n) {

@@ -1,6 +1,10 @@
 //! Applies an undo to a followed file, as one transaction of an ordinary SQLite client.
 //!
 //! Only SQLite opens the file here. Closing another descriptor would release SQLite's locks.
+//!
+//! A *followed file* is an application's ordinary SQLite file, whose commits a store records on its
+//! branch `main`. The undo is planned from that store. `SettingsGuard` turns off triggers and
+//! foreign key actions, and a `Check` applies the plan in the open transaction.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -88,6 +92,8 @@ fn may_be_copy(store: &Store, file: &Path) -> bool {
 
 /// Fails if the file's application uses locks that this SQLite would not see.
 fn check_locking(store: &Store, file: &Path) -> Result<()> {
+    // SQLite's dot-file locking creates the directory `.lock`. A file `-tshm` shows that Turso
+    // coordinates the writers.
     for (suffix, is_directory) in [(".lock", true), ("-tshm", false)] {
         let mut beside = file.to_owned();
         beside.as_mut_os_string().push(suffix);
@@ -113,6 +119,7 @@ fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
         .collect::<rusqlite::Result<Vec<String>>>()?
     {
         match db.prepare(&format!("REINDEX main.{}", quote_identifier(&name))) {
+            // SQLite cannot compile the statement without the index's functions and collations.
             Err(error) if is_refusal(&error) => {
                 return refuse(
                     file,
@@ -166,6 +173,8 @@ impl Undo {
             Sides::of_undo(self.source(), &main.head()?, &self.options)
         };
 
+        // While this is true, a plan may be applied although the file has changed since. Only under
+        // `Abort` does every mismatch then roll it back.
         let mut is_optimistic = policy == Policy::Abort;
         let mut locked = Duration::ZERO;
         loop {
@@ -173,6 +182,7 @@ impl Undo {
             let before = Cookies::read(db)?;
             let mut sides = plan_current_state()?;
             let plan = sides.prepared.as_ref().expect("an undo has a plan");
+            // The plan has a conflict that prevents it, or has nothing to do.
             if planned(plan, policy).rolled_back || !plan.source_changed {
                 // The check ends before it writes, so it needs no write lock.
                 let mut check = Check {
@@ -188,6 +198,7 @@ impl Undo {
             // Take the lock. If the file has changed since, plan again under the lock, unless the
             // plan compares every value that it overwrites.
             check_locking(&main.store, &file)?;
+            // With `true`, the write lock is taken at once.
             let atomic = Atomic::begin(db, main.vfs, true)?;
             let start = Instant::now();
             let now = Cookies::read(db)?;
@@ -206,6 +217,7 @@ impl Undo {
             };
             let (merged, has_changes) = check.run(policy)?;
             if has_changes && !self.options.is_dry_run {
+                // Such an application may have opened the file in the meantime.
                 check_locking(&main.store, &file)?;
                 check.atomic.commit()?;
             }

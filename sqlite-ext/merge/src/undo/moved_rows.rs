@@ -5,6 +5,10 @@
 //!             with_later_ids                  reassigned_ids
 //!             replaced_rows                   returned_rows
 //! ```
+//!
+//! `ours` is the current version. The `Ledger` is the table `maniac_changed_ids`, whose *records*
+//! say which rows a merge or an undo has moved to other ids. A `Tracer` follows rows through the
+//! history, and returns `None` for one that is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +36,7 @@ pub(crate) fn with_later_ids(
     rules: &Rules,
 ) -> Result<(Snapshot, NewIds)> {
     let later_records = Ledger::open(&[after])?;
+    // Without a new record, the undone versions have moved no row.
     if Ledger::open(&[before])?.count()? == later_records.count()? {
         return Ok((before.clone(), NewIds::default()));
     }
@@ -49,6 +54,7 @@ pub(crate) fn with_later_ids(
             }
         }
     }
+    // A row of `before` that has one of the later ids must make way.
     let moves = moves.with_displaced(before)?;
     let moved = relocated(before, &moves, rules)?;
     Ok((later_records.added_to(&moved)?, moves))
@@ -75,6 +81,7 @@ pub(crate) fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec
     let mut returned = Vec::new();
     for table in tables_with_ids(&*schema_of(before)?) {
         let mut ids = changed_ids(&undone_changes, &table.name, Op::Delete)?;
+        // A row that was replaced under its id looks updated.
         ids.extend(changed_ids(&undone_changes, &table.name, Op::Update)?);
         let tracer = Tracer::new(&ledger, &table.name);
         let follow = |later: &Snapshot| {
@@ -84,6 +91,7 @@ pub(crate) fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec
         let ids_after = follow(after)?;
         let our_ids = follow(ours)?;
         for (&old, later_ids) in ids.iter().zip(ids_after.into_iter().zip(our_ids)) {
+            // The row is gone after the undone versions, but exists now.
             if let (None, Some(new)) = later_ids {
                 returned.push(Renumbered {
                     table: table.name.clone(),
@@ -116,6 +124,7 @@ pub(crate) fn reassigned_ids(after: &Snapshot, ours: &Snapshot) -> Result<Vec<(S
         let old_ids = ids.iter().copied().map(Some).collect();
         let new_ids = tracer.follow(&Node::stored(after), &Node::stored(ours), old_ids)?;
         for (id, new_id) in ids.into_iter().zip(new_ids) {
+            // A row that is gone counts only if another row has its id now.
             let is_reassigned = match new_id {
                 Some(new_id) => new_id != id,
                 None => rows.has(id)?,
@@ -169,6 +178,7 @@ pub(crate) fn prevent_duplicates(returned: &[Renumbered], plan: &mut MergePlan) 
     if returned.is_empty() {
         return Ok(());
     }
+    // The undo restores the rows that it inserts, and those whose ids are taken.
     let mut restored = BTreeSet::from_iter(plan.reused_ids.iter().cloned());
     for table in BTreeSet::from_iter(returned.iter().map(|row| &row.table)) {
         let inserted = changed_ids(&plan.changes, table, Op::Insert)?;
@@ -186,6 +196,7 @@ pub(crate) fn prevent_duplicates(returned: &[Renumbered], plan: &mut MergePlan) 
         }
         present.insert(row);
     }
+    // `reused_ids` lists the rows that may get new ids, which would make them second copies.
     plan.reused_ids.retain(|row| !present.contains(row));
     Ok(())
 }

@@ -1,4 +1,8 @@
 //! The request for an undo, and the snapshots that it names.
+//!
+//! A *followed file* is an application's ordinary SQLite file, whose commits a store records on
+//! `main`. A *resync* is a version for which the store has compared the whole file, so it may stand
+//! for several transactions. A *draft* is a private copy of a snapshot, which is never committed.
 
 use maniac_base::{BranchId, PageSource, Version};
 use maniac_history::relations::{self, Rows};
@@ -74,6 +78,7 @@ impl Undo {
         let mut options = Options::parse(words.as_deref())?.with_renames(renames.as_deref())?;
         let is_of_file =
             branch.id == BranchId::MAIN && branch.store.followed_file().path()?.is_some();
+        // The request must have exactly one of "revert" and "merge".
         if versions.is_some() == merged.is_some() {
             return invalid(USAGE);
         }
@@ -135,6 +140,7 @@ impl Undo {
             &self.options,
             self.checks_foreign_keys,
         )?;
+        // With `None`, all tables are compared.
         Ok((merged, relations::diff(&ours, &draft, None)?))
     }
 
@@ -149,6 +155,7 @@ impl Undo {
         )?)
     }
 
+    /// Returns the changes that the undo brings in, as the source of a merge.
     pub(super) fn source(&self) -> Incoming<'_> {
         match &self.reverted {
             Some([before, after]) => Incoming::Revert { before, after },
@@ -180,6 +187,7 @@ fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snaps
     if let Some((from, to)) = versions.split_once("..") {
         let at = |text| store.snapshot(*id, store.refs().resolve(*id, VersionRef::parse(text)?)?);
         let before = at(from)?;
+        // A range without an end, such as `5..`, reaches the head.
         let after = if to.is_empty() {
             branch.head()?
         } else {
@@ -193,6 +201,7 @@ fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snaps
         return confirmed([before, after], branch, options);
     }
 
+    // A text that is no number becomes 0, and is refused below.
     let version = Version(versions.parse().unwrap_or(0));
     if version.0 > 0 {
         // The snapshot is an older one if the version belongs to another branch.

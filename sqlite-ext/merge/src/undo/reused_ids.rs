@@ -2,6 +2,9 @@
 //!
 //! With the rule 'renumber', they move to unused ids in a draft of their version. Their references
 //! and index entries follow there, so the planner sees ordinary inserts.
+//!
+//! An undo is planned as a merge. `theirs` is the version to restore, `base` the one after the
+//! mistake, and `ours` the current one. A *draft* is a private, edited copy of a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +27,7 @@ use crate::rules::Rule;
 use crate::schema_cache::schema_of;
 use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 
+/// What an undo does about its rows whose ids are taken.
 #[derive(Default)]
 pub(crate) struct ReusedIds {
     pub new_ids: NewIds,
@@ -64,6 +68,7 @@ impl ReusedIds {
         for (table, ids) in taken.iter().filter(|(table, _)| renumbers(table)) {
             let [before, here, there] =
                 [base, ours, theirs].map(|snapshot| RowsById::open(snapshot, table));
+            // The base may lack the table, since the mistake may have dropped it.
             let (before, Some(here), Some(there)) = (before?, here?, there?) else {
                 continue;
             };
@@ -99,6 +104,7 @@ impl ReusedIds {
 
         let scope = options.scope.get_or_insert_default();
         scope.has_new_ids = !reused.new_ids.is_empty();
+        // If one row is selected, it is the only one that can have moved.
         if let Some(key) = &mut scope.key
             && let Some(row) = reused.new_ids.rows().next()
         {
@@ -109,6 +115,7 @@ impl ReusedIds {
         if !scope.ignores_foreign_keys {
             reused.find_references(&db, &schema, &constraints, &taken)?;
         }
+        // No trigger or rule ties these indexes to a table, so their entries keep the old ids.
         for undeclared in undeclared_indexes(&schema, rules) {
             let (name, _) = &undeclared;
             if !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name) {
@@ -121,6 +128,7 @@ impl ReusedIds {
     }
 
     /// Adds a conflict for each column that is named like a reference, and holds one of the ids.
+    /// `db` is the version to restore, and `taken` has the ids by table.
     fn find_references(
         &mut self,
         db: &Connection,

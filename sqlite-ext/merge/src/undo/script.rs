@@ -2,6 +2,10 @@
 //!
 //! After an error, the `sqlite3` shell skips its input up to a line that ends with a semicolon, and
 //! would then commit half of the undo. Therefore only the last line ends with one.
+//!
+//! The undo is planned as a merge into `ours`, the current version. Its *increments* are the
+//! changes of columns with the rule 'sum', and its *appended* rows are inserts that need new
+//! rowids.
 
 use maniac_base::Value;
 use maniac_changeset::Op;
@@ -51,18 +55,21 @@ impl Undo {
         let mut sides = Sides::of_undo(self.source(), ours, &self.options)?;
         let policy = self.options.policy;
         let mut plan = sides.prepared.take().unwrap_or_default();
+        // Refuse if the policy would leave a row referring to another parent than before.
         plan.refusals.extend(misplaced(
             &to_snapshot(ours)?,
             [ours, &sides.theirs],
             &plan,
             policy,
         )?);
+        // The plan is not executed, so only the conflicts that it lists itself are known.
         let mut applied = planned(&plan, policy);
         applied.conflicts.append(&mut plan.superseded);
         if policy == Policy::Theirs {
             plan.numbers.append(&mut plan.conflicting_numbers);
         }
 
+        // The conflicting changes are included if the policy lets the undo win.
         let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
         let is_empty = changes.rows() == 0
             && plan.touched_tables().is_empty()
@@ -110,6 +117,7 @@ fn row_lines(
         (appended, NewValues::Appended),
         (increments, NewValues::Increments),
     ];
+    // List the pieces of all three changesets, so that each is read only when its lines are needed.
     let pieces = Vec::from_iter(
         (0..spools.len()).flat_map(|n| spools[n].0.pieces().map(move |piece| (n, piece))),
     );
@@ -121,6 +129,7 @@ fn row_lines(
             Err(error) => return vec![Err(error)],
         };
         each(&piece, |header, change| {
+            // An inserted row gets back its former rowid, if that is not its key.
             let rowid = match &rowids {
                 Some(rowids) if change.op == Op::Insert => rowids.of(&header, change.keyed()),
                 _ => Ok(None),
@@ -151,7 +160,9 @@ fn literal(text: &str) -> String {
 }
 
 /// Builds the frame. Fails if the plan overwrites data that a script could not compare first.
+/// `ours` is the current schema.
 fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
+    // This step means that the shadow tables of a virtual table are copied as they are.
     let raw = plan
         .indexes
         .iter()
@@ -222,6 +233,7 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
     }
     head.extend(create_triggers);
     if !plan.statements.is_empty() {
+        // A rebuilt table is first renamed, and the references to it must keep its name.
         head.push("PRAGMA legacy_alter_table = ON".into());
         head.extend(
             plan.statements
@@ -240,6 +252,7 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         triggers.contains(&sql) || rows.any(|row| !is_touched(&row.table_name))
     };
     let missing = plan.objects.iter().filter(|object| !is_kept(&object.sql));
+    // An index of a touched table may still exist, so create each object only if it is missing.
     tail.extend(
         missing
             .map(|object| in_main(&object.sql).replacen("\"main\".", "IF NOT EXISTS \"main\".", 1)),
@@ -291,6 +304,7 @@ fn settings(plan: &MergePlan) -> Vec<String> {
         });
     }
     for (table, counter) in &plan.counters {
+        // The table has no counter to keep.
         let Some(counter) = counter else {
             continue;
         };

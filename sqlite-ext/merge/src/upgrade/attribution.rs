@@ -2,6 +2,12 @@
 //!
 //! A value or a row that only one side has edited is taken from that side, so the base gets the
 //! other side's. Any other difference is a conflict. The base then gets the losing side's value.
+//!
+//! An *upgrade* is the application's migration to a new schema version, which both sides of the
+//! merge have run since their base. An *edit* is any other change of a row. The *upgraded base* is
+//! the base as the upgrade would have left it, and a *head* is a side's current state. Pairs are
+//! indexed by `OURS` and `THEIRS`. The merge takes a side's value wherever that differs from the
+//! base.
 
 use std::collections::HashMap;
 
@@ -39,6 +45,7 @@ pub(crate) fn base_value<'v>(
     // For each side: `None` if it has not edited the row, and else whether it edited this column.
     let has_edited = edits.map(|edit| edit.map(|edit| edit.columns.contains(name)));
     match has_edited {
+        // Both have edited the column. Its old value is the base only if no upgrade has changed it.
         [Some(true), Some(true)] => before(OURS).filter(|old| {
             is_exact
                 && before(THEIRS) == Some(old)
@@ -78,6 +85,7 @@ pub(crate) struct Attribution<'u> {
 }
 
 impl<'u> Attribution<'u> {
+    /// Finds the columns that differ even in rows which neither side has edited.
     pub(crate) fn new(
         table: &'u Comparison<'u>,
         loser: usize,
@@ -122,6 +130,7 @@ impl<'u> Attribution<'u> {
     }
 
     /// Returns the row of the upgraded base for a key.
+    /// Returns `None` if the base lacks the row.
     pub(crate) fn base_row(
         &mut self,
         key: &[Cell],
@@ -133,6 +142,8 @@ impl<'u> Attribution<'u> {
         let edits = versions.edits;
         let is_inserted = edits.iter().flatten().any(|edit| edit.before.is_none());
         let base = match &versions.upgraded {
+            // Equal rows that both have inserted may come from the upgrade, and so belong to the
+            // base.
             [Some(ours), Some(theirs)] if ours == theirs && is_inserted && !self.is_exact() => {
                 Some(ours.clone())
             }
@@ -165,8 +176,11 @@ impl<'u> Attribution<'u> {
             }
             // Only one side has the row.
             rows => match edits {
+                // The side that has not edited the row shows whether the base has it.
                 [Some(_), None] => rows[THEIRS].clone(),
                 [None, Some(_)] => rows[OURS].clone(),
+                // No edit explains the row. That is expected only in a new table whose rows the
+                // rule 'identified by' matches.
                 [None, None] if !self.table.is_shifted() => {
                     let is_lookup = upgrades.rules.identity(&layout.table).is_some()
                         && upgrades.sides[OURS].created.contains(&layout.table);
@@ -182,6 +196,7 @@ impl<'u> Attribution<'u> {
             },
         };
 
+        // If the row has no conflict yet, report its values that were computed from edited rows.
         if self.conflicts.len() == conflicts_before && (base.is_none() || !heads.contains(&None)) {
             self.report(&heads, &self.table.stale_columns(key, versions), STALE);
         }
@@ -201,6 +216,7 @@ impl<'u> Attribution<'u> {
                 continue;
             }
             for n in 0..layout.columns.len() {
+                // An edit without an earlier row is an insert.
                 if let Some(parent) = &layout.parents[n]
                     && let Some(parent) = schema.table(parent)
                     && let Some(edits) = side.edits.get(&(parent.name.clone(), false))
@@ -251,6 +267,7 @@ impl<'u> Attribution<'u> {
                 })
             });
             let by_rule = || {
+                // `winner` returns `None` if the rule cannot decide from the two values alone.
                 let winner = winner(rule?, values, &Collation::Binary)?;
                 // The base gets the losing value, unless its side has edited it after the upgrade.
                 // That edit takes precedence.

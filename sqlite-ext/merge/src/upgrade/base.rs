@@ -1,4 +1,8 @@
 //! Builds the merge base as the upgrade would have left it, in a draft of our upgraded state.
+//!
+//! An *upgrade* is the application's migration to a new schema version, which both sides of the
+//! merge have run. An *edit* is any other change of a row. A *draft* is a private, writable copy of
+//! a snapshot. *Local* tables have the rule 'local', and are not merged.
 
 use std::collections::BTreeSet;
 
@@ -40,9 +44,11 @@ pub(crate) fn upgraded_base(
     let mut conflicts = Vec::new();
     let loser = if policy == Policy::Ours { THEIRS } else { OURS };
     let draft = edit_draft(&upgrades.sides[OURS].snapshot, |db| {
+        // The draft is only compared with the sides, so rows are written to it exactly as given.
         db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, false)?;
         db.pragma_update(None, "ignore_check_constraints", true)?;
+        // The base keeps its `application_id`, so that a side's change of that is merged.
         let header = Settings::read(base)?.header;
         db.pragma_update(
             None,
@@ -78,6 +84,7 @@ struct Builder<'b> {
 }
 
 impl Builder<'_> {
+    /// Rewrites the rows in which the upgraded base differs from our upgraded state.
     fn write_rows(&mut self) -> Result<()> {
         let upgrades @ Upgrades { schema, sides, .. } = self.upgrades;
 
@@ -96,6 +103,7 @@ impl Builder<'_> {
 
         let their_schema = schema_of(&sides[THEIRS].snapshot)?;
         let mut stale_indexes = BTreeSet::new();
+        // `null_key` selects the rows with NULL in their key, which are identified by their rowids.
         for (name, null_key) in names {
             if their_schema.table(&name).is_none() {
                 continue;
@@ -113,8 +121,10 @@ impl Builder<'_> {
             };
             let comparison = &Comparison { upgrades, layout };
             match &table.kind {
+                // The rows of migration tools and of local tables are not merged one by one.
                 _ if is_bookkeeping(table) || upgrades.rules.is_local(&name) => {}
                 _ if name.starts_with("maniac_") && self.old_schema.table(&name).is_none() => {}
+                // No upgrade changes Maniac's own tables, so they get the rows of the stored base.
                 _ if name.starts_with("maniac_") => self.copy(comparison, self.old)?,
                 TableKind::Shadow { of } if upgrades.rules.is_local(of) => {}
                 TableKind::Shadow { of } if self.is_untouched(of) => {
@@ -133,12 +143,15 @@ impl Builder<'_> {
                         self.derive(comparison, is_recomputed)?;
                     }
                 }
+                // This index cannot be rebuilt. A side without any edits has it as the base would.
                 TableKind::Shadow { of } => {
                     match sides.iter().position(|side| side.edits.is_empty()) {
                         Some(unedited) => self.copy(comparison, &upgrades.upgraded[unedited])?,
                         None => return Err(MergeError::UpgradedVirtualTable { table: of.clone() }),
                     }
                 }
+                // With `false`, the merge does not recompute these rows, so their conflicts are
+                // reported.
                 _ => self.derive(comparison, false)?,
             }
         }
@@ -167,6 +180,7 @@ impl Builder<'_> {
     }
 
     /// Takes the rows in question from `source`.
+    /// They are those that [`Comparison::each_key`] visits.
     fn copy(&self, table: &Comparison<'_>, source: &Connection) -> Result<()> {
         table.each_key(&mut |key, _| {
             table.layout.delete(self.db, key)?;
@@ -189,6 +203,7 @@ impl Builder<'_> {
             if is_recomputed && attribution.conflicts.pop().is_some() {
                 return Ok(());
             }
+            // A row that the base rejects, as for a duplicate unique value, cannot be attributed.
             if let Some(row) = row
                 && !row.insert(db)?
             {
@@ -206,6 +221,8 @@ impl Builder<'_> {
         let theirs = schema_of(&self.upgrades.sides[THEIRS].snapshot)?;
         let has =
             |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);
+        // Drop what the stored base lacks: Maniac's new tables, and the objects that only we have.
+        // `is_optional` is true for a view or a plain index.
         for row in ours.rows.iter().filter(|row| !has(self.old_schema, row)) {
             let is_own_table = row.kind == "table" && row.name.starts_with("maniac_");
             let is_new = theirs.rows.iter().all(|other| other.name != row.name);

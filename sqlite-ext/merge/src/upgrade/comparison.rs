@@ -1,4 +1,8 @@
 //! Compares one table in the results of both sides' upgrades.
+//!
+//! An *upgrade* is the application's migration to a new schema version, which both sides of a merge
+//! have run. An *edit* is any other change of a row. The *upgraded base* is their common ancestor
+//! as the upgrade would have left it, and a *head* is a side's current state.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -87,6 +91,7 @@ impl<'u> Comparison<'u> {
             .get(&(self.layout.table.clone(), self.layout.null_key))
     }
 
+    /// Returns the row with a key in each of two databases.
     pub(crate) fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
         Ok([
             self.layout.read(&sides[OURS], key)?,
@@ -119,6 +124,7 @@ impl<'u> Comparison<'u> {
             .into_iter()
             .flat_map(Edits::values)
             .filter_map(|edit| edit.key(&self.layout));
+        // An upgrade may have computed a value of a parent from its edited children.
         let parents = sides[OURS]
             .referenced
             .iter()
@@ -126,6 +132,7 @@ impl<'u> Comparison<'u> {
         let keys = edited.chain(parents.map(|(_, id)| vec![id.clone()]));
         for key in BTreeMap::from_iter(keys.map(|key| (encoded(&key), key))).into_values() {
             let versions = versions(&key)?;
+            // The rows that differ have been visited above.
             if versions.upgraded[OURS] == versions.upgraded[THEIRS] {
                 visit(&key, versions)?;
             }
@@ -134,6 +141,7 @@ impl<'u> Comparison<'u> {
     }
 
     /// Returns the lower-case name of the table whose rows the key names, if it has one column.
+    /// That is the parent table if the key is a reference, and otherwise this table.
     fn owner(&self) -> Option<String> {
         let [key] = self.layout.key[..] else {
             return None;
@@ -167,9 +175,12 @@ impl<'u> Comparison<'u> {
             parents.any(|parent| sides[side].changed.contains(&parent))
                 || (upgraded[side].is_some() && self.owner().is_some_and(is_referenced))
         });
+        // Both sides have contributed if one is tied to the row, and the other is too or has edited
+        // it.
         let is_stale = [OURS, THEIRS]
             .into_iter()
             .any(|side| is_tied[side] && (is_tied[1 - side] || edits[1 - side].is_some()));
+        // A row that both have inserted has no place in the base.
         let is_new = edits
             .iter()
             .all(|edit| edit.is_some_and(|edit| edit.before.is_none()));
@@ -177,6 +188,7 @@ impl<'u> Comparison<'u> {
             return Vec::new();
         }
 
+        // A rule other than 'sum' chooses one side's value, so it needs no report.
         let is_computed = |name: &String| {
             sides.iter().any(|side| {
                 side.computed

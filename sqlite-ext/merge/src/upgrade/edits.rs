@@ -1,4 +1,8 @@
 //! Reads from a side's history which rows it has edited outside its upgrades.
+//!
+//! An *upgrade* is the application's migration to a new schema version, and an *edit* is any other
+//! change. A `Timeline` divides the history of one side of a merge into periods of both. A period
+//! is `Mixed` if its edits may include steps of an upgrade.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -31,6 +35,7 @@ pub(crate) struct Edit {
 }
 
 impl Edit {
+    /// Returns the row's key, or `None` if the edit lacks one of the key's columns.
     pub(crate) fn key(&self, layout: &Layout) -> Option<Vec<Cell>> {
         let row = self.after.as_ref().or(self.before.as_ref())?;
         layout
@@ -86,6 +91,7 @@ pub(crate) struct UpgradedSide {
 }
 
 /// Returns the tables that have changes.
+/// The flag is true for their rows with NULL in the key, which are identified by rowid.
 pub(crate) fn targets(changes: &Spool) -> BTreeSet<(String, bool)> {
     let targets = changes
         .sections()
@@ -140,6 +146,7 @@ impl<'c> AddedColumn<'c> {
 }
 
 impl UpgradedSide {
+    /// Collects the edits and the effects of upgrades from the periods that lead to `head`.
     pub(crate) fn read(
         Timeline(periods): &Timeline,
         head: &Snapshot,
@@ -164,6 +171,7 @@ impl UpgradedSide {
             let (mut rows, _) = changes(from, to)?;
             let old_schema = schema_of(from)?;
             let before = SchemaAt::new(from, &old_schema);
+            // Pair the tables and columns before and after the period, with their proved renames.
             let pairs = descent(before, SchemaAt::new(to, &schema), renames, &mut rows)?;
             side.follow_renames(&pairs, &schema);
             match phase {
@@ -186,6 +194,8 @@ impl UpgradedSide {
     fn follow_renames(&mut self, pairs: &[TableMatch], schema: &Schema) {
         let mut earlier = std::mem::take(&mut self.edits);
         for (pair, null_key) in pairs.iter().flat_map(|pair| [(pair, false), (pair, true)]) {
+            // The edits of a dropped table are forgotten. Only the key of the layout is needed, so
+            // it gets no foreign keys.
             if let (Some(old), Some(new)) = (&pair.old, &pair.new)
                 && let Some(edits) = earlier.remove(&(old.name.clone(), null_key))
                 && let Some(layout) = Layout::new(
@@ -226,6 +236,7 @@ impl UpgradedSide {
             let first_field = usize::from(table.key.is_empty());
             let mut columns = Vec::new();
             for ((n, column), field) in table.changeset_columns().zip(first_field..) {
+                // A column without an old counterpart is new.
                 if pair.columns[n].is_none() && table.key_position(n) == 0 {
                     columns.push(AddedColumn::new(&column.name, field));
                 }
@@ -234,6 +245,8 @@ impl UpgradedSide {
         }
 
         rows.for_each(&mut |header, change| {
+            // A deletion from a table without a key may be a rebuild that has closed gaps in its
+            // rowids.
             if change.op == Op::Delete
                 && schema
                     .table(header.name)
@@ -281,6 +294,7 @@ impl UpgradedSide {
             let Some(layout) = Layout::new(&*schema_of(to)?, target, &keys) else {
                 continue;
             };
+            // If the key has changed, the old rows cannot be found by the new keys.
             let old_layout = Layout::new(&*schema_of(from)?, target, &keys)
                 .filter(|old| old.has_key_of(&layout));
             let edits = self.edits.entry((table, null_key)).or_default();

@@ -8,6 +8,10 @@
 //!   before   1: x, 2: y   1: z, 2: x
 //!   after    1: x, 2: y   3: z, 1: x
 //! ```
+//!
+//! An *upgrade* is the application's migration to a new schema version, which both sides of a merge
+//! have run. The *keeper* is the side whose rows keep their ids, and the *mover* is the other one.
+//! Of each side, `snapshot` is the state just after the upgrade, and `head` the current one.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -49,6 +53,7 @@ pub(crate) fn align(
     let (differences, _) = changes(&keeper.snapshot, &mover.snapshot)?;
     for table in created {
         let declared = rules.identity(&table.name).map(<[_]>::to_vec);
+        // Without the rule, guess the identifying columns. A table without any is left alone.
         let Some(columns) = declared
             .clone()
             .or_else(|| distinguishing_columns(table, &constraints, rules))
@@ -97,6 +102,8 @@ fn distinguishing_columns(
     let values = Vec::from_iter(
         values.filter(|name| name != id_name && rules.of_column(table_name, name).is_none()),
     );
+    // Only the ids that other rows refer to matter, and an id that is a reference follows its
+    // parent.
     let is_parent = foreign_keys.iter().any(|key| key.parent == id)
         && foreign_keys.iter().all(|key| key.child != id);
     if !is_parent || values.is_empty() {
@@ -144,6 +151,7 @@ impl Lookup<'_> {
         for snapshot in [&keeper.snapshot, &keeper.head, &mover.snapshot, &mover.head] {
             states.extend(RowsById::open(snapshot, self.table)?);
         }
+        // All four states must have the table with integer ids.
         let [_, keeper_head, _, mover_head] = &states[..] else {
             return Ok(());
         };

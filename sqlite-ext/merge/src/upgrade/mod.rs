@@ -10,6 +10,11 @@
 //! The log has no statements, so the upgrade cannot be run on the base. Its result is derived from
 //! the two upgraded states (●) and the edits before them. See
 //! docs/design/merges.md#schema-versions.
+//!
+//! An *upgrade* is the application's migration to a new schema version, and an *edit* is any other
+//! change. "Here" is our side, which is merged into, and "there" is the source. A *stamp* is the
+//! application's record of its schema version: `user_version` and the applied migrations. The
+//! *origin* is the shared history from which a clone pulls.
 
 mod attribution;
 mod base;
@@ -69,6 +74,7 @@ impl UpgradeOutcome {
         let old = SchemaVersion::read(base)?;
         let here = SchemaVersion::read(ours)?;
         let there = SchemaVersion::read(theirs)?;
+        // Without a difference, either no side has upgraded, or both have made the same upgrade.
         let Some(difference) = here.difference(&there, "in the origin") else {
             return if here == old {
                 Ok(UpgradeOutcome::default())
@@ -76,6 +82,7 @@ impl UpgradeOutcome {
                 UpgradeOutcome::upgraded(snapshots, options)
             };
         };
+        // Find the side that is behind, which must be upgraded first.
         let remedy = if here == old || here.stamp.is_older_than(&there.stamp) {
             // A clone without changes of its own can simply take the origin's upgrade.
             if here == old && !has_changes(base, ours, &here)? {
@@ -99,6 +106,7 @@ impl UpgradeOutcome {
         let old = SchemaVersion::read(base)?;
         let here = SchemaVersion::read(ours)?;
         let there = SchemaVersion::read(theirs)?;
+        // Both branches have recorded the same upgrade.
         if here.stamp != old.stamp && here == there {
             return UpgradeOutcome::upgraded(snapshots, options);
         }
@@ -159,14 +167,19 @@ impl UpgradeOutcome {
             is_pull,
             keeper,
         } = options;
+        // In the origin's history, each commit says whether it is an upgrade.
         let side = |head, is_origin| {
             UpgradedSide::read(&Timeline::read(base, head, is_origin)?, head, renames)
         };
         let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
 
+        // Each upgrade may have numbered the rows of a new table differently, so give them common
+        // ids.
         let (lookup_ids, mut conflicts) =
             lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
         if !is_pull {
+            // Report the rows that the migration may have inserted on both branches under different
+            // ids.
             conflicts.extend(seeds::duplicates(&sides, policy)?);
         }
         let mover = &mut sides[1 - keeper];
@@ -199,6 +212,7 @@ fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Resul
 
 /// Returns true if an upgrade between `base` and `head` may have changed such rows.
 fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) -> Result<bool> {
+    // `false` says that this is not the origin's history.
     let Timeline(periods) = Timeline::read(base, head, false)?;
     for period in periods {
         if period.phase != Phase::Edits && has_changes(&period.from, &period.to, version)? {
@@ -259,6 +273,7 @@ pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Sn
     if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
         return Ok(Vec::new());
     }
+    // `false` says that this is not the origin's history.
     let Timeline(periods) = Timeline::read(&base, main, false)?;
     let rules = Rules::read(main)?;
     for state in periods.iter().map(|period| &period.to) {
@@ -275,6 +290,8 @@ pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Sn
                 return Ok(Vec::new());
             }
         }
+        // A rule 'local' that does not fit its schema, as after a rename, would not protect the
+        // rows.
         if earlier
             .mismatches(&schema)
             .any(|((table, ..), _)| earlier.is_local(table))

@@ -1,4 +1,7 @@
 //! Rows with named columns, which can be compared between schema versions.
+//!
+//! The derivation of a merge base across an upgrade of the schema uses them. A `Target` is a table,
+//! or with `null_key` only its rows that have NULL in their key, which their rowids identify.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -44,6 +47,8 @@ impl Layout {
             .table(target.table)
             .filter(|table| table.is_tracked())?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
+        // `columns` lists the fields of a changeset, which begin with the rowid if the table has no
+        // key.
         let declared = columns(
             schema,
             &TableHeader {
@@ -70,6 +75,7 @@ impl Layout {
             .iter()
             .map(|n| format!("{} = ?", quote_identifier(&columns[*n])))
             .collect();
+        // This rowid may now belong to a row whose key is complete, which must not match.
         if target.null_key && !nulls.is_empty() {
             terms.push(format!("({})", nulls.join(" OR ")));
         }
@@ -106,6 +112,7 @@ impl Layout {
             .eq(other.key.iter().map(|n| &other.columns[*n]))
     }
 
+    /// Returns the row with a key, if `db` has it.
     pub(crate) fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
         let mut select = db.prepare(&format!(
             "SELECT {} {}",

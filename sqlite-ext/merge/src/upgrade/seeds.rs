@@ -3,6 +3,9 @@
 //! That happens if one branch had inserted rows of its own before. If the tool records the
 //! migration in a later transaction, its inserts count as edits, and both copies would be kept.
 //! Without a unique key, nothing proves that they are one row.
+//!
+//! An *edit* is a change that is not part of an upgrade of the schema. Of each side, `snapshot` is
+//! the state just after the upgrade, and `head` the current one.
 
 use std::collections::HashMap;
 
@@ -23,12 +26,14 @@ pub(crate) fn duplicates(
     let mut conflicts = Vec::new();
     for table in &schema.tables {
         let name = &table.name;
+        // Other steps match the rows of a new table, and a unique key would expose the copies.
         if ours.created.contains(name) || is_bookkeeping(table) || has_unique_key(&schema, name) {
             continue;
         }
         let our_rows = ids_by_checksum(ours, name)?;
         let mut pairs = Vec::new();
         for (checksum, their_ids) in ids_by_checksum(theirs, name)? {
+            // Equal rows under one id merge into one, so look for an id that only each side has.
             if let Some(our_ids) = our_rows.get(&checksum)
                 && let Some(their_id) = their_ids.iter().find(|id| !our_ids.contains(id))
                 && let Some(our_id) = our_ids.iter().find(|id| !their_ids.contains(id))
@@ -48,6 +53,7 @@ pub(crate) fn duplicates(
 }
 
 /// Returns the rows that a side's upgrade may have inserted into a table, and that it still has.
+/// They are grouped by the checksum of their values, which does not include the id.
 fn ids_by_checksum(side: &UpgradedSide, table: &str) -> Result<HashMap<u64, Vec<i64>>> {
     let mut ids = HashMap::<_, Vec<_>>::new();
     let Some(inserted) = side.inserted.get(table) else {

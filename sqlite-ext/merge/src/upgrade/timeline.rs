@@ -1,4 +1,8 @@
 //! Divides a side's history since the merge base into upgrades and the edits between them.
+//!
+//! An *upgrade* is the application's migration to a new schema version. It may take several
+//! transactions, and is *recorded* when the *stamp* changes: `user_version`, or a migration tool's
+//! list. The *tracking branch* is a clone's copy of its origin, the shared history.
 
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};
@@ -35,9 +39,11 @@ impl Timeline {
             version: SchemaVersion::read(base)?,
             open: None,
         };
+        // If the base is on another branch, start with the merge that has brought it here.
         let merge = head.merge_of(base);
         let mut from = base.clone();
         let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
+        // The log may begin later, if its start has been pruned.
         let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
         for entry in head
             .store()
@@ -50,6 +56,7 @@ impl Timeline {
             let (before, to) = match snapshot_at(head, entry.base)
                 .and_then(|before| Ok((before, snapshot_at(head, entry.version)?)))
             {
+                // The gap that this leaves becomes a mixed period.
                 Err(StoreError::HistoryPruned { .. }) => continue,
                 snapshots => snapshots?,
             };
@@ -57,6 +64,7 @@ impl Timeline {
             // The history before this commit is pruned, so its phase is unknown.
             if before.version() > from.version().max(since) {
                 let from = std::mem::replace(&mut from, before.clone());
+                // With `true`, the period stands alone, and is never joined to an earlier upgrade.
                 builder.add(
                     Period {
                         phase: Phase::Mixed,
@@ -67,6 +75,7 @@ impl Timeline {
                 )?;
             }
 
+            // A merge, or a resync of a followed file, can hold edits beside an upgrade.
             let is_whole = if is_origin {
                 maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?
             } else {
@@ -80,6 +89,7 @@ impl Timeline {
             let from = std::mem::replace(&mut from, to.clone());
             builder.add(Period { phase, from, to }, is_origin)?;
         }
+        // Cover any rest that the log lacks. It counts as edits if the schema version is unchanged.
         builder.add(
             Period {
                 phase: Phase::Mixed,
@@ -126,6 +136,7 @@ impl TimelineBuilder {
                         commit.from = first_step.from;
                     }
                 }
+                // Another step of an unrecorded upgrade may complete the rebuild of a table.
                 Some(_) => self.include_copy(&before, &mut commit)?,
                 None if is_recorded => self.mark_earlier_steps(&commit)?,
                 None => {}
@@ -154,6 +165,7 @@ impl TimelineBuilder {
             .tables
             .iter()
             .any(|table| self.version.schema.table(&table.name).is_none());
+        // The edits must be a single transaction, which has written only to new tables.
         if drops
             && copy.phase == Phase::Edits
             && previous(&copy.to).is_some_and(|before| before.version() == copy.from.version())

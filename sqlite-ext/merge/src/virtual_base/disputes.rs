@@ -1,5 +1,9 @@
 //! Handles the values about which merge bases conflict. Each side has resolved those conflicts on
 //! its own, so such a value is a conflict again unless both sides have it alike.
+//!
+//! The bases are merged twice, once under each policy. The first result serves as the `base`, and
+//! the second is its *rival*. A value is *disputed* if the two differ in it. A *draft* is a
+//! private, edited copy of a snapshot.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -37,12 +41,15 @@ fn written<'n>(
 }
 
 /// Runs statements on a draft, and also returns the labels of those that SQLite has rejected.
+/// Each statement is given as a label and its SQL.
 fn edited(
     snapshot: &Snapshot,
     statements: impl IntoIterator<Item = (String, String)>,
 ) -> Result<(Snapshot, BTreeSet<String>)> {
     let mut rejected = BTreeSet::new();
     let draft = edit_draft(snapshot, |db| {
+        // Run no triggers or foreign key actions. The draft is only compared, so it may violate
+        // checks.
         let _guard = SettingsGuard::new(db)?;
         db.pragma_update(None, "ignore_check_constraints", true)?;
         for (label, sql) in statements {
@@ -62,6 +69,7 @@ impl Disputes {
     /// Compares the two results of merging the bases. Returns `None` if they differ in the schema,
     /// or in rows that have no key to find them by.
     pub(crate) fn between(base: &Snapshot, rival: &Snapshot) -> Result<Option<Disputes>> {
+        // The second result is true if the schemas differ.
         let (changes, mut is_unknown) = changes(base, rival)?;
         let schema = schema_of(rival)?;
         let mut rows = HashMap::new();
@@ -127,6 +135,7 @@ impl Disputes {
         change: &Change<'_>,
     ) -> Option<Vec<(&'n String, String)>> {
         let disputed = self.0.get(&(header.name.to_owned(), change.key(header)))?;
+        // An inserted row cannot be written in part, so all its values count.
         let is_disputed = |name| {
             change.op == Op::Insert || disputed.as_ref().is_none_or(|names| names.contains(name))
         };
@@ -169,6 +178,7 @@ impl Disputes {
                 }
                 return;
             }
+            // These changes lead from our side to theirs, so the old values are ours.
             let current = row.old.take();
             conflicts.push(Conflict {
                 reason: Some(REASON.into()),
@@ -202,6 +212,7 @@ impl Disputes {
     }
 
     /// Spells the disputed part of a side's change, for the columns that the base has.
+    /// Returns `None` if nothing of it is disputed, or the base lacks the table.
     fn statement(
         &self,
         [base, side]: [&Schema; 2],

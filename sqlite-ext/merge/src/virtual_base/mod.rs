@@ -3,6 +3,9 @@
 //! The result is a draft, so nothing is committed. If the bases conflict, they are merged under
 //! both policies, and `disputes` handles the values in which the two results differ. See
 //! docs/design/merges.md#row-identity.
+//!
+//! A *draft* is a private, edited copy of a snapshot, and a `Node` is either that or a stored
+//! version. A version is *pruned* once the store no longer keeps it.
 
 pub(crate) mod disputes;
 
@@ -47,7 +50,9 @@ pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option
         merge,
         built: HashMap::new(),
     };
+    // The recursion starts at depth 0.
     match builder.build(bases, 0) {
+        // This kind covers unresolved conflicts, and tables that need the application's functions.
         Err(error) if error.kind() == Kind::Input => {
             tracing::debug!("the merge bases cannot be merged; planning from each");
             Ok(None)
@@ -63,6 +68,7 @@ struct Builder<'m> {
 }
 
 impl Builder<'_> {
+    /// Merges `bases` into one, or returns `None` as [`build`] does. `depth` counts the recursion.
     fn build(&mut self, bases: &MergeBases, depth: usize) -> Result<Option<Base>> {
         if !bases.pruned.is_empty() || depth > MAX_BASE_DEPTH {
             return Ok(None);
@@ -77,6 +83,7 @@ impl Builder<'_> {
         // needs.
         let mut merged = Base::stored(&bases.newest);
         for (n, next) in all.iter().enumerate().skip(1) {
+            // Merging two bases needs their own merge bases, which may be several again.
             let below = match next.merge_bases_with(&all[..n]) {
                 Err(StoreError::HistoryPruned { .. }) => return Ok(None),
                 below => below?,
@@ -89,6 +96,7 @@ impl Builder<'_> {
 
         if let Some(rival) = &mut merged.rival {
             let rival = &mut rival.snapshot;
+            // `None` means that the two results differ in ways that cannot be listed as values.
             let Some(disputes) = Disputes::between(&merged.node.snapshot, rival)? else {
                 return Ok(None);
             };
@@ -116,6 +124,7 @@ impl Builder<'_> {
 
         let mut collisions = merged.collisions;
         for conflict in conflicts {
+            // Such a conflict means that two bases have inserted different rows under one key.
             if conflict.op == Some(Op::Insert) {
                 collisions.insert((conflict.table, conflict.key));
             }

@@ -1,4 +1,8 @@
 //! Locates the content of a virtual table, as opposed to the index that its module builds.
+//!
+//! A merge combines that content, because merging the shadow tables row by row would corrupt the
+//! index. A table *feeds* an index if one of its triggers writes to it, or the rule 'indexed by'
+//! says so.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -96,6 +100,7 @@ pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<String> {
             && !Trigger::writers(schema, &table.name).is_empty()
     };
     let tables = virtual_tables(schema).into_values();
+    // A virtual table without shadow tables stores nothing that could conflict.
     let opaque =
         tables.filter(|entry| entry.content == Content::Opaque && !entry.storage.is_empty());
     opaque
@@ -145,6 +150,7 @@ pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String,
             });
             (is_in_name, shared.count())
         };
+        // Suggest no table that has neither its name nor a column in common with the index.
         let likeliest = tables()
             .max_by_key(likeness)
             .filter(|table| likeness(table) > (false, 0));
@@ -180,6 +186,7 @@ pub(crate) fn content_query(sql: &str) -> Option<String> {
     let Content::External { table, rowid } = external_content(&call)? else {
         return None;
     };
+    // FTS4 accepts `tokenize porter` without an equals sign, which would look like a column.
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
     let columns = call
         .arguments
@@ -209,6 +216,7 @@ fn content(table: &Table, storage: &[Arc<Table>]) -> Option<Content> {
     }
 }
 
+/// Returns `None` without the option `content`, and for a contentless index, where it is empty.
 fn external_content(call: &ModuleCall) -> Option<Content> {
     let table = call.option("content")?.to_owned();
     let rowid = call.option("content_rowid").map(str::to_owned);
@@ -242,18 +250,21 @@ fn fts4(table: &Table, call: &ModuleCall, storage: &[Arc<Table>]) -> Option<Cont
     if call.option("content").is_some() {
         return external_content(call);
     }
+    // FTS3 and FTS4 accept `tokenize porter` without an equals sign, which is no column.
     let is_column = |text: &str| !text.to_ascii_lowercase().starts_with("tokenize");
     let columns = call
         .arguments
         .iter()
         .filter(|argument| argument.value.is_none() && is_column(&argument.text));
     let mut columns: Vec<_> = columns.map(|argument| argument.name.clone()).collect();
+    // A table that declares no columns gets one of this name.
     if columns.is_empty() {
         columns.push("content".into());
     }
     documents(table, columns, storage)
 }
 
+/// Returns `None` unless the shadow table `_content` has exactly an id and these columns.
 fn documents(table: &Table, columns: Vec<String>, storage: &[Arc<Table>]) -> Option<Content> {
     let stored = shadow(table, storage, "content")?;
     // Anything beyond the id and the columns, such as FTS5's locales, would be lost in a merge of
@@ -261,7 +272,9 @@ fn documents(table: &Table, columns: Vec<String>, storage: &[Arc<Table>]) -> Opt
     (stored.columns.len() == columns.len() + 1).then_some(Content::Documents { columns })
 }
 
+/// Returns `None` unless the arguments are those of a valid R-Tree.
 fn rtree(call: &ModuleCall) -> Option<Content> {
+    // The first argument is the id, and auxiliary columns begin with a plus sign.
     let auxiliary = |text: &str| text.starts_with('+');
     let coordinates = call
         .arguments

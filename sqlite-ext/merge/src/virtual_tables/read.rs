@@ -52,6 +52,7 @@ pub(crate) fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entri
     else {
         return Ok(Entries::new());
     };
+    // Without its shadow tables, the tree has no entries to read.
     let (Some(node), Some(rowid)) = (table.shadow("node"), table.shadow("rowid")) else {
         return Ok(Entries::new());
     };
@@ -72,6 +73,7 @@ pub(crate) fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entri
     // A row of `_node` has a node's number and its bytes.
     let mut entries = Entries::new();
     each_row(snapshot, node, &mut |number, values| {
+        // The cells of an interior node point to other nodes, and are no entries.
         if !leaves.contains(&number) {
             return;
         }
@@ -116,10 +118,12 @@ fn cells(node: &[u8], coordinates: usize) -> impl Iterator<Item = (i64, &[u8])> 
 }
 
 /// Writes the changes between two sets of R-Tree entries.
+/// `name` is the virtual table, and `columns` the number of its columns.
 pub(crate) fn changes(name: &str, columns: usize, from: &Entries, to: &Entries, out: &mut Writer) {
     if from == to {
         return;
     }
+    // The first column, the id, is the whole key.
     let mut key = vec![0; columns];
     key[0] = 1;
     let header = TableHeader { name, key: &key };

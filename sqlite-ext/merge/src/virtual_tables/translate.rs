@@ -1,4 +1,7 @@
 //! Translates changes of shadow tables, so that they apply to a database that has since diverged.
+//!
+//! `maniac_apply` needs this, because the shadow rows of an index fit only the database that they
+//! come from. The documents of a full-text index are therefore written through its virtual table.
 
 use std::collections::HashMap;
 
@@ -46,6 +49,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
     let mut rules = HashMap::new();
     let mut indexes = Vec::new();
     let mut raw = Vec::new();
+    // The tables of an unknown module are applied as ordinary ones.
     for table in virtual_tables(schema)
         .into_values()
         .filter(|table| table.known)
@@ -69,6 +73,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
 
         // Only stored documents can be translated. Other shadow rows are applied as they are.
         if !matches!(table.content, Content::Documents { .. }) {
+            // The module does not see direct writes, so it must discard its cache afterwards.
             add_step(IndexStep::Reread);
             let module = ModuleCall::parse(&table.table.sql)
                 .map(|call| call.module)
@@ -83,6 +88,8 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
             let has_rows = content
                 .as_ref()
                 .is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
+            // A changeset lacks hidden rowids, so an inserted row may get another one than the
+            // index has.
             let mut is_renumbered = has_rows && table.has_loose_rowids(schema);
             for storage in table.storage_with_hidden_rowids() {
                 is_renumbered |= inserts_into(changeset, &storage.name)?;
@@ -97,6 +104,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
             continue;
         }
 
+        // Leave out all shadow tables, except the two that get other rules below.
         rules.extend(storage().map(|name| (name, ShadowRule::Dropped)));
         if let Some(content) = table.shadow("content") {
             rules.insert(

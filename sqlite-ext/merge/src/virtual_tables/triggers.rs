@@ -10,12 +10,15 @@ use crate::trigger::Trigger;
 
 /// Returns the table that `writers`, all triggers that write to `index`, maintain it for. Their
 /// effect must depend only on the changed row, because an undo changes rows in another order.
+/// Returns `None` unless they are all on that table, write nothing else, and cover inserts, updates
+/// and deletions.
 pub(crate) fn maintained_table<'s>(
     writers: &[(&'s SchemaRow, Rc<Trigger>)],
     index: &str,
 ) -> Option<&'s str> {
     let (first, _) = writers.first()?;
     let table = &first.table_name;
+    // A trigger is plain if it has no query, no RAISE and no conflict clause.
     let is_plain = writers.iter().all(|(row, trigger)| {
         row.table_name.eq_ignore_ascii_case(table)
             && trigger.is_plain

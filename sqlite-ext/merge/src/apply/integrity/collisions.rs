@@ -1,4 +1,9 @@
 //! Keeps the children of a row that has lost its primary key from attaching to the winning row.
+//!
+//! A *collision* is a primary key under which both sides of a merge inserted different rows. The
+//! policy keeps the row of the winning side. The other row is *lost*, and its *survivor* is the
+//! merged row that the rule 'identified by' makes the same row. To *detach* a child is to give it
+//! the reference that it has on the winning side, or else to reset or delete it.
 
 use std::collections::HashSet;
 
@@ -26,6 +31,7 @@ impl<'m> Resolver<'m> {
             if self.model.keys_to(relation).next().is_some()
                 && let Some(lost) = self.side(self.winner.other()).get(&row)?
             {
+                // The 1 skips the primary key, by which the winning row would always match.
                 let survivor = self.merged.identical(&lost, 1)?;
                 if survivor.as_ref().is_none_or(|row| row.key() != lost.key()) {
                     lost_keys.insert(lost.key());
@@ -48,16 +54,20 @@ impl<'m> Resolver<'m> {
         let mut edits = Edits::new();
         let mut strays = Vec::new();
         for (lost, mut survivor) in lost_rows {
+            // A row whose own parent is lost is not the same as a row of the winning parent.
             if self.refers_to_any(&lost, &lost_keys)? {
                 survivor = None;
                 lost_keys.insert(lost.key());
             }
             for key in self.model.keys_to(lost.relation) {
+                // `complete` returns the values of these columns, or `None` if one is NULL.
                 let values = survivor.as_ref().and_then(|row| row.complete(&key.to));
+                // The children already refer to the survivor, or the lost row can have none.
                 if values == lost.complete(&key.to) {
                     continue;
                 }
                 for row in self.children_of_lost(key, &lost)? {
+                    // A reference in a generated column cannot be assigned.
                     let is_writable = !key.from.iter().any(|&n| row.relation.is_generated(n));
                     let is_redirected = match &values {
                         Some(values) if is_writable => {

@@ -8,6 +8,10 @@
 //! ```
 //!
 //! Every write is a plain INSERT, UPDATE or DELETE of one row, so TEMP triggers see all of them.
+//!
+//! An *orphan* is a row whose foreign key refers to no row. The *suspects* are the changed key
+//! values that may have caused one. "Our side" is the branch that is merged into, and "their side"
+//! is the source.
 
 mod collisions;
 mod model;
@@ -60,6 +64,8 @@ impl Integrity<'_> {
 
         // Look for orphans only among the rows that the merge can have affected.
         let mut suspects = Suspects::default();
+        // These tables were dropped or refilled, so the changes do not list all their affected
+        // rows.
         for relation in plan
             .overwritten
             .iter()
@@ -81,6 +87,8 @@ impl Integrity<'_> {
         // There is something to resolve, which needs the rows of both sides.
         let ours = to_snapshot(self.sides[0])?;
         let theirs = to_snapshot(self.sides[1])?;
+        // Show our side with the new ids that the merge has given to its rows. The plan renumbers
+        // no row of their side.
         let sides = [
             Rows::of_side(&ours, &model, &plan.renumbered)?,
             Rows::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),

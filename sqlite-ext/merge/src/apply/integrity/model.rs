@@ -1,4 +1,8 @@
 //! Reads the constraints of the merged tables.
+//!
+//! The resolution of a merge's constraint violations works on this model. The rules are the merge
+//! rules that the user has declared: 'references' adds a foreign key, and 'identified by' says that
+//! rows with equal values in a unique key are one row.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,6 +90,7 @@ impl Model {
             );
         }
 
+        // The flag tells the schema's own foreign keys (false) from those of rules (true).
         let declared = ForeignKey::all(db, "main")?
             .into_iter()
             .map(|key| (key, false));
@@ -108,6 +113,7 @@ impl Model {
         Ok(model)
     }
 
+    /// Resolves the names of a foreign key, or returns `None` if a table or a column is missing.
     fn reference(&self, key: &ForeignKey, is_rule: bool) -> Option<Reference> {
         let child = &self.relation(&key.child)?.table;
         let parent = &self.relation(&key.parent)?.table;
@@ -140,12 +146,14 @@ impl Model {
         [&key.child, &key.parent].map(|name| &self.relations[&name.to_ascii_lowercase()])
     }
 
+    /// Returns the foreign keys that a table declares.
     pub(crate) fn keys_from(&self, child: &Relation) -> impl Iterator<Item = &Reference> {
         self.references
             .iter()
             .filter(|key| key.child == child.table.name)
     }
 
+    /// Returns the foreign keys that refer to a table.
     pub(crate) fn keys_to(&self, parent: &Relation) -> impl Iterator<Item = &Reference> {
         self.references
             .iter()
@@ -154,6 +162,7 @@ impl Model {
 }
 
 impl Relation {
+    /// Reads the constraints of one table. `terms` is the query [`UNIQUE_TERMS`].
     fn read(
         table: &Arc<Table>,
         rules: &Rules,
@@ -185,6 +194,7 @@ impl Relation {
         for (n, key) in unique_keys.iter_mut().enumerate() {
             let named_columns = |sql: &String| columns(&tokens(sql).unwrap_or_default());
             key.columns = key.terms.iter().flat_map(named_columns).collect();
+            // If the table has a primary key, it is the first of the unique keys.
             key.identifies = (n == 0 && !table.key.is_empty())
                 || key.columns.iter().all(|n| identity.contains(n));
             constrained.push(
@@ -198,6 +208,7 @@ impl Relation {
 
         let has_hidden_rowid = !table.without_rowid && table.rowid_alias.is_none();
         let rowid = if has_hidden_rowid {
+            // This is `None` if columns hide all three names of the rowid.
             rowid_name([&**table])
         } else {
             None
@@ -236,6 +247,7 @@ impl Relation {
                     ..UniqueKey::default()
                 });
             }
+            // A term without a column name is an expression, which only the index's SQL has.
             let expression = match name {
                 Some(name) => quote_identifier(&name),
                 None => parsed
@@ -299,6 +311,7 @@ fn parenthesized<'l, 't>(tokens: &'l [Token<'t>]) -> &'l [Token<'t>] {
     &tokens[..end.unwrap_or(0)]
 }
 
+/// Returns the terms and the condition of a CREATE INDEX statement.
 fn parse_index(sql: &str) -> Result<UniqueKey> {
     let arena = Bump::new();
     let Ok(Some(Stmt::CreateIndex {

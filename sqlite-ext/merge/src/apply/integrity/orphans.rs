@@ -1,5 +1,10 @@
 //! Resolves foreign keys as if the parent row had been changed last: its children get the declared
 //! action, and if one of them forbids the change, the change is withdrawn.
+//!
+//! An *orphan* is a merged row whose foreign key refers to no row. The *winner* is the side of the
+//! merge that the policy prefers, and `version(side, row)` is a merged row as that side has it. A
+//! *pinned* row was restored from the winner, and must not change again. A key `is_rule` if only a
+//! merge rule declares it, so that the application may violate it.
 
 use std::collections::HashSet;
 
@@ -28,11 +33,15 @@ impl<'m> Resolver<'m> {
     /// Lists the new orphans as unresolved conflicts.
     pub(crate) fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
         for orphan in orphans {
+            // An orphan that we had before is not new. Neither is one of theirs, if only a rule
+            // declares its key.
             let is_tolerated = orphan.key.is_rule && self.is_orphan_on(Side::Theirs, orphan)?;
             if is_tolerated || self.is_orphan_on(Side::Ours, orphan)? {
                 continue;
             }
             let mut listed = conflict(orphan);
+            // If the reference is ours, show the row as the existing one instead of the incoming
+            // one.
             if self.has_reference(Side::Ours, orphan.key, &orphan.row)? {
                 listed.current = listed.new.take();
             }
@@ -41,6 +50,7 @@ impl<'m> Resolver<'m> {
         Ok(())
     }
 
+    /// Returns true if a side has the row with the same reference, and lacks its parent too.
     fn is_orphan_on(&self, side: Side, Orphan { key, row }: &Orphan<'m>) -> Result<bool> {
         Ok(self.side(side).is_orphan(self.model, key, row)?
             && self.has_reference(side, key, row)?)
@@ -61,7 +71,10 @@ impl<'m> Resolver<'m> {
     /// Resolves all orphans but those that a side has too. `lists_theirs` reports their side's.
     pub(crate) fn resolve_orphans(&mut self, lists_theirs: bool) -> Result<()> {
         let mut tolerated = HashSet::new();
+        // An unresolved conflict makes the merge fail, so there is no point in going on.
         while !self.conflicts.iter().any(Conflict::is_unresolved) {
+            // Finish the pending writes first, so that the children of replaced rows are no
+            // orphans.
             self.propagate()?;
 
             // Set aside the orphans that a side has too, because the merge did not cause them.
@@ -84,6 +97,7 @@ impl<'m> Resolver<'m> {
                         self.conflicts.push(kept);
                     }
                 } else {
+                    // `take_orphans` has forgotten the row, so have the next round check it again.
                     self.suspects.add_orphan(&orphan);
                     orphans.push(orphan);
                 }
@@ -106,6 +120,7 @@ impl<'m> Resolver<'m> {
 
     /// Finds out what has happened to an orphan's parent. Resolves the orphan, unless that takes a
     /// referential action.
+    /// In that case, returns what [`Resolver::follow`] needs to take the action.
     fn examine(&mut self, orphan: &Orphan<'m>) -> Result<Option<OrphanCase<'m>>> {
         self.propagate()?;
         let Some(orphan) = self.refreshed(orphan)? else {
@@ -116,6 +131,8 @@ impl<'m> Resolver<'m> {
             self.detach(&orphan, "is not in the merge")?;
             return Ok(None);
         };
+        // If the merge still has the parent row, only its referenced columns have changed. A rowid
+        // that may mean another row on each side cannot show that.
         let changed = if self.has_common_key(&parent)? {
             self.merged.get(&parent)?
         } else {
@@ -169,6 +186,7 @@ impl<'m> Resolver<'m> {
 
     /// Returns the row that an orphan has referred to, unless that row cannot be kept.
     fn former_parent(&self, Orphan { key, row }: &Orphan<'m>) -> Result<Option<(Side, Row<'m>)>> {
+        // Search first on the side that the reference comes from.
         let first = if self.has_reference(self.winner, key, row)? {
             self.winner
         } else {
@@ -176,6 +194,8 @@ impl<'m> Resolver<'m> {
         };
         for side in [first, first.other()] {
             if let Some(parent) = self.side(side).parent(self.model, key, row)? {
+                // A parent of the losing side must not return if it was withdrawn for a constraint,
+                // or if a row of the winner has taken its key.
                 let is_lost =
                     self.discarded.contains(&parent.key()) || self.collided.contains(&parent.key());
                 if is_lost && side != self.winner {
@@ -189,9 +209,11 @@ impl<'m> Resolver<'m> {
 
     /// Returns the new row that a rule identifies with a missing row of `side`.
     fn successor(&self, side: Side, missing: &Row<'m>) -> Result<Option<Row<'m>>> {
+        // With 0, every identifying key is tried, including the primary key.
         let Some(row) = self.merged.identical(missing, 0)? else {
             return Ok(None);
         };
+        // A row that existed beside the missing one on that side cannot be the same row.
         let is_new = self.version(side, &row)?.is_none();
         Ok(is_new.then_some(row))
     }
@@ -227,6 +249,7 @@ impl<'m> Resolver<'m> {
 
     /// Follows the action of a case through all descendants, and returns the rows that forbid it.
     fn follow(&mut self, case: &OrphanCase<'m>) -> Result<Vec<Orphan<'m>>> {
+        // The flag is true if the parent row is deleted, and false if it only has another key.
         let mut queue = vec![(case.orphan.clone(), case.changed.is_none())];
         let mut blockers = Vec::new();
         while let Some((orphan, is_deleted)) = queue.pop() {
@@ -268,6 +291,7 @@ impl<'m> Resolver<'m> {
             SetDefault => row.with(&key.from, self.merged.defaults(row.relation, &key.from)?),
             Cascade | Restrict => return Ok(None),
         };
+        // A default may itself refer to no row.
         if self.merged.is_orphan(self.model, key, &reset)? {
             return Ok(None);
         }
@@ -283,6 +307,8 @@ impl<'m> Resolver<'m> {
             changed,
         } = case;
         let key = orphan.key;
+        // Try this only once for each parent, so that the resolution ends. A row of the losing side
+        // stays away if its own parent has lost its key to another row.
         let may_restore = self.restored.insert((key.id, parent.key()))
             && (*side == self.winner || !self.refers_to_any(parent, &self.collided)?);
         let restored = match changed {
@@ -293,6 +319,8 @@ impl<'m> Resolver<'m> {
             None => self.insert(parent)?.ok(),
         };
         let restored = match restored {
+            // The winner's parent row must return, so it displaces the rows that have its unique
+            // keys.
             None if *side == self.winner => {
                 if let Some(changed) = changed {
                     self.delete(changed)?;
@@ -340,8 +368,10 @@ impl<'m> Resolver<'m> {
     pub(crate) fn detach(&mut self, orphan: &Orphan<'m>, event: &str) -> Result<()> {
         let Orphan { key, row } = orphan;
         let kept = match self.version(self.winner, row)? {
+            // `visit` has made the merge fail, because the resolution keeps returning to this row.
             Some(_) if !self.visit(row) => return Ok(()),
             Some(preferred) => {
+                // A generated reference cannot be assigned, so take all of the winner's values.
                 let is_generated = key.from.iter().any(|&n| row.relation.is_generated(n));
                 let columns = if is_generated {
                     row.differences(&preferred)
@@ -364,6 +394,8 @@ impl<'m> Resolver<'m> {
         self.report_orphan(orphan, self.winner.other(), kept.as_ref(), event)
     }
 
+    /// Lists an orphan that was deleted, or is now `kept` with another reference. `event` says what
+    /// has happened to its parent row, and `side` is the side whose row has lost.
     fn report_orphan(
         &mut self,
         orphan: &Orphan<'m>,
@@ -389,6 +421,7 @@ impl<'m> Resolver<'m> {
     }
 }
 
+/// Describes an orphan as an unresolved conflict.
 fn conflict(Orphan { key, row }: &Orphan<'_>) -> Conflict {
     let reason = format!("the row would refer to no row of {}", key.parent);
     let new = Some(row.json());

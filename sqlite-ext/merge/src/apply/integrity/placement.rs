@@ -1,6 +1,11 @@
 //! Resolves UNIQUE and CHECK constraints. A rejected row that the winning side has falls back to
 //! that side's values. Any other row leaves with its children, unless the rule 'identified by'
 //! unites it with the row that has its unique key.
+//!
+//! To *place* a row is to insert it into its table again, with as many of its merged values as the
+//! constraints allow. The winning side is the one that the merge policy prefers, and `version(side,
+//! row)` is a merged row as that side has it. In a `Replacement`, `from` is a row as its children
+//! know it, and `to` is the row that takes its place.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +29,13 @@ impl<'m> Resolver<'m> {
     /// Applies as much of the rejected changes as the constraints allow.
     pub(crate) fn place_rejected(&mut self, rejected: &Rejected) -> crate::error::Result<()> {
         for (spool, keeps_rowid) in [(&rejected.changes, true), (&rejected.appended, false)] {
+            // Load all changes, because the spool may keep them in a file.
             let bytes = spool.select(&mut |_, _| true)?;
             let mut changes = Vec::new();
             each(&bytes, |header, change| changes.push((header, change)))?;
             for (header, change) in changes {
+                // The model has only ordinary tables, and a change of any other cannot be resolved
+                // here.
                 let Some((relation, new)) = self
                     .model
                     .relation(Target::of(&header).table)
@@ -40,6 +48,7 @@ impl<'m> Resolver<'m> {
                     continue;
                 };
                 let mut row = Row::new(relation).overlaid(change.keyed());
+                // An update has only the changed columns, so take its whole row out of the table.
                 if change.op == Op::Update
                     && let Some(now) = self.merged.get(&row)?
                 {
@@ -62,8 +71,10 @@ impl<'m> Resolver<'m> {
         Ok(self.place_all()?)
     }
 
+    /// Inserts all rows that wait outside their tables, and resolves their violations.
     fn place_all(&mut self) -> Result<()> {
         while let Some(Replacement { from, to }) = self.unplaced.pop_front() {
+            // The inner error is the message of the constraint that has rejected the row.
             let stored = match self.insert(&to)? {
                 Ok(stored) => Some(stored),
                 Err(violation) => self.place(&from, &to, &violation)?,
@@ -83,6 +94,8 @@ impl<'m> Resolver<'m> {
         rejected: &Row<'m>,
         violation: &str,
     ) -> Result<Option<Row<'m>>> {
+        // The winner's row with the old key is no fallback for a row that has got another key, or
+        // has been discarded, unless the two are equal.
         let is_same_row =
             from.primary_key() == rejected.primary_key() && !self.discarded.contains(&from.key());
         let version = self.version(self.winner, from)?;

@@ -1,4 +1,8 @@
 //! Holds the state of a resolution, and records its writes and its conflicts.
+//!
+//! A resolution edits the rows of a merge until they satisfy their constraints. `merged` gives
+//! access to those rows, and `side` to the rows that each branch had before the merge. "Ours" is
+//! the branch that is merged into, and "theirs" is the source.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -91,6 +95,7 @@ impl<'m> Resolver<'m> {
                 appended.insert(Row::new(relation).overlaid(change.keyed()).key());
             }
         })?;
+        // `Abort` only lists the violations, so its winner does not matter.
         let winner = if policy == Policy::Theirs {
             Side::Theirs
         } else {
@@ -126,6 +131,8 @@ impl<'m> Resolver<'m> {
         if row.primary_key().is_some() {
             return Ok(true);
         }
+        // A rowid is unreliable if both sides inserted under it, or if a side has moved the rows of
+        // its table, as VACUUM does.
         if self.appended.contains(&row.key())
             || self.plan.with_moved_rows.contains(&row.relation.table.name)
         {
@@ -137,6 +144,7 @@ impl<'m> Resolver<'m> {
     }
 
     /// Returns a merged row as a side has it.
+    /// Returns `None` if that side lacks the row.
     pub(crate) fn version(&self, side: Side, row: &Row<'m>) -> Result<Option<Row<'m>>> {
         let by_key = self.side(side).get(row)?;
         let is_equal = |other: &Row<'m>| other.differences(row).is_empty();
@@ -161,6 +169,7 @@ impl<'m> Resolver<'m> {
 
     /// Returns false, and makes the merge fail, if the resolution keeps returning to one row.
     pub(crate) fn visit(&mut self, row: &Row<'m>) -> bool {
+        // Count by the row's values, because a row without a key may return under another rowid.
         let visits = self
             .visits
             .entry((&row.relation.table.name, row.json().into_bytes()))
@@ -193,6 +202,8 @@ impl<'m> Resolver<'m> {
         kept: Option<&Row<'m>>,
         reason: String,
     ) -> Result<()> {
+        // A conflict is described as an incoming change of their side, which either has replaced
+        // our row or was omitted.
         let (ours, theirs, resolution) = match loser {
             Side::Ours => (lost, kept, Resolution::Replaced),
             Side::Theirs => (kept, lost, Resolution::Omitted),
@@ -208,6 +219,8 @@ impl<'m> Resolver<'m> {
         let op = Some(op);
         let new = theirs.map(Row::json);
         let current = ours.map(Row::json);
+        // Report the key that the row has on their side, since a rowid may have changed in the
+        // merge.
         let key = self
             .version(Side::Theirs, row)?
             .as_ref()
@@ -246,6 +259,8 @@ impl<'m> Resolver<'m> {
         self.merged.delete(row)
     }
 
+    /// Inserts a row, and returns it as it is stored. The inner error is the message of a
+    /// constraint that has rejected it.
     pub(crate) fn insert(&mut self, row: &Row<'m>) -> Attempt<Row<'m>> {
         let attempt = self.merged.insert(row)?;
         if let Ok(stored) = &attempt {
@@ -254,6 +269,7 @@ impl<'m> Resolver<'m> {
         Ok(attempt)
     }
 
+    /// Updates a row, with the same results as [`Resolver::insert`].
     pub(crate) fn update(&mut self, old: &Row<'m>, new: &Row<'m>) -> Attempt<Row<'m>> {
         let attempt = self.merged.update(old, new)?;
         if let Ok(stored) = &attempt {

@@ -73,7 +73,10 @@ impl<'m> Row<'m> {
         self.complete(&columns).filter(|values| !values.is_empty())
     }
 
+    /// Returns the row's identity: its table with its primary key, or else with its rowid.
     pub(crate) fn key(&self) -> RowKey<'m> {
+        // No primary key here has a NULL, so the leading one keeps a rowid from equalling such a
+        // key.
         let by_rowid = || vec![Value::Null, self.rowid.map_or(Value::Null, Value::Integer)];
         (
             &self.relation.table.name,
@@ -93,6 +96,7 @@ impl<'m> Row<'m> {
         self.json_of(self.relation.writable())
     }
 
+    /// Returns the primary key, or else the rowid, as a JSON object.
     pub(crate) fn key_json(&self) -> String {
         match self.primary_key() {
             Some(_) => self.json_of(

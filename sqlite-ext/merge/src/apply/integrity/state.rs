@@ -1,4 +1,8 @@
 //! Finds and writes rows in one state of the database: the merged one, or that of a side.
+//!
+//! The resolution of a merge's constraint violations compares these states. The merge may have
+//! given rows of a side new ids (*renumbered* them). Such a side is read through an exchange of old
+//! and new ids, so that a row has the same id in all states.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -72,6 +76,8 @@ impl<'c> Rows<'c> {
                     .or_default();
                 let is_visited = ids.insert(*old, *new).is_some();
                 let is_reverse_visited = ids.insert(*new, *old).is_some();
+                // If both ids were known for this column, its children have been visited. This ends
+                // a cycle of foreign keys.
                 if !(is_visited && is_reverse_visited) {
                     for key in model.keys_to(relation) {
                         if let Some(n) = key.to.iter().position(|&to| to == column) {
@@ -99,16 +105,19 @@ impl<'c> Rows<'c> {
             .ids
             .get(&relation.table.name)
             .and_then(|columns| columns.get(&column));
+        // `new_id` keeps the value's storage class, since a column may hold an id as text.
         ids.and_then(|ids| new_id(ids, value))
             .unwrap_or_else(|| value.clone().into_owned())
     }
 
+    /// Returns the rows that satisfy `condition`, an SQL expression whose parameters are `values`.
     fn select<'m>(
         &self,
         relation: &'m Relation,
         condition: &str,
         values: Values,
     ) -> Result<Vec<Row<'m>>> {
+        // A side that lacks the table has none of its rows.
         if let Some(tables) = &self.tables
             && !tables.contains(&relation.table.name.to_ascii_lowercase())
         {
@@ -222,6 +231,8 @@ impl<'c> Rows<'c> {
         )
     }
 
+    /// Returns the row that `child` refers to, or `None` if there is none or the reference has a
+    /// NULL.
     pub(crate) fn parent<'m>(
         &self,
         model: &'m Model,
@@ -235,6 +246,7 @@ impl<'c> Rows<'c> {
         Ok(self.find(parent, &key.to, &values)?.pop())
     }
 
+    /// Returns true if `child` has a reference without NULLs, and no row matches it.
     pub(crate) fn is_orphan(
         &self,
         model: &Model,
@@ -259,6 +271,7 @@ impl<'c> Rows<'c> {
             let typed = typed(n + 1, value, to);
             let n = n + 1;
             // The first test can use an index, and the second one is exact.
+            // A parent's text also matches a child's number, which SQLite converts to text.
             let candidates = match to.affinity {
                 Affinity::Text => format!("IN (?{n}, CAST(?{n} AS NUMERIC))"),
                 _ => format!("= {typed}"),
@@ -271,6 +284,7 @@ impl<'c> Rows<'c> {
     /// Returns all rows that violate a foreign key, in one pass over their table.
     pub(crate) fn orphans<'m>(&self, model: &'m Model, key: &Reference) -> Result<Vec<Row<'m>>> {
         let [child, parent] = model.ends(key);
+        // The unary `+` removes the child's affinity, so that only the parent's applies.
         let tests = key.from.iter().zip(&key.to).map(|(&from, &to)| {
             let from = format!("{}.{}", child.quoted(), child.column(from));
             (
@@ -297,6 +311,8 @@ impl<'c> Rows<'c> {
     }
 
     /// Returns the row that is identical to `row` by a unique key after the first `skipped`.
+    /// Only the primary key and the keys of the rule 'identified by' count. The primary key is the
+    /// first one.
     pub(crate) fn identical<'m>(&self, row: &Row<'m>, skipped: usize) -> Result<Option<Row<'m>>> {
         let keys = row
             .relation
@@ -353,6 +369,7 @@ impl<'c> Rows<'c> {
 
     /// Returns the defaults of columns.
     pub(crate) fn defaults(&self, relation: &Relation, columns: &[usize]) -> Result<Values> {
+        // `default` has only constant defaults, so SQLite evaluates any other.
         let evaluate = |column: &Column| match (&column.default, &column.default_sql) {
             (None, Some(sql)) => {
                 let db = self.statements.borrow().db;
@@ -427,6 +444,7 @@ impl<'c> Rows<'c> {
             .table
             .rowid_alias
             .is_some_and(|id| new.values[id].is_null());
+        // No UPDATE can make such a change, so report it as a constraint would.
         if columns.is_empty() || sets_generated || clears_rowid {
             return Ok(Err("the column cannot take the value".into()));
         }

@@ -1,4 +1,7 @@
 //! Finds the rows that changes have left without a parent row, by looking up the changed values.
+//!
+//! Such a row is an *orphan*. `Row::complete` returns the values of a key's columns, or `None` if
+//! one is NULL, in which case the key refers to nothing.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +44,7 @@ struct ChangedValues {
 pub(crate) struct Suspects(BTreeMap<usize, ChangedValues>);
 
 impl Suspects {
+    /// Notes values to look up, unless the whole foreign key will be checked in one pass.
     fn add(&mut self, key: &Reference, end: End, values: Option<Values>) {
         let changed = self.0.entry(key.id).or_default();
         changed.needs_scan |= changed.values.len() >= MAX_VALUES;
@@ -58,6 +62,7 @@ impl Suspects {
         }
     }
 
+    /// Notes a known orphan, so that it is checked again.
     pub(crate) fn add_orphan(&mut self, Orphan { key, row }: &Orphan<'_>) {
         self.add(key, End::Child, row.complete(&key.from));
     }
@@ -73,6 +78,8 @@ impl Suspects {
         for (key, end, columns) in ends(model, row.relation) {
             let [old, new] = [old, new].map(|row| row.and_then(|row| row.complete(columns)));
             if old != new {
+                // Only a value that a child has taken, or that a parent has given up, can cause an
+                // orphan.
                 self.add(key, end, if end == End::Child { new } else { old });
             }
         }
@@ -89,6 +96,7 @@ impl Suspects {
             return Ok(());
         }
         changes.try_for_each(&mut |header, change| {
+            // The model has only ordinary tables, and no others have foreign keys.
             let Some(relation) = model.relation(Target::of(&header).table) else {
                 return Ok(());
             };
@@ -96,6 +104,7 @@ impl Suspects {
         })
     }
 
+    /// Notes one applied change of the table `relation`.
     fn add_change(
         &mut self,
         model: &Model,
@@ -123,6 +132,7 @@ impl Suspects {
                     .any(|(.., columns)| columns.iter().any(|n| written.contains(n)))
                     && let Some(now) = merged.get(&row)?
                 {
+                    // The old row is the current one with the update's old values.
                     self.add_write(
                         model,
                         Some(&now.clone().overlaid(change.keyed())),

@@ -1,4 +1,7 @@
 //! Runs the first stage of a merge, which reads the changes of both sides.
+//!
+//! The base is the common ancestor. "Ours" is the branch that is merged into, and "theirs" (or
+//! "there") is the source. A `Spool` is a changeset that may be kept in a temporary file.
 
 pub(crate) mod scan;
 pub(crate) mod settings;
@@ -31,6 +34,7 @@ pub(crate) struct Diff<'s> {
 
 impl<'s> Diff<'s> {
     /// Returns `None` if their side has no changes.
+    /// `changes` returns the row changes between two snapshots, and true if their schemas differ.
     pub(crate) fn read(
         snapshots @ [base, ours, theirs]: [&'s Snapshot; 3],
         changes: fn(&Snapshot, &Snapshot) -> Result<(Spool, bool)>,
@@ -61,6 +65,7 @@ impl<'s> Diff<'s> {
     /// Returns a plan without changes, which the later stages fill.
     pub(crate) fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
         let rules = rules.clone();
+        // A sibling is an empty spool that keeps its data in the same place.
         let by_hidden_rowid = self.theirs.sibling();
         MergePlan {
             source_changed: true,

@@ -1,4 +1,7 @@
 //! Counts the rows of a table, and reads the changes between snapshots.
+//!
+//! A `Spool` is a changeset that may be kept in a temporary file. A *draft* is a private, edited
+//! copy of a snapshot.
 
 use std::sync::Arc;
 
@@ -26,6 +29,7 @@ pub(crate) fn count_rows(
     limit: u64,
 ) -> Result<u64, HistoryError> {
     let count = || -> Result<u64, FormatError> {
+        // An empty database has no header, and no rows.
         let Some(db) = Database::open(snapshot)? else {
             return Ok(0);
         };
@@ -55,6 +59,8 @@ pub(crate) fn changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), M
 /// Like [`changes`], but combines a few small transactions of one branch from the log. A comparison
 /// would read all interior pages of their tables.
 pub(crate) fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, bool), MergeError> {
+    // The edits of a draft are not in the log. An undo goes back in time, so its changes are the
+    // inverse of the logged ones.
     let net = if to.is_draft() {
         None
     } else if from.version() <= to.version() {
@@ -70,6 +76,7 @@ pub(crate) fn recent_changes(from: &Snapshot, to: &Snapshot) -> Result<(Spool, b
     };
     let mut spool = Spool::new(to.store());
     each(&net, |header, change| spool.push(&header, &change))?;
+    // `logged` accepts no change of the schema.
     Ok((spool, false))
 }
 
@@ -92,13 +99,16 @@ fn logged(older: &Snapshot, newer: &Snapshot) -> Option<Vec<u8>> {
     for entry in entries.take(MIN_ENTRIES + newer.page_count() as usize / PAGES_PER_ENTRY) {
         let entry = entry.ok()?;
         bytes += entry.changeset.len();
+        // The log may omit a changeset, or store only the positions of its rows.
         let is_whole = !entry.derived && entry.references.is_none() && entry.unreadable.is_empty();
+        // An entry that builds on a later version than `at` shows a gap in the log.
         if !is_whole || !entry.schema.is_empty() || entry.base > at || bytes > MAX_LOGGED_BYTES {
             return None;
         }
         group.add(&entry.changeset).ok()?;
         at = entry.version;
     }
+    // The limit on entries may have ended the loop early.
     (at == newer.version()).then(|| group.finish())
 }
 

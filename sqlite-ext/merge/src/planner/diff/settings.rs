@@ -1,4 +1,8 @@
 //! Reads the AUTOINCREMENT counters and the header fields of both sides, and merges the fields.
+//!
+//! The header fields are the numbers that an application sets by pragmas, such as `user_version`.
+//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
+//! ancestor.
 
 use maniac_history::HistoryError;
 use maniac_history::settings::{Settings, number, number_value};
@@ -56,6 +60,7 @@ impl Sides {
             } else {
                 plan.conflicting_numbers.push((name, theirs));
                 let ours = Some(number_value(ours));
+                // `number` describes their change of the field as a change of a row.
                 plan.conflicts.push(Conflict::of_change(
                     Kind::Both,
                     number(name, base, theirs),

@@ -4,6 +4,11 @@
 //! give a valid diff, but a merge moves the other branch's values along a rename. So if something
 //! appears renamed or dropped, the schema changes in the log are replayed one by one. `renames`
 //! proves each step.
+//!
+//! The *origin* of a table or a column is what it was in the ancestor. A pair of tables is
+//! *guessed* if something in it seems renamed, dropped or reordered. `prove` returns the old index
+//! of each column as far as that is certain, or `None` if the two may be different tables. A
+//! *draft* is a private, edited copy of a snapshot, such as a *virtual* merge of several bases.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -91,6 +96,8 @@ fn pairs(
     let traced = if !pairs.iter().any(is_guessed) {
         None
     } else if is_reverted(base.snapshot, side.snapshot) {
+        // The log leads from the side to the base here, so trace that way and invert the result.
+        // With `None`, values that contradict a column's name are accepted.
         trace(side, base.snapshot, None, merges).map(|forward| inverted(forward, base.schema))
     } else {
         trace(base, side.snapshot, Some(renames), merges)
@@ -111,6 +118,7 @@ fn pairs(
                     is_corrected = columns != pair.columns;
                     pair.columns = columns;
                 }
+                // The table is not the ancestor's after all, so it counts as new.
                 None => {
                     is_corrected = true;
                     pair.old = None;
@@ -151,6 +159,7 @@ fn inverted(forward: Traced, newer: &Schema) -> Traced {
 
 /// Follows the ancestor's tables through each schema change. Returns `None` if the history is
 /// pruned or unreadable.
+/// `renames` is `None` for an undo, and `merges` is the number of merges that may still be traced.
 fn trace(
     base: SchemaAt<'_>,
     side: &Snapshot,
@@ -203,6 +212,8 @@ fn trace(
     let entries = side.store().entries(side.branch(), since).ok()?;
     for entry in entries.local().up_to(side.version()).transactions() {
         let entry = entry.ok()?;
+        // An entry without stored changes may have changed the schema too, unless it has the
+        // positions of its rows.
         if !entry.schema.is_empty() || (entry.derived && entry.references.is_none()) {
             let before = snapshot_at(side, entry.base).ok()?;
             let after = snapshot_at(side, entry.version).ok()?;
@@ -213,6 +224,7 @@ fn trace(
                 SchemaAt::new(&before, &schema),
                 SchemaAt::new(&after, &next),
             )?;
+            // Only the tables that this change has dropped remain in `traced`.
             traced.retain(|_, origin| {
                 !kept
                     .values()
@@ -249,6 +261,7 @@ pub(crate) fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapsh
 }
 
 /// Advances the trace across one schema change.
+/// Returns `None` if a proof fails with an error.
 fn step(
     traced: &Traced,
     renames: Option<&[Rename]>,
@@ -328,12 +341,15 @@ fn through_merge(
     merged: &Schema,
     merges: &mut usize,
 ) -> Option<Traced> {
+    // The limit bounds the recursion through `pairs`.
     *merges = merges.checked_sub(1)?;
+    // Repeat the matching of that merge: this side just before it, and the source.
     let before = snapshot_at(side, Version(version.0 - 1)).ok()?;
     let ancestor = before.merge_bases(source.snapshot).ok()?.newest;
     let ancestor_schema = schema_of(&ancestor).ok()?;
     let our_schema = schema_of(&before).ok()?;
     let ancestor = SchemaAt::new(&ancestor, &ancestor_schema);
+    // The renames that were asserted for that merge are not recorded, so none are passed.
     let ours = pairs(ancestor, SchemaAt::new(&before, &our_schema), &[], merges).ok()?;
     let theirs = pairs(ancestor, source, &[], merges).ok()?;
     let inherited = Vec::from_iter(
@@ -434,6 +450,7 @@ fn origins(
             .enumerate()
             .filter_map(|(to, from)| Some((from?, to)))
     };
+    // A key column keeps its identity under any name, since the rows are matched by it.
     let is_namesake = |&(from, to): &(usize, usize)| {
         new.key_position(to) != 0
             || old.columns[from]

@@ -2,6 +2,9 @@
 //!
 //! Names and rowids in `sqlite_schema` are comparable only between a branch and its ancestor. New
 //! tables have no ancestor, so they are matched by name.
+//!
+//! A *lineage* is one table in all three versions. "Ours" is the branch that is merged into, and
+//! "theirs" is the source.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -92,10 +95,12 @@ struct SideTables {
     new: Vec<Arc<Table>>,
 }
 
+/// Returns false for SQLite's own tables.
 fn is_merged(table: &Table) -> bool {
     table.kind != TableKind::Internal
 }
 
+/// Sorts the tables of one side into those that continue a table of the ancestor, and new ones.
 fn side(base: &Schema, pairs: Vec<TableMatch>) -> SideTables {
     let index_of = |table: &Arc<Table>| {
         base.tables
@@ -116,6 +121,7 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> SideTables {
                 );
             }
             (None, Some(table)) => new.push(table),
+            // The side has dropped the table.
             (_, None) => {}
         }
     }

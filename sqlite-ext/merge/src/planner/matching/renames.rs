@@ -3,6 +3,9 @@
 //! Two schemas alone only suggest a rename. A merge moves the other branch's values along it, so a
 //! rename counts only if the history or the caller confirms it. Any other change is a
 //! drop and an addition, which conflicts with the other branch's writes.
+//!
+//! A `TableMatch` pairs a table before and after a change, and has the guessed old index of each
+//! new column. The *ancestor* is the version from which both branches of a merge descend.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -49,6 +52,8 @@ impl Rename {
         })?;
         let to = new.position(&self.to)?;
         let is_key = |table: &Table, column| table.key_position(column) != 0;
+        // Rows are matched by their keys, so an assertion cannot pair a key column with another
+        // one.
         let is_possible =
             pair.columns[to] == Some(from) || (!is_key(old, from) && !is_key(new, to));
         is_possible.then_some((from, to))
@@ -61,6 +66,7 @@ pub(crate) fn is_guessed(pair: &TableMatch) -> bool {
     let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
         return false;
     };
+    // Columns that were only appended leave all old ones at their positions.
     let stayed = old
         .columns
         .iter()
@@ -98,6 +104,8 @@ pub(crate) fn prove(
         let Some(from) = *from else {
             continue;
         };
+        // The values of a key column only identify its row, and a generated column is computed, so
+        // a wrong guess moves no data.
         let holds_no_own_data =
             new.key_position(to) != 0 || new.columns[to].generated != Generated::No;
         if (holds_no_own_data || is_altered_in_place((old, from), (new, to)))
@@ -119,6 +127,7 @@ pub(crate) fn prove(
 }
 
 /// Fails if the values of a column that has kept its name seem to be in another column.
+/// `columns` has the old index of each new column.
 fn check_names(
     before @ (_, old): (&Snapshot, &Table),
     after @ (_, new): (&Snapshot, &Table),
@@ -126,6 +135,7 @@ fn check_names(
 ) -> Result<(), MergeError> {
     let old_data = sample(before)?;
     let new_data = sample(after)?;
+    // This is the number of sampled rows in which an old and a new column have the same value.
     let overlap = |(from, to): (usize, usize)| old_data[from].intersection(&new_data[to]).count();
     let differ = |from: usize, to: usize| old_data[from] != new_data[to];
     for (to, from) in columns.iter().enumerate() {
@@ -175,6 +185,7 @@ fn has_same_storage(
     (before, old): (&Snapshot, &Table),
     (after, new): (&Snapshot, &Table),
 ) -> Result<bool, MergeError> {
+    // The root pages of all empty tables are equal, so only a table with rows proves anything.
     Ok((old.root, old.schema_rowid) == (new.root, new.schema_rowid)
         && count_rows(before, old, 1)? > 0
         && before.page(old.root).ok() == after.page(new.root).ok())

@@ -1,4 +1,14 @@
 //! The three-way merge of rows, in the column layout of the merged tables.
+//!
+//! "Ours" is the branch that is merged into, "theirs" is the source, and the *ancestor* or base is
+//! the version from which both descend. A `Lineage` is one table in all three. A `Part` is the rows
+//! of a lineage that are keyed alike: by the table's key, or by rowid because their key has a NULL.
+//! A `Shape` is the record layout of a part in the merged table, and `take` writes a side's change
+//! in it. In an update, an unchanged field is *undefined*.
+//!
+//! The output `changes` is always applied, `conflicting` only if their side wins, and `appended`
+//! under new rowids. A table that is *refilled* gets all their rows, and our changes are then
+//! *replayed* on it.
 
 pub(crate) mod moves;
 pub(crate) mod renumbering;
@@ -43,12 +53,16 @@ pub(crate) struct Sides<'m> {
     pub moves: &'m Moves,
     /// Inserts of all their rows, for the tables that are refilled from their side.
     pub whole: &'m Spool,
+    /// The virtual tables that are merged by their documents or entries, instead of their shadow
+    /// tables.
     pub replaced: &'m Replacements,
     /// Present if rows that collide under an id are both kept.
     pub renumber: Option<&'m Constraints>,
     pub same_rows: &'m SameRows,
+    /// True for an undo of earlier versions.
     pub is_revert: bool,
     pub rules: &'m Rules,
+    /// True if their changes may include ours, so that a sum could count twice.
     pub may_repeat: bool,
 }
 
@@ -81,6 +95,7 @@ fn overlaid<'c>(below: &[Field<'c>], above: &[Field<'c>]) -> Vec<Field<'c>> {
 fn collision(lineage: &Lineage, row: SharedRow<'_>) -> KeyCollision {
     let (ours, _) = &row.ours[0];
     let (theirs, insert) = &row.theirs[0];
+    // The header has each column's position in the key, or 0 for a column outside it.
     let mut key: Vec<_> = theirs
         .key
         .iter()
@@ -146,6 +161,8 @@ impl MergedRows {
         new: &[Field<'_>],
     ) -> bool {
         let id = normalized_key(&shape.header(), new, None);
+        // That holds if triggers fill the index, or if both sides have also inserted a row with
+        // that id into another table.
         replaced.keyed.contains(&part.lineage)
             || (replaced.is_document(part.lineage) && self.added_twice.contains(&id))
     }
@@ -161,10 +178,13 @@ impl<'m> Rows<'m> {
             theirs_by_name: HashMap::new(),
         };
         for (n, (lineage, decision)) in sides.lineages.iter().zip(sides.decisions).enumerate() {
+            // The merge drops this table.
             let Some(merged) = &decision.merged else {
                 continue;
             };
             let table = &merged.table;
+            // Only ordinary and shadow tables have rows in changesets. A virtual table has columns
+            // here only if it is merged by its documents or entries.
             if !(table.is_tracked() || (is_virtual(table) && !table.columns.is_empty())) {
                 continue;
             }
@@ -190,6 +210,8 @@ impl<'m> Rows<'m> {
     }
 
     /// Returns the set of rows (`Part`) that a side's table header refers to, and its layout.
+    /// Returns `None` for a table whose rows are not merged. `by_name` has the lineages of that
+    /// side.
     fn part(
         &self,
         by_name: &HashMap<String, usize>,
@@ -220,6 +242,7 @@ impl<'m> Rows<'m> {
         if base_to_ours.rows() == 0 {
             return Ok(Vec::new());
         }
+        // The filter needs little memory. Its false positives only make the result larger.
         let mut theirs = KeyFilter::with_capacity(base_to_theirs.rows());
         base_to_theirs.for_each(&mut |header, change| {
             if let Some((part, shape)) = self.part(&self.theirs_by_name, &header) {
@@ -244,6 +267,7 @@ impl<'m> Rows<'m> {
             let merged = decision.merged.as_ref()?;
             let ours = lineage.ours.as_ref()?.columns.as_ref()?;
             let mut both = merged.from_ours.iter().zip(&merged.from_theirs);
+            // They have dropped a column if only we have it, and it comes from the ancestor.
             let dropped = both.any(|(here, there)| {
                 there.is_none() && here.is_some_and(|here| ours[here].is_some())
             });
@@ -287,6 +311,7 @@ impl<'m> Rows<'m> {
                 };
                 let is_shared = !ours.is_empty()
                     && ours.contains_key(&(part, shape.key_of(&shape.theirs, change)));
+                // A refilled table gets their rows whole, and a table that stays ours gets none.
                 if !is_shared && matches!(self.rows_from(part), RowsFrom::Changes | RowsFrom::Both)
                 {
                     take(shape, &shape.theirs, change, &mut output.changes);
@@ -395,6 +420,8 @@ impl<'m> Rows<'m> {
             .iter()
             .map(|(part, shape)| (&shape.name[..], *part))
             .collect();
+        // With `reinserts`, an insert gets an unused rowid. A conflicting insert restores a deleted
+        // row, whose old rowid a moved row may have taken.
         let renumbered = |output: ChangeWriter, of, reinserts| {
             self.sides.moves.renumbered(output.0, of, &names, reinserts)
         };
@@ -472,6 +499,7 @@ impl<'m> Rows<'m> {
             theirs,
             ..
         } = row;
+        // `kept` is the row if our side wins the conflicting columns, and `taken` if theirs does.
         let [kept, taken] = merged.rows();
         output.changes.update(shape, current, &kept);
         output.conflicting.update(shape, &kept, &taken);
@@ -502,6 +530,7 @@ impl<'m> Rows<'m> {
                 ..conflict(&merged.conflicting, merged.reason.clone())
             });
         }
+        // List the values that a rule has decided: first those where theirs won, then ours.
         for resolution in [Resolution::Replaced, Resolution::Omitted] {
             let fields = Vec::from_iter(
                 merged
@@ -570,6 +599,7 @@ impl<'m> Rows<'m> {
         let conflicts_before = output.conflicts.len();
         match (sameness, self.values.get(&row.part)) {
             (Sameness::Identified, Some(rules)) => {
+                // `None` says that two inserts have no base row.
                 let merged = rules.merge(row.shape, None, current, new);
                 self.write_merged(row, current, &merged, output);
             }
@@ -594,6 +624,7 @@ impl<'m> Rows<'m> {
     /// Merges a row that both sides changed.
     fn merge_row(&self, row: SharedRow<'_>, output: &mut MergedRows) {
         let shape = row.shape;
+        // Each result has the row before and after the side's changes, where `None` means absent.
         let theirs = shape.net_change(&shape.theirs, row.theirs);
         let ours = shape.net_change(&shape.ours, row.ours);
         let (Some(theirs), Some(ours)) = (theirs, ours) else {
@@ -632,6 +663,7 @@ impl<'m> Rows<'m> {
                 output
                     .conflicting
                     .whole(shape, Op::Insert, &overlaid(&base, &their_new));
+                // Our side has no row whose values could be shown.
                 self.add_conflict(row, None, output);
             }
             // Only one side's row comes from the ancestor, so these are different rows.
@@ -811,6 +843,7 @@ impl<'m> Rows<'m> {
             .map(|(_, column)| column.name.clone());
         let names: Vec<String> = rowid.into_iter().chain(declared).collect();
         let header = shape.header();
+        // `row` decodes a change, so wrap the record in one.
         let change = Change {
             op,
             indirect: false,

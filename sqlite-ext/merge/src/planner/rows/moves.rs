@@ -18,6 +18,9 @@
 //! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side
 //! that they are applied to.
+//!
+//! The *ancestor* is the version from which both sides of the merge descend. "Here" is our side,
+//! which is merged into, and "there" is the source. A `Lineage` is one table in all three versions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -85,6 +88,7 @@ pub(crate) enum AppliedTo {
 pub(crate) struct MergeSide<'m> {
     pub snapshot: &'m Snapshot,
     pub changeset: Spool,
+    /// Selects this side's table from a lineage.
     pub present: fn(&Lineage) -> Option<&SideTable>,
     pub documents: &'m Documents,
 }
@@ -135,6 +139,7 @@ pub(crate) fn extract(
     let edited_here = here.edited(lineages);
     let edited_there = there.edited(lineages);
     for (part, images) in edited_here {
+        // Moves matter only in a table that both sides have changed.
         let Some(their_images) = edited_there.get(&part) else {
             continue;
         };
@@ -171,6 +176,7 @@ pub(crate) fn extract(
             continue;
         }
 
+        // Rows can be compared only if both sides have the same columns.
         if here.names(lineage) == there.names(lineage) {
             // Equal rows that both sides inserted under the same rowid are one row.
             our_edits.inserts.retain(|rowid, row| {
@@ -205,6 +211,7 @@ pub(crate) fn extract(
 impl Moves {
     /// Returns true if either side has moved rows of a lineage.
     pub(crate) fn has(&self, lineage: usize) -> bool {
+        // A table has up to two parts: its rows without, and those with, a NULL in their key.
         [false, true]
             .into_iter()
             .any(|null_key| self.ours.contains_key(&Part { lineage, null_key }))
@@ -254,6 +261,7 @@ impl Moves {
     }
 }
 
+/// Returns the rowid of a change, which is its first field.
 fn rowid(change: &Change<'_>) -> Option<i64> {
     change
         .keyed()
@@ -268,6 +276,7 @@ fn with_rowid(rowid: i64, record: Record<'_>) -> Vec<u8> {
     record_of(rowid, &content(record.fields()))
 }
 
+/// Returns a record that consists of a rowid and the encoded fields `content`.
 fn record_of(rowid: i64, content: &[u8]) -> Vec<u8> {
     // An integer field takes one byte for its type, and eight for its value.
     let mut record = Vec::with_capacity(content.len() + 1 + size_of::<i64>());
@@ -285,6 +294,7 @@ fn content<'c>(fields: impl Iterator<Item = Field<'c>>) -> Vec<u8> {
         .collect()
 }
 
+/// Indexes the changes of one table by their rowids.
 fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
     let mut changes = Changes::new();
     each(changeset, |_, change| {
@@ -296,6 +306,7 @@ fn by_rowid(changeset: &[u8]) -> Result<Changes<'_>, MergeError> {
 }
 
 /// Pairs the rows of `before` and `after` that have identical contents.
+/// Equal rows are paired in the order of their rowids, which VACUUM preserves.
 fn moves(before: &Rows, after: &Rows) -> Moved {
     let mut rowids: HashMap<&[u8], VecDeque<i64>> = HashMap::new();
     for (rowid, row) in before {
@@ -316,6 +327,7 @@ impl Edits {
         let Some(first) = self.moved.values().min() else {
             return false;
         };
+        // Beyond the first move, an apparent update may be another row that has slid to this rowid.
         let mut doubtful: HashSet<i64> = self
             .updated_rowids()
             .filter(|rowid| rowid > first)
@@ -340,6 +352,7 @@ impl Edits {
         for (rowid, row) in &self.deletes {
             out.whole_row(Op::Delete, &record_of(*rowid, row));
         }
+        // The writer needs a header only to know that the first field, the rowid, is the key.
         let mut key = vec![0; self.columns + 1];
         key[0] = 1;
         let header = TableHeader {
@@ -385,6 +398,7 @@ impl MergeSide<'_> {
             .or_else(|| self.table(&lineages[n]))
     }
 
+    /// Returns the names of this side's columns, without the generated ones.
     fn names<'l>(&self, lineage: &'l Lineage) -> Vec<&'l str> {
         let columns = self
             .table(lineage)
@@ -403,6 +417,7 @@ impl MergeSide<'_> {
         let n = lineages.iter().position(named)?;
         let table = self.table(&lineages[n])?;
         let by_rowid = target.null_key || table.key_form() == KeyForm::Rowid;
+        // A table that this side has created or replaced has no rows of the ancestor.
         let is_inherited =
             (self.present)(&lineages[n]).is_some_and(|present| present.columns.is_some());
         let is_movable = (by_rowid && table.kind == TableKind::Ordinary)
@@ -426,6 +441,7 @@ impl MergeSide<'_> {
         parts
     }
 
+    /// Returns the header under which this side's changeset has the changes of a part.
     fn header(&self, lineages: &[Lineage], part: Part) -> Option<TableHeader<'_>> {
         let mut headers = self
             .changeset
@@ -442,6 +458,7 @@ impl MergeSide<'_> {
             .select(&mut |header, _| part_header == Some(*header))
     }
 
+    /// Returns the largest rowid of lineage `n` on this side, or `None` if it has no rows.
     fn last_rowid(&self, lineages: &[Lineage], n: usize) -> Result<Option<i64>, HistoryError> {
         let Some(table) = self.storage(lineages, n) else {
             return Ok(None);
@@ -497,6 +514,7 @@ impl MergeSide<'_> {
             }
         }
 
+        // The rows of an ordinary table can always have moved, but documents only in a merge.
         let may_have_moved =
             self.documents.may_have_moved || !self.documents.content.contains_key(&n);
         let moved = if may_have_moved {
@@ -514,6 +532,7 @@ impl MergeSide<'_> {
         for (rowid, old) in before {
             let new = match moved.get(&rowid) {
                 Some(new_rowid) => after.remove(new_rowid),
+                // Another row has moved to this rowid, so the old row is gone.
                 None if taken.contains(&rowid) => None,
                 None => after.remove(&rowid),
             };
@@ -537,9 +556,11 @@ impl MergeSide<'_> {
         changes: &Changes<'_>,
     ) -> Result<HashMap<i64, Vec<u8>>, FormatError> {
         let mut rows = HashMap::new();
+        // `Database::open` returns `None` for an empty database.
         let (Some(table), Some(database)) = (table, Database::open(self.snapshot)?) else {
             return Ok(rows);
         };
+        // `Selection::Changeset` selects all columns except the generated ones.
         let layout = RowLayout::new(table, database.header().encoding, Selection::Changeset);
         let mut fields = RecordFields::default();
         for (&rowid, change) in changes {

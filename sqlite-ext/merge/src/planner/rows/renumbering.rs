@@ -2,6 +2,10 @@
 //!
 //! The new id reaches every column that refers to the old one. Such values occur only in rows that
 //! our side has written, so it suffices to rewrite our changeset.
+//!
+//! Our side is the branch that is merged into, and the base is the common ancestor. A `Lineage` is
+//! one table in all three versions. A column is given as the lower-case names of its table and
+//! itself. A table *feeds* a virtual table if its triggers or a rule put its ids there.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -28,6 +32,7 @@ use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::triggers::feeds;
 
 impl Constraints {
+    /// Returns true if the rules or the options let the table's rows get new ids.
     pub(crate) fn renumbers(&self, lineage: &Lineage) -> bool {
         lineage
             .lowercase_name()
@@ -36,6 +41,8 @@ impl Constraints {
 
     /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
     pub(crate) fn keeps_equal_rows(&self, lineage: &Lineage) -> bool {
+        // A table that a side has created or replaced may have been filled with the same rows
+        // twice. A unique index would reject the second copy.
         let is_inherited = [&lineage.ours, &lineage.theirs]
             .iter()
             .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()));
@@ -68,6 +75,7 @@ impl Constraints {
 /// The name under which the rowid of a virtual table is mapped.
 const ROWID: &str = "rowid";
 
+/// New ids by old ones.
 type Ids = BTreeMap<i64, i64>;
 
 /// The new ids of the values in certain columns.
@@ -117,6 +125,7 @@ impl Renumbering {
     pub(crate) fn rewrite(&self, changeset: &Spool) -> Result<Rewritten> {
         let mut correction = changeset.sibling();
         let changes = changeset.rewritten(&mut |changes, header, change| {
+            // A deletion is of a row of the base, which has none of the new ids.
             let Some(written) = change.new else {
                 return changes.push(&header, &change);
             };
@@ -232,6 +241,8 @@ impl Inputs<'_> {
                     rows,
                     ids,
                 } = collisions;
+                // Returning true leaves the row its id for now. That is right if both inserts are
+                // one row, and unavoidable if no larger id exists.
                 rows.retain(|row| {
                     let is_identical = plan.rules.identity(&table.name).is_some()
                         && row.ours == row.theirs
@@ -305,6 +316,7 @@ impl Inputs<'_> {
         };
         let is_recreated =
             lineage.base.is_some() && (ours.columns.is_none() || theirs.columns.is_none());
+        // `assigns_ids` is false unless the table is renumbered, and its id is no reference itself.
         if is_recreated || lineage.is_shadow() || !self.constraints.assigns_ids(&ours.table) {
             return Ok(None);
         }
@@ -351,6 +363,7 @@ impl Inputs<'_> {
                 version: snapshot.version(),
                 source,
             };
+            // `None` means that the database is empty.
             let last_rowid = match Database::open(snapshot).map_err(unreadable)? {
                 Some(db) => db.last_rowid(table.root).map_err(unreadable)?,
                 None => None,
@@ -394,6 +407,7 @@ impl Inputs<'_> {
                     .position(|name| name.eq_ignore_ascii_case(&column.1));
                 let position = match from_end {
                     Some(count) => Some(Position::FromEnd(count)),
+                    // The rowid of a virtual table is the first field of its records.
                     None if indexes.contains_key(&column.0) => Some(Position::First),
                     None => None,
                 };

@@ -1,4 +1,7 @@
 //! Finds the keys that have passed to another row, which a net difference shows as an update.
+//!
+//! An undo uses this to keep from writing to the wrong row, or giving a child to the wrong parent.
+//! A merge uses it to find the parents that changes refer to.
 
 use std::collections::HashMap;
 
@@ -39,6 +42,7 @@ struct DeletedRow {
 }
 
 impl ReusedKeys {
+    /// Finds the references to ids that the schema and the rules declare.
     pub(crate) fn new(snapshot: &Snapshot, schema: &Schema, rules: &Rules) -> Result<ReusedKeys> {
         let mut keys = ReusedKeys {
             references: HashMap::new(),
@@ -61,6 +65,7 @@ impl ReusedKeys {
                 columns,
                 ..
             } = key;
+            // Only a key of one column that refers to an INTEGER PRIMARY KEY can hold a reused id.
             if let ([(from, Some(to))], Some(child), Some(parent)) =
                 (&columns[..], schema.table(&child), schema.table(&parent))
                 && parent
@@ -168,6 +173,8 @@ impl ReusedKeys {
                     },
                 );
             }
+            // The row that had taken the key is deleted too. The first row's checksum stays, so
+            // that it is still recognized if it returns.
             (Op::Delete, Some(deleted)) => deleted.reused_by = None,
             (Op::Insert, Some(deleted)) if deleted.checksum == checksum => {
                 self.deleted.remove(row);

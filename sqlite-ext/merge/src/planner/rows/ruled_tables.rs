@@ -1,4 +1,8 @@
 //! Leaves the rows of local tables out of a merge, and checks the rules against the merged tables.
+//!
+//! A *local* table has the merge rule 'local', and its rows stay in their clone. "Ours" is the
+//! branch that is merged into, "theirs" is the source, and the base is their common ancestor. A
+//! `Lineage` is one table in all three versions.
 
 use std::collections::HashSet;
 
@@ -43,6 +47,8 @@ impl LocalTables {
                     .map(|table| table.name.to_ascii_lowercase())
             };
             let was_local = earlier.is_local(lineage.name());
+            // A local table that they have dropped has lost its rule too, but our rows are still
+            // local.
             if names().any(|name| rules.is_local(&name)) || (was_local && lineage.theirs.is_none())
             {
                 local.names.extend(names());
@@ -86,6 +92,8 @@ impl LocalTables {
             else {
                 continue;
             };
+            // `is_whole` means that the table would get all their rows. `Changes` gives it only
+            // their changes, which `separate` has removed.
             if decision.rows == RowsFrom::TheirsAndOurs && self.filled.contains(&name) {
                 let reason = "its local rows do not fit the other branch's definition (change or delete them first)";
                 plan.refusals.push(Conflict::broken("table", &name, reason));
@@ -111,6 +119,7 @@ fn remove(changes: &mut Spool, tables: &HashSet<String>) -> Result<()> {
 /// Fails if one of our rules does not fit the merged tables. A rule that only they have is a
 /// conflict instead, because it cannot be removed here before the merge.
 pub(crate) fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy) -> Result<()> {
+    // The merge fails anyway, and its tables are not final.
     if plan.schema_conflicts.iter().any(Conflict::is_unresolved) {
         return Ok(());
     }

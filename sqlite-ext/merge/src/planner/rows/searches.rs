@@ -1,5 +1,14 @@
 //! Finds the full-text indexes that follow the rows of ordinary tables. `search` updates those, so
 //! their own changes are not merged.
+//!
+//! A *document* is a row of such an index. A `Link` says which key of a table's row its document
+//! has, in the rowid or in a column. Its *formulas* are the expressions by which a trigger computes
+//! the document's columns. An index stores its documents (`Storage::Own`), reads them from an
+//! external table, or is contentless.
+//!
+//! A `Lineage` is one table in the base (the common ancestor), on our side and on their side. Its
+//! `Decision` has `make` set if the merge creates the table anew, and `resolved` if a policy has
+//! decided its conflict.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -81,10 +90,12 @@ fn layout(index: &VirtualTable) -> Option<(Vec<String>, Storage)> {
             can_delete: call.option("contentless_delete") == Some("1"),
         },
     };
+    // An argument without a value is a column, and any other is an option.
     let columns = call
         .arguments
         .iter()
         .filter(|argument| argument.value.is_none());
+    // Without stored documents, only FTS5's table `_docsize` lists the indexed rows.
     let is_plain = call.module == "fts5"
         && call.option("locale").is_none()
         && index.shadow("content").is_none();
@@ -143,6 +154,7 @@ impl SearchInputs<'_> {
             .snapshots
             .map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
         let connections = [base?, ours?, theirs?].map(Rc::new);
+        // One read transaction for each version serves all later queries.
         for db in &connections {
             db.execute_batch("BEGIN")?;
         }
@@ -167,6 +179,7 @@ impl SearchInputs<'_> {
             let is_same = |other: &VirtualTable| {
                 other.content == index.content && layout(other) == layout(index)
             };
+            // A version takes part only if it has the index with the same content and layout.
             let versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION]
                 .map(|n| indexes[n].is_some_and(is_same).then_some(&connections[n]));
 
@@ -197,6 +210,8 @@ impl SearchInputs<'_> {
 
             let (links, related) = match storage {
                 Storage::Own => definition.links_of_documents(self.rules)?,
+                // Without stored documents, a removal needs the very values that were indexed. They
+                // are unknown if the index is new, or the two sides' triggers differ.
                 _ if decision.make || triggers[OUR_VERSION] != triggers[THEIR_VERSION] => continue,
                 _ => (Vec::from_iter(definition.link_of_words()?), Vec::new()),
             };
@@ -206,6 +221,8 @@ impl SearchInputs<'_> {
             let searches = searches
                 .collect::<Result<Option<Vec<_>>>>()?
                 .unwrap_or_default();
+            // The index cannot be updated by key. Remember its tables, in case their rows get new
+            // ids.
             if searches.is_empty() || !definition.is_covered_by(&searches)? {
                 for table in related {
                     result.unlinked.push((index.table.name.clone(), table));
@@ -218,6 +235,7 @@ impl SearchInputs<'_> {
     }
 
     /// Returns `None` if the link does not hold in all versions.
+    /// `is_new` is true if the merge creates the index.
     fn search_index(
         &self,
         definition: &Definition<'_>,
@@ -272,6 +290,8 @@ impl SearchInputs<'_> {
                 table: tables[n]?.name.clone(),
             })
         });
+        // A rowid that is not the table's key may differ between the versions, so the primary key
+        // must then identify the row.
         let has_local_keys = link.key == ROWID && has_hidden_rowid(merged);
         if self.is_upgraded && has_local_keys {
             versions[BASE_VERSION] = None;
@@ -288,6 +308,7 @@ impl SearchInputs<'_> {
             } else {
                 vec![link.key.clone()]
             },
+            // Otherwise TEMP triggers collect the changed keys, and only those are examined.
             examines_all: is_new
                 || is_altered
                 || versions[BASE_VERSION].is_none()
@@ -342,6 +363,7 @@ impl Definition<'_> {
         statements
     }
 
+    /// Adds to a link the statement's expression for each column, and its condition.
     fn with_formulas(&self, link: Link, insert: &Insert) -> Link {
         let formulas = self
             .columns
@@ -370,6 +392,7 @@ impl Definition<'_> {
             let key = key_name(table, value.copied_column.as_ref()?);
             Some((keys.iter().position(|unique| *unique == key)?, column, key))
         });
+        // Prefer the earliest of the table's keys: the rowid, and then the primary key.
         let link = copies.min().map(|(_, column, key)| Link {
             table: table.name.clone(),
             key,
@@ -386,6 +409,8 @@ impl Definition<'_> {
         let Some((table, first)) = inserts.first() else {
             return Ok(None);
         };
+        // All triggers must be on one table, one of them must handle updates, and all must insert
+        // the same values, which read no other table.
         let is_exact = Trigger::writers(self.schema, self.name())
             .iter()
             .all(|(row, _)| row.table_name.eq_ignore_ascii_case(&table.name))
@@ -435,6 +460,7 @@ impl Definition<'_> {
     fn declared_link(&self, rules: &Rules, inserts: &[(&Table, Insert)]) -> Option<Link> {
         let (table, key, column) = rules.indexed_by(self.name())?;
         let table = self.schema.table(table)?;
+        // A rule for the whole table names no column, and means the rowid.
         let key = if key.is_empty() {
             ROWID.to_owned()
         } else {
@@ -476,6 +502,7 @@ impl Definition<'_> {
     }
 
     /// Returns false if their side has documents of a kind that belongs to none of the tables.
+    /// The *kind* of a document is the literal that tells the tables of a shared index apart.
     fn is_covered_by(&self, searches: &[SearchIndex]) -> Result<bool> {
         if searches.len() <= 1 {
             return Ok(true);
@@ -483,6 +510,7 @@ impl Definition<'_> {
         let Some(db) = self.versions[THEIR_VERSION] else {
             return Ok(true);
         };
+        // Compare the number of all documents with the sum of the numbers of each kind.
         let mut sql = format!(
             "SELECT (SELECT count(*) FROM {}) = 0",
             shadow_table(self.name(), "content")
@@ -519,6 +547,7 @@ impl Searches {
         plan.indexes
             .retain(|index| index.step != IndexStep::Rebuild || !self.contains(&index.table));
 
+        // Tell each index under which ids our renumbered rows have their documents.
         for index in self
             .indexes
             .iter_mut()
@@ -531,6 +560,7 @@ impl Searches {
             index.old_keys = rows.map(|row| (row.new, row.old)).collect();
         }
 
+        // An index without a link is harmless unless rows of its table get new ids.
         self.unlinked
             .retain(|(_, table)| plan.renumbered.iter().any(|row| row.table == *table));
         self.unlinked.dedup_by(|one, other| one.0 == other.0);

@@ -1,4 +1,7 @@
 //! The three-way merge of AUTOINCREMENT counters.
+//!
+//! "Here" is our side, which is merged into, "there" is the source, and the base is their common
+//! ancestor. A `Lineage` is one table in all three versions.
 
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{Table, has_keyword};
@@ -38,6 +41,7 @@ impl Sides {
                 side.as_ref()
                     .is_some_and(|side| has_keyword(&side.table.sql, "autoincrement"))
             };
+            // The rows of a table with the rule 'local' are not merged, so neither is its counter.
             let merged_counter = if plan.rules.is_local(&merged.table.name) {
                 here
             } else if !counts(&lineage.ours) || !counts(&lineage.theirs) {

@@ -1,4 +1,8 @@
 //! Converts the rows of both sides to the column layout of a merged table.
+//!
+//! "Ours" is the branch that is merged into, and "theirs" is the source. A *record* is a row in the
+//! encoding of changesets. In an update, an unchanged field is *undefined*. A parameter `sources`
+//! or `side` is [`Shape::ours`] or [`Shape::theirs`].
 
 use std::sync::Arc;
 
@@ -15,9 +19,11 @@ use crate::spool::Spool;
 #[derive(Clone)]
 pub(crate) struct Shape {
     table: Arc<Table>,
+    /// True for the rows that have NULL in their key, and are identified by their rowids instead.
     null_key: bool,
     /// The table's name in a changeset header.
     pub name: String,
+    /// Each field's position in the key, counted from 1, or 0 if it is not part of the key.
     pub key: Vec<u8>,
     /// The values of missing columns in an old row, as a record.
     old_defaults: Vec<u8>,
@@ -62,6 +68,8 @@ impl Shape {
             );
         }
 
+        // `from` has the side's index of each merged column. Records omit generated columns and may
+        // begin with the rowid, so convert those indexes to fields.
         let sources = |side: Option<&Table>, from: &[Option<usize>]| {
             let index_of = |column: usize| {
                 let at = side?.changeset_columns().position(|(i, _)| i == column)?;
@@ -138,6 +146,7 @@ impl Shape {
     }
 
     /// Converts a side's record. Columns that the side lacks get their defaults.
+    /// `op` says whether the record is an inserted row, to which the rule 'default' applies.
     pub(crate) fn whole<'c>(
         &'c self,
         sources: &[Option<usize>],
@@ -163,6 +172,7 @@ impl Shape {
 
     /// Returns the normalized key that a side's change has in the merged table.
     pub(crate) fn key_of(&self, sources: &[Option<usize>], change: &Change<'_>) -> Vec<u8> {
+        // A rowid has no collation, so the table's key must not be consulted for it.
         let table = (!self.null_key).then_some(&*self.table);
         normalized_key(&self.header(), &self.fields(sources, change.keyed()), table)
     }
@@ -202,6 +212,8 @@ impl Shape {
         let (_, first) = changes.first()?;
         let (old, new) = match changes {
             [_] => (first.old, first.new),
+            // A key that is replaced by an equal one, such as 'a' by 'A' under NOCASE, appears as a
+            // deletion and an insert.
             [_, (_, second)] if first.op == Op::Delete && second.op == Op::Insert => {
                 (first.old, second.new)
             }
@@ -315,6 +327,7 @@ pub(crate) fn bytes(fields: &[Field<'_>]) -> Vec<u8> {
 }
 
 /// Returns the old and the new record of an UPDATE.
+/// Only the old one has the key, and neither has the unchanged fields.
 fn update(header: &TableHeader<'_>, old: &[Field<'_>], new: &[Field<'_>]) -> (Vec<u8>, Vec<u8>) {
     let buffer =
         |row: &[Field<'_>]| Vec::with_capacity(row.iter().map(|field| field.bytes().len()).sum());
@@ -341,6 +354,7 @@ pub(crate) fn take(
     change: &Change<'_>,
     out: &mut ChangeWriter,
 ) {
+    // If the side's fields are those of the merged table, the change needs no conversion.
     let is_same_layout = (0..change.keyed().fields().count())
         .map(Some)
         .eq(side.iter().copied());

@@ -1,5 +1,9 @@
 //! Finds the updates that the other side's changes could mix with the old row. For these alone it
 //! matters whether the update is really a new row under a reused id.
+//!
+//! "Here" is our side of a merge, "there" is the source, and the base is their common ancestor.
+//! `ReusedKeys::parents` returns the rows to which a change writes a reference. A `KeyFilter` is a
+//! Bloom filter, so it may report keys that it does not have.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -112,6 +116,7 @@ fn of_side(
     // A policy may restore a deleted row, so its references count too.
     updater.for_each(&mut |header, change| {
         if change.op == Op::Delete && changed.get(&row_id(&header, &change)) == Some(&Op::Update) {
+            // `parents` reads the new values, so present the deleted row as those.
             let restored = Change {
                 new: change.old,
                 ..change
@@ -122,6 +127,7 @@ fn of_side(
 
     updater.for_each(&mut |header, change| {
         let row = row_id(&header, &change);
+        // A parent that the other side has inserted or deleted may be another row, or none.
         let is_lost = |parent| changed.get(&parent).is_some_and(|op| *op != Op::Update);
         if change.op == Op::Update
             && tables.contains(header.name)
@@ -157,6 +163,7 @@ pub(crate) fn exchanged_ids(
             .iter()
             .flat_map(|table| keys.iter().map(move |key| (table, key)))
         {
+            // Only a unique key of one column is taken for a name.
             let [column] = &key[..] else {
                 continue;
             };
@@ -195,6 +202,7 @@ fn ids_with_moved_value(
     let find_sql = format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?");
     let mut moved = BTreeSet::new();
     for (one, other) in [(before, after), (after, before)] {
+        // A version may lack the table or the column, and then proves nothing.
         let read = prepare_if_valid(one, &read_sql)?;
         let find = prepare_if_valid(other, &find_sql)?;
         let (Some(mut read), Some(mut find)) = (read, find) else {

@@ -1,4 +1,9 @@
 //! Merges a row that both sides have written, column by column, and follows the declared rules.
+//!
+//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
+//! base is the row before both changes. A *policy* chooses the winner of the conflicts that no rule
+//! decides. A merge is *swapped* if our changes are applied on top of their rows, so that the two
+//! sides have exchanged their roles.
 
 use std::cmp::Ordering;
 
@@ -113,6 +118,7 @@ pub(crate) struct RuleContext<'c> {
 }
 
 impl<'t> ValueRules<'t> {
+    /// Chooses the method of each field. With `by_rowid`, the records begin with the rowid.
     pub(crate) fn new(
         merged: &'t MergedTable,
         lineage: &Lineage,
@@ -126,6 +132,8 @@ impl<'t> ValueRules<'t> {
         } = context;
         let table = &merged.table.name;
         let columns = || merged.table.changeset_columns();
+        // For a column with the rule 'newest by', this is the index of the column that has the
+        // time.
         let time_of = |column: &Column| match rules.of_column(table, &column.name) {
             Some(Rule::NewestBy(time)) => {
                 columns().position(|(_, other)| other.name.eq_ignore_ascii_case(time))
@@ -136,6 +144,7 @@ impl<'t> ValueRules<'t> {
             .filter_map(|(_, column)| time_of(column))
             .collect();
         let fields = columns().enumerate().map(|(at, (n, column))| {
+            // A column that one side lacks cannot be changed by both, and needs no method.
             let here = merged.from_ours[n]?;
             merged.from_theirs[n]?;
             // Both sides may have filled a new column with the same migration, so it is not summed.
@@ -148,6 +157,8 @@ impl<'t> ValueRules<'t> {
                 // A column of the primary key follows no rule.
                 _ if merged.table.key_position(n) != 0 => Method::Plain,
                 Some(Rule::Sum) if is_new => Method::Plain,
+                // Their increments may include ours, as after a restore, so a sum could count them
+                // twice.
                 Some(Rule::Sum) if *may_repeat => Method::Counted,
                 Some(Rule::Sum) => Method::Sum,
                 Some(Rule::Max) => Method::Extreme(Ordering::Greater),
@@ -159,7 +170,9 @@ impl<'t> ValueRules<'t> {
                         Method::PreferTheirs
                     }
                 }
+                // A column that has the time for others takes the later time itself.
                 _ if times.contains(&at) => Method::Extreme(Ordering::Greater),
+                // A trigger counts in this column, and no rule says that the increments add up.
                 None if !is_new && counters.has(table, &column.name) => Method::Counted,
                 _ => time_of(column).map_or(Method::Plain, |time| {
                     Method::NewestBy(time + usize::from(by_rowid))
@@ -182,6 +195,7 @@ impl<'t> ValueRules<'t> {
         ours: &[Field<'_>],
         theirs: &[Field<'_>],
     ) -> Option<MergedValues> {
+        // Two rows without a key have only a rowid in common.
         if shape.by_rowid {
             return None;
         }
@@ -209,6 +223,7 @@ impl<'t> ValueRules<'t> {
             width: ours.len(),
             ..MergedValues::default()
         };
+        // An update omits its unchanged fields, which have the base's values.
         let value = |side: &[Field<'_>], n: usize| {
             side[n]
                 .value()
@@ -232,6 +247,7 @@ impl<'t> ValueRules<'t> {
                 }
             };
 
+            // Two inserts have no base, so both count from 0.
             let start = base
                 .and_then(|base| base[n].value())
                 .unwrap_or(Value::Integer(0));
@@ -243,6 +259,7 @@ impl<'t> ValueRules<'t> {
             let result = match method {
                 Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
                 Method::Sum => sum(&start, here, there),
+                // Two values agree only if neither side has changed the count.
                 Method::Counted => here
                     .value()
                     .filter(|value| here == there && *value == start),
@@ -313,6 +330,7 @@ fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'
 }
 
 /// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
+/// Returns `None` if the rule needs more than the two values, or cannot order them.
 pub(crate) fn winner(
     rule: &Rule,
     [ours, theirs]: [&Value<'_>; 2],
@@ -337,6 +355,7 @@ fn compare(ours: Value<'_>, theirs: Value<'_>, collation: &Collation) -> Option<
         collation,
         Collation::Binary | Collation::NoCase | Collation::Rtrim
     );
+    // `normalize` returns a value whose bytes compare as the original does under the collation.
     let order = match (normalize(ours, collation), normalize(theirs, collation)) {
         (Value::Text(ours), Value::Text(theirs)) if is_known => ours.cmp(&theirs),
         (Value::Blob(ours), Value::Blob(theirs)) => ours.cmp(&theirs),

@@ -8,6 +8,12 @@
 //! FTS of another table       that table's rows        ── merged; then the index is rebuilt
 //! the rest                   whatever the module does ── copied if only one side changed it
 //! ```
+//!
+//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
+//! base is their common ancestor. A `Lineage` is one table in all three. Its `Decision` says
+//! whether the merge drops our table, and whether it creates (`make`) theirs. A module is `known`
+//! if its shadow tables are understood. `Replacements` tells the merge of rows which changes of
+//! shadow tables to leave out, and which rows to use instead.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -50,7 +56,9 @@ pub(crate) struct Merge<'m> {
     pub base: &'m Snapshot,
     pub ours: &'m Snapshot,
     pub theirs: &'m Snapshot,
+    /// The lower-case names of the tables whose rows we have changed.
     pub changed_here: &'m HashSet<String>,
+    /// The same for their side.
     pub changed_there: &'m HashSet<String>,
     pub lineages: &'m mut [Lineage],
     pub decisions: &'m mut [Decision],
@@ -59,9 +67,13 @@ pub(crate) struct Merge<'m> {
     pub omitted: &'m Omitted,
     /// True if resolving conflicts may change rows that neither side has changed.
     pub may_resolve: bool,
+    /// The full-text indexes that follow the rows of a table, and are updated key by key.
     pub searches: &'m Searches,
+    /// True if the plan becomes an SQL script, which may run much later.
     pub is_script: bool,
+    /// True for an undo of earlier versions.
     pub is_revert: bool,
+    /// True for a merge of the origin into a clone.
     pub is_pull: bool,
 }
 
@@ -116,6 +128,8 @@ impl Merge<'_> {
 
     /// Plans to rebuild an external-content index if resolving conflicts changes its table.
     fn rebuild_after_conflicts(&mut self, n: usize, ours: Option<&VirtualTable>) -> Result<()> {
+        // The step is needless if the index is dropped, updated by key or rebuilt anyway. It would
+        // be wrong for an index that has only some of its table's rows.
         if let Some(ours) = ours
             && matches!(ours.content, Content::External { .. })
             && self.may_resolve
@@ -132,6 +146,7 @@ impl Merge<'_> {
         Ok(())
     }
 
+    /// Makes the merge fail under every policy, because of this table.
     fn refuse(&mut self, table: &VirtualTable, reason: &str) {
         let reason = format!(
             "{reason}; to merge the rest, drop this table on both branches and recreate it afterwards"
@@ -186,6 +201,8 @@ impl Merge<'_> {
             (Some(ours), Some(theirs)) if rows == RowsFrom::Both || !ours.known => {
                 self.merge_existing(n, versions, ours, theirs, replaced)
             }
+            // The index stays ours, and `false` says that no change of theirs to it is merged. Its
+            // content table may still change.
             (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
             _ => Ok(()),
         }
@@ -217,6 +234,8 @@ impl Merge<'_> {
                 .iter()
                 .any(|row| row.sql == trigger.sql)
         };
+        // The triggers must maintain the index from one changed table, and must have existed in the
+        // base. They cannot undo a change of the index's settings.
         if self.plan.allows_temp_triggers
             && triggers::maintained_table(&writers, name)
                 .is_some_and(|table| is_changed(table) && is_source(table))
@@ -264,6 +283,7 @@ impl Merge<'_> {
         let mut has_settings = true;
         match &theirs.content {
             Content::Documents { columns } => {
+                // Documents are identified by their rowids, so they have no key column.
                 self.set_columns(n, columns, false);
                 if let Some(stored) = theirs.shadow("content") {
                     read::inserts(self.theirs, stored, name, &mut out)?;
@@ -271,8 +291,10 @@ impl Merge<'_> {
                 self.add_step(theirs, IndexStep::Write);
             }
             Content::Entries { columns, .. } => {
+                // The first column of an R-Tree is its key.
                 self.set_columns(n, columns, true);
                 let entries = read::entries(self.theirs, theirs)?;
+                // The changes from an empty tree insert all entries.
                 read::changes(name, columns.len(), &Default::default(), &entries, &mut out);
                 self.add_step(theirs, IndexStep::Write);
             }
@@ -292,6 +314,7 @@ impl Merge<'_> {
                 self.refuse(theirs, RENUMBERED);
                 return Ok(());
             }
+            // The index cannot be rebuilt, so copy its shadow tables, which include its settings.
             Content::External { .. } | Content::Opaque => {
                 has_settings = false;
                 // The shadow tables of an unknown module are merged as ordinary tables.
@@ -302,6 +325,7 @@ impl Merge<'_> {
                         self.whole_from_source(&table.name);
                     }
                 }
+                // `None` says that we have no such table yet.
                 self.keep_hidden_rowids(None, theirs, replaced)?;
                 self.add_step(theirs, IndexStep::Reread);
             }
@@ -414,6 +438,7 @@ impl Merge<'_> {
         let changed_here = versions.touched(self.changed_here);
         let changed_there = versions.touched(self.changed_there);
         if !changed_there {
+            // They have not changed the index, but perhaps its content table.
             return self.index_of_other_table(ours, Some(theirs), false);
         }
         if ours.content != Content::Opaque {
@@ -481,6 +506,8 @@ impl Merge<'_> {
             Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
                 let may_copy = !self.omitted.has(table) && !self.is_script;
+                // Their index fits the merged table only if that gets exactly their rows and
+                // rowids. Otherwise the index is rebuilt.
                 if may_copy
                     && !changed_here
                     && !content_changed
@@ -610,6 +637,8 @@ impl Merge<'_> {
             && self.is_pull
             && unmaintained_indexes(&self.schemas.ours).contains(&ours.table.name)
         {
+            // No trigger maintains this index, and a clone must be able to pull. So report a
+            // conflict that either policy resolves by a rebuild.
             self.plan.conflicts.push(Conflict::of_object(
                 "table",
                 &ours.table.name,
@@ -650,6 +679,7 @@ impl Merge<'_> {
             return Ok(true);
         };
         let schema = maniac_history::schema_of(at)?;
+        // The shadow table `_docsize` has a row for each indexed document.
         let (Some(table), Some(sizes)) = (schema.table(table), index.shadow("docsize")) else {
             return Ok(true);
         };
@@ -660,6 +690,7 @@ impl Merge<'_> {
             let mut rowid_names = alias.into_iter().chain(ROWID_NAMES);
             rowid_names.any(|rowid_name| rowid_name.eq_ignore_ascii_case(name))
         });
+        // The two can be compared only if the index uses the rowids of a stored table.
         if !table.is_tracked() || table.without_rowid || !by_rowid {
             return Ok(true);
         }

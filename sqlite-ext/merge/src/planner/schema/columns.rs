@@ -2,6 +2,9 @@
 //!
 //! Our columns keep their order, since statements may rely on it. Columns that the other branch
 //! added are appended, as by ALTER TABLE ADD COLUMN.
+//!
+//! "Ours" or "here" is the branch that is merged into, and "theirs" or "there" is the source. The
+//! *origin* of a column is its index in the base, their common ancestor.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -30,6 +33,7 @@ pub(crate) fn merge(
     let before = read(base)?;
     let here = read(&ours.table)?;
     let there = read(&theirs.table)?;
+    // A side has no origins if it has replaced the table, as a change of the key does.
     let (Some(our_columns), Some(their_columns)) = (&ours.columns, &theirs.columns) else {
         return Err("changed on both branches, and its key on one".into());
     };
@@ -71,6 +75,8 @@ pub(crate) fn merge(
     })
 }
 
+/// Splits a definition into its parts. If that fails, the definitions cannot be merged, and the
+/// error describes that conflict.
 fn read(table: &Table) -> Result<TableText<'_>, String> {
     let text = TableText::read(&table.sql).filter(|text| text.columns.len() == table.columns.len());
     text.ok_or_else(|| "changed differently on both branches".to_owned())
@@ -121,6 +127,7 @@ fn chosen<'t>(base: &str, ours: &'t str, theirs: &'t str) -> Option<Cow<'t, str>
     if same_statement(ours, base) {
         return Some(theirs.into());
     }
+    // This succeeds if each side has only replaced other tokens, as renames do.
     merged_statement(base, ours, theirs).map(Cow::Owned)
 }
 
@@ -165,6 +172,8 @@ fn constraints<'t>(
     };
     let here = added(ours, theirs);
     let there = added(theirs, ours);
+    // If a constraint is gone on both sides, and each has a new one of its own, both have probably
+    // changed it in different ways.
     let gone_twice = base.iter().any(|one| !has(ours, one) && !has(theirs, one));
     if gone_twice && !here.is_empty() && !there.is_empty() {
         return Err("a constraint changed differently on both branches".into());
@@ -221,6 +230,7 @@ impl Columns<'_> {
                     at,
                     "dropped on this branch, changed on the other",
                 )?,
+                // We have added this column too, and `merge_added` has paired the two.
                 None if self.merged.iter().any(|column| column.theirs == Some(at)) => {}
                 None => self.push(self.theirs, at, None, Some(at)),
             }
@@ -239,6 +249,7 @@ impl Columns<'_> {
     }
 
     /// Appends a column as one side has it.
+    /// `at` is its index on that side, and `ours` and `theirs` are its sources in the merge.
     fn push(
         &mut self,
         side: SideColumns<'_>,

@@ -1,4 +1,8 @@
 //! Decides whether the rows of both sides satisfy the constraints of the merged schema.
+//!
+//! Only then can a policy resolve every violation, because it can always fall back to the rows of
+//! the side that it prefers. "Ours" is the branch that is merged into, "theirs" is the source, and
+//! a `Lineage` is one table on both.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,7 @@ pub(crate) fn has_equal_constraints(
     lineages: &[Lineage],
     plan: &MergePlan,
 ) -> bool {
+    // Our changes are replayed only on a table that was refilled for another definition.
     if plan.replayed.rows() > 0 {
         return false;
     }
@@ -51,6 +56,7 @@ fn definitions<'s>(
     other: &Schema,
     plan: &MergePlan,
 ) -> BTreeMap<String, &'s str> {
+    // The rows of a table with the rule 'local' are not merged, so its constraints do not matter.
     let is_shared = |table: &str| other.table(table).is_some() && !plan.rules.is_local(table);
     let definitions = schema
         .rows

@@ -2,6 +2,11 @@
 //!
 //! The log has no statements, so a merge cannot repeat a migration. It reports a conflict instead,
 //! and either policy accepts the rows as they are.
+//!
+//! The *ancestor* is the version from which both branches descend. A *backfill* is an UPDATE by
+//! which a migration fills a column in the existing rows. The *origin* of a column is its index in
+//! the ancestor. A `Stamp` is the application's own record of its schema version: `user_version`
+//! and the applied migrations.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +41,7 @@ pub(crate) struct Ancestor<'m> {
 
 impl Ancestor<'_> {
     /// Describes a migration of either side that has missed rows of the other.
+    /// Returns `None` if there is no such migration.
     pub(crate) fn incomplete_migration(
         &self,
         ours: TableOnSide<'_>,
@@ -58,12 +64,14 @@ impl Ancestor<'_> {
                     "renamed to \"{name}\" and its name reused {missed} (a policy leaves these rows under the old name)"
                 )));
             }
+            // Deleted rows need no new values, so the remaining cases concern only written rows.
             if !has_rows {
                 continue;
             }
 
             // A backfill misses no rows if the other side has made it too, or has added the column
             // itself.
+            // With `false`, only a change of the schema counts as a sign of a migration.
             let repeated = self.backfilled(other, false)?;
             let is_missed = |column: &&str| {
                 let is_repeated = repeated
@@ -82,6 +90,8 @@ impl Ancestor<'_> {
                 )));
             }
 
+            // If the ancestor's table has rows, their values have already shown which reading is
+            // right.
             if let Some((one, two)) = self.exchanged(migrated)
                 && self.exchanged(other) != Some((one, two))
                 && count_rows(self.snapshot, self.table, 1)? == 0
@@ -107,6 +117,7 @@ impl Ancestor<'_> {
         let renamed = self
             .renamed_to(later)
             .map(|name| format!("renamed it to \"{name}\", and reused its name"));
+        // A migration may change only rows. A changed stamp then shows that one has run.
         let is_recorded = later.written.has_rows_of(later.table)
             && Stamp::read(self.snapshot, self.schema)?
                 != Stamp::read(later.snapshot, later.schema)?;
@@ -171,6 +182,8 @@ impl Ancestor<'_> {
             if updates <= 1 {
                 continue;
             }
+            // The count stops at its limit, and stays below it if more than half of the rows were
+            // updated.
             let is_backfilled = is_replaced
                 || (has_migrated
                     && count_rows(self.snapshot, self.table, 2 * updates)? < 2 * updates);
@@ -192,6 +205,7 @@ impl Ancestor<'_> {
     fn has_migrated(&self, side: TableOnSide<'_>) -> bool {
         let store = side.snapshot.store();
         let branch = side.snapshot.branch();
+        // This is `None` without such a merge, and `Some(None)` if its version is no longer stored.
         let merge = side
             .snapshot
             .merge_of(self.snapshot)

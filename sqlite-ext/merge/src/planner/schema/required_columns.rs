@@ -26,6 +26,7 @@ pub(crate) fn incomplete_rows(decisions: &[Decision], plan: &MergePlan) -> Resul
             continue;
         };
         let is_shared = |n: usize| from_ours[n].is_some() && from_theirs[n].is_some();
+        // A table without any shared column comes from one side alone, so its rows are complete.
         if (0..table.columns.len()).any(is_shared) {
             let added = table
                 .changeset_columns()
@@ -84,6 +85,7 @@ fn missing_value(
         .flat_map(|table| &table.columns);
     let is_text =
         declared.any(|declared| declared.name == *column && declared.affinity == Affinity::Text);
+    // The advice needs an example of a default, so choose one of the column's type.
     let default = if is_text { "''" } else { "0" };
     let conflict = Conflict {
         reason,

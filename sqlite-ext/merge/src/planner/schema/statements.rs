@@ -1,4 +1,9 @@
 //! Merges indexes, views and triggers, and generates the statements for the merged schema.
+//!
+//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
+//! base is their common ancestor. A `Lineage` is one table in all three. Its `Decision` says
+//! whether our table is dropped, and whether the merged one is created (`make`). With `make` alone,
+//! the table is *rebuilt*, and our rows are copied to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,6 +86,7 @@ pub(crate) fn plan(
         let there = theirs.get(key);
         let text = |object: Option<&SchemaObject>| object.map(|object| object.sql.clone());
         let exactly = |one, other| text(one) == text(other);
+        // Two definitions are alike if they differ only in white space, comments, quotes and case.
         let alike = |one: Option<&SchemaObject>, other: Option<&SchemaObject>| match (one, other) {
             (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
             (one, other) => one.is_none() && other.is_none(),
@@ -90,6 +96,8 @@ pub(crate) fn plan(
         } else {
             here
         };
+        // A side that has changed the object wins over one that has not. `None` means that the
+        // object is dropped.
         let chosen = if resolved.includes(here, there) {
             preferred
         } else if exactly(there, before) || alike(here, there) {
@@ -128,6 +136,7 @@ pub(crate) fn plan(
     // Drop those of ours that are not kept as they are.
     for (key, object) in &ours {
         if merged.get(key).map(|object| &object.sql) != Some(&object.sql) {
+            // The plan needs the type as a static string.
             let kind = ["index", "view", "trigger"]
                 .into_iter()
                 .find(|kind| *kind == key.0)
@@ -151,6 +160,7 @@ pub(crate) fn plan(
 }
 
 /// Merges the SQL text of an object that both sides changed, token by token.
+/// Returns `None` if a version lacks the object, or the changes conflict.
 fn merge_object(
     before: Option<&SchemaObject>,
     here: Option<&SchemaObject>,
@@ -160,6 +170,7 @@ fn merge_object(
     let here = here?;
     let there = there?;
     let sql = merged_statement(&before.sql, &here.sql, &there.sql)?;
+    // One side may have renamed the object's table.
     let table = if here.table.eq_ignore_ascii_case(&before.table) {
         &there.table
     } else {
@@ -381,11 +392,13 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
     let mut to = Vec::new();
     let mut from = Vec::new();
     for (column, before) in new.columns.iter().zip(&merged.from_ours) {
+        // A generated column cannot be assigned, and a new one takes its default.
         if let (Generated::No, Some(before)) = (column.generated, before) {
             to.push(quote_identifier(&column.name));
             from.push(quote_identifier(&old.columns[*before].name));
         }
     }
+    // Keep the rowids that are no column, because indexes and changesets may refer to them.
     if !new.without_rowid
         && new.rowid_alias.is_none()
         && let Some(rowid) = rowid_name([&**old, new])
@@ -410,6 +423,7 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
         otherwise: Vec::new(),
     });
     plan.push("table", &new.name, format!("DROP TABLE main.{temporary}"));
+    // The copy may convert values to new affinities, so they cannot be compared with old ones.
     plan.reshaped.push(new.name.clone());
 }
 
@@ -423,10 +437,12 @@ pub(crate) fn in_main(create: &str) -> String {
         })
         .nth(1);
     let from_name = match after_kind.unwrap_or_default() {
+        // Skip IF NOT EXISTS.
         [_, not, exists, rest @ ..] if not.is("not") && exists.is("exists") => rest,
         rest => rest,
     };
     match from_name {
+        // A name that a dot follows is a schema's name, so the statement is qualified already.
         [name, next, ..] if !next.is_sign(".") => {
             format!(
                 "{}\"main\".{}",

@@ -7,6 +7,11 @@
 //! | changed, still the same table | changed, still the same table | definitions and rows merged |
 //! | recreated | recreated with the same text | the rows of both |
 //! | any other change | any other change | a conflict |
+//!
+//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
+//! base or ancestor is the version from which both descend. A `Lineage` is one table in all three.
+//! A side's `columns` has the ancestor's index of each of its columns, and is `None` if that side
+//! has created or replaced the table. The *policy* names the side that wins a conflict.
 
 use std::collections::{HashMap, HashSet};
 
@@ -57,6 +62,7 @@ pub(crate) struct Decision {
     pub drop: bool,
     /// True if the table is created from `merged`. Unless `drop` is set, our rows are copied to it.
     pub make: bool,
+    /// The merged definition, or `None` if the table does not exist after the merge.
     pub merged: Option<MergedTable>,
     pub rows: RowsFrom,
     /// True if the table had a conflict, which the merge policy decided.
@@ -189,6 +195,7 @@ fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>
 
 /// Returns a decision for each lineage. `is_theirs_first` selects the tables that must
 /// be refilled with their rows instead of ours.
+/// `has_their_order` puts their new columns before ours, as a pull does.
 pub(crate) fn decide(
     lineages: &[Lineage],
     edited: &Edited,
@@ -200,6 +207,7 @@ pub(crate) fn decide(
 ) -> Vec<Decision> {
     let mut decisions: Vec<Decision> = Vec::new();
     let virtual_tables = lineages.iter().filter(|lineage| lineage.is_virtual());
+    // The *owner* of a shadow table is its virtual table.
     let owners: HashSet<String> = virtual_tables
         .flat_map(Lineage::tables)
         .map(|table| table.name.to_ascii_lowercase())
@@ -323,6 +331,7 @@ fn check_dropped_columns(lineage: &Lineage, edited: &Edited) -> Result<(), Strin
         let Some(names) = names else {
             continue;
         };
+        // A column without an ancestor may be the dropped one under another name.
         let has_added = dropper.columns.iter().flatten().any(Option::is_none);
         let hint = if has_added {
             " (if it was renamed, give that in the third argument of maniac_merge, or with --rename)"
@@ -368,6 +377,7 @@ fn taken_over(lineage: &Lineage) -> Decision {
             // A rename changes the SQL text of a shadow table, but not its definition, so ours
             // is kept.
             if ours.table.sql == theirs.table.sql || lineage.is_shadow() {
+                // With `false`, our table is not rebuilt.
                 return Decision::both(kept_shape(ours, theirs), false);
             }
             let copied = lineage
@@ -375,12 +385,14 @@ fn taken_over(lineage: &Lineage) -> Decision {
                 .as_ref()
                 .is_some_and(|base| columns::only_names_and_columns(base, theirs));
             if copied {
+                // With `true`, our table is rebuilt with their definition.
                 return Decision::both(their_shape(ours, theirs), true);
             }
             // Our rows may violate their definition until their changes are applied, so take their
             // rows whole.
             Decision::theirs(lineage, RowsFrom::Theirs)
         }
+        // They have created, replaced or dropped the table, so their changes have all its rows.
         _ => Decision::theirs(lineage, RowsFrom::Changes),
     }
 }
@@ -412,6 +424,7 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
     };
     let alike = same_statement(&ours.table.sql, &theirs.table.sql);
     if !same_rows(lineage) {
+        // Both sides have created the same table, so it gets the rows of both.
         if alike && ours.columns.is_none() && theirs.columns.is_none() {
             return Ok(Decision::both(side_by_side(ours), false));
         }
@@ -449,6 +462,7 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
 
     // Both have, so merge the two definitions.
     let mut merged = columns::merge(base, ours, theirs, encoding)?;
+    // Merge again with the sides exchanged, so that their new columns come first.
     if has_their_order {
         let MergedTable {
             table,
@@ -461,6 +475,7 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
             from_theirs: from_ours,
         };
     }
+    // Our table already has the merged definition, so it needs no rebuild.
     if same_statement(&merged.table.sql, here) {
         return Ok(Decision::both(
             MergedTable {
@@ -567,6 +582,8 @@ fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
         let Some(owner) = lineage.owner().and_then(|owner| owners.get(&owner)) else {
             continue;
         };
+        // A virtual table that is dropped or created takes their shadow tables. Otherwise our side
+        // has won its conflict, and keeps ours.
         *decision = if owner.drop || owner.make {
             let drop = owner.drop && lineage.ours.is_some();
             Decision {

@@ -1,4 +1,8 @@
 //! Finds a branch's writes that conflict with the other branch's dropped or backfilled columns.
+//!
+//! A *backfill* is an UPDATE by which a migration fills a column. A `SideTable` is a table on one
+//! branch, and its `columns` has each column's index in the common ancestor, or `None` for a new
+//! one.
 
 use std::collections::{HashMap, HashSet};
 
@@ -32,6 +36,7 @@ impl WrittenColumns {
         Ok(columns)
     }
 
+    /// Adds the writes of one piece of a changeset.
     fn add(&mut self, changeset: &[u8], schema: &Schema) -> Result<()> {
         let WrittenColumns { written, deleted } = self;
         let mut writes = None;
@@ -47,6 +52,8 @@ impl WrittenColumns {
                     };
                     name = &table.name;
                     writes = Some(written.entry(table.name.clone()).or_default());
+                    // A record that has more fields than the table has columns begins with the
+                    // rowid.
                     columns.resize(
                         header
                             .columns()
@@ -70,12 +77,14 @@ impl WrittenColumns {
                         let Some((column, default)) = slot else {
                             continue;
                         };
+                        // An update leaves its unchanged fields undefined.
                         if !field.is_defined() {
                             continue;
                         }
                         if change.op == Op::Update {
                             *writes.entry(*column).or_default() += 1;
                         } else if !field.is_null() && field.bytes() != &default[..] {
+                            // Note the column as written, without counting an update.
                             writes.entry(*column).or_default();
                         }
                     }
@@ -107,6 +116,7 @@ impl WrittenColumns {
     }
 
     /// Returns the quoted names of the columns that `writer` has written and `other` has dropped.
+    /// Returns `None` if there are none.
     pub(crate) fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
         let written = self.written.get(&writer.table.name)?;
         let kept = other.columns.as_ref()?;

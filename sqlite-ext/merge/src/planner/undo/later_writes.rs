@@ -2,6 +2,11 @@
 //!
 //! A three-way merge accepts a value that both sides have changed alike. An undo must not: if a
 //! mistake lowers a count from 5 to 4, and a later insert raises it to 5, the right count is 6.
+//!
+//! An undo is planned as a merge. Its base is the version after the mistake, "theirs" is the
+//! version before it, and "ours" is the current one. The *increments* are its changes of columns
+//! with the rule 'sum'. A key is *reused* if it has passed to another row. A *forced* undo runs
+//! even if it seems to have run before.
 
 use std::collections::HashMap;
 
@@ -65,6 +70,7 @@ impl LaterWrites {
     /// Reads the writes from the base to our side, for an undo's changes and increments. They come
     /// from the log if the scope asks for that and it is retained, and otherwise from the net
     /// changes.
+    /// Returns `None` if nothing has been committed since the base.
     pub(crate) fn read(
         diff: &Diff<'_>,
         increments: &Spool,
@@ -84,6 +90,7 @@ impl LaterWrites {
 
         let mut writes = LaterWrites {
             repetition: None,
+            // Each change also adds the rows that it refers to, so the filter gets twice the room.
             relevant: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
             rows: HashMap::new(),
             reused: ReusedKeys::new(theirs, &schemas.theirs, rules)?,
@@ -106,6 +113,7 @@ impl LaterWrites {
             })?;
         }
 
+        // The undone versions may have renamed tables, and the later writes use the new names.
         writes.follow_renames(&schemas.theirs, &schemas.base);
         if scope.is_revert && scope.table.is_some() {
             // The reverted versions may have deleted a parent row that is not selected, so read
@@ -120,10 +128,13 @@ impl LaterWrites {
         if !is_logged {
             writes.follow_renames(&schemas.base, &schemas.ours);
         }
+        // The net changes serve if the log is pruned, or if a value that was changed back is no
+        // conflict.
         if !is_logged || !scope.checks_each_version {
             writes.records_writes = true;
             writes.add_all(net, &schemas.ours, ours.version())?;
         }
+        // Merges and undos move rows between ids in ways that their changes do not show.
         for (table, id) in &scope.reassigned_ids {
             writes.reused.reassign(table, *id, ours.version());
         }
@@ -183,6 +194,7 @@ impl LaterWrites {
         Ok(true)
     }
 
+    /// Records the changes of one version, as far as they concern the undo's rows.
     fn add(&mut self, changeset: &[u8], schema: &Schema, version: Version) -> Result<()> {
         each(changeset, |header, change| {
             if let Some(repetition) = &mut self.repetition {
@@ -214,6 +226,7 @@ impl LaterWrites {
                         .amounts
                         .extend(spelled(amounts).map(|amount| (amount, version)));
                 }
+                // This is `None` after a deletion.
                 writes.newest = row(Target::of(&header).table, &names, &header, &change).new;
                 match change.op {
                     Op::Insert => writes.inserted = Some(version),

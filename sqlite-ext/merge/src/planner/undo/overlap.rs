@@ -1,4 +1,9 @@
 //! Decides, column by column, between the changes of an undo and the later writes to their rows.
+//!
+//! An undo is planned as a merge, in which "theirs" is the version before the mistake, and "ours"
+//! has the later writes. So the policy `Theirs` lets the undo win, and `Ours` the later writes. The
+//! *increments* are the undo's changes of columns with the rule 'sum'. A *refusal* is a conflict
+//! that no policy resolves.
 
 use std::collections::HashMap;
 
@@ -65,6 +70,8 @@ impl Overlap<'_> {
                 {
                     repeated.push(*version);
                 }
+                // An increment adds to any later value, so only a conflict of its whole row
+                // matters.
                 if !self.whole_row(out, &header, &change) {
                     out.push(&header, &change);
                 }
@@ -91,6 +98,7 @@ impl Overlap<'_> {
     /// Writes what remains of a change. Returns true if it is of an ordinary row, and has no
     /// overlap.
     fn change(&mut self, out: &mut Spool, header: &TableHeader<'_>, change: &Change<'_>) -> bool {
+        // The rows of shadow tables are left to the merge of their virtual table.
         let is_ordinary = self
             .schemas
             .theirs
@@ -104,6 +112,7 @@ impl Overlap<'_> {
         is_ordinary && !overlaps
     }
 
+    /// Describes a change of the undo as a conflict, without the row's current values.
     fn conflict(
         &self,
         kind: Kind,
@@ -178,6 +187,7 @@ impl Overlap<'_> {
     }
 
     /// Returns a conflict if the id of the change's row, or of its parent, means another row now.
+    /// `has_ids` is true if the table has an INTEGER PRIMARY KEY.
     fn misdirected(
         &self,
         id: &RowId,
@@ -186,6 +196,7 @@ impl Overlap<'_> {
         change: &Change<'_>,
     ) -> Option<Conflict> {
         let reused = &self.later.reused;
+        // An insert under a reused id overwrites nothing, and is left to `row_conflict`.
         if has_ids
             && change.op != Op::Insert
             && let Some(version) = reused.reused_by(id)
@@ -215,6 +226,7 @@ impl Overlap<'_> {
         let names = columns(&self.schemas.theirs, header);
         let table = match self.schemas.base.table(target.table) {
             Some(table) => table,
+            // The mistake has dropped the table, so only the earlier version has its definition.
             None if change.op == Op::Insert => self.schemas.theirs.table(target.table)?,
             None => return None,
         };
@@ -238,6 +250,7 @@ impl Overlap<'_> {
                 }
                 format!("deleted by version {version}")
             }
+            // Two updates are compared column by column, in `columns`.
             (Op::Update, None, None) => return None,
             (_, None, None) => format!(
                 "the row was changed by version {}",
@@ -275,8 +288,10 @@ impl Overlap<'_> {
                 continue;
             };
             let rule = self.plan.rules.of_column(table, column);
+            // `winner` returns `None` if the rule cannot decide from the two values alone.
             match rule.and_then(|rule| winner(rule, [value, &restored], &Collation::Binary)) {
                 Some(OURS) => superseded.push(RewrittenField { index, write }),
+                // The rule prefers the restored value, so the undo writes it.
                 Some(_) => {}
                 None => {
                     undecided.push(RewrittenField { index, write });
@@ -327,6 +342,7 @@ impl Overlap<'_> {
             .map(|bytes| Record::parse(bytes, header.columns()).ok());
         let has_values = new.is_some_and(|new| defined(new).next().is_some());
         if has_values {
+            // With `None`, only some fields are left out, and not the whole row.
             self.omit(header, None);
             out.push(
                 header,
@@ -373,6 +389,7 @@ pub(crate) fn add_conflicts(conflicts: &mut Vec<Conflict>, later: Vec<Conflict>)
     for conflict in later {
         let index = *indexes.entry(row(&conflict)).or_insert(conflicts.len());
         match conflicts.get_mut(index) {
+            // The reason from the later writes is more specific, since it names their version.
             Some(listed) => {
                 listed.reason = conflict.reason;
                 listed.rules = conflict.rules;

@@ -4,6 +4,10 @@
 //! The undo of a followed file is an ordinary transaction, so only the inserted values show it.
 //! Children are often equal by chance, as the default settings of two users are. A child therefore
 //! counts only if its parent is not a new, different row.
+//!
+//! A *followed file* is an application's SQLite file whose commits a store records. A row's
+//! *fingerprint* is a checksum of its values without its id and its references. `diff.theirs` has
+//! the changes of the undo, and `keys` knows which columns refer to ids.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -50,6 +54,7 @@ pub(crate) struct Repetition {
 
 impl Repetition {
     /// Reads the rows that the undo restores. Returns `None` if it cannot restore any twice.
+    /// `has_new_ids` is true if restored rows get new ids where theirs are taken.
     pub(crate) fn read(
         diff: &Diff<'_>,
         keys: &ReusedKeys,
@@ -79,6 +84,8 @@ impl Repetition {
                 let has_key = schema
                     .table(header.name)
                     .is_some_and(|table| !table.key.is_empty());
+                // Rows without a key, and children, are often equal by chance, so one copy proves
+                // nothing.
                 let is_distinctive = has_key && !keys.has_references(header.name);
                 repetition.restored.insert(fingerprint, is_distinctive);
                 parents.extend(keys.parents(&header, &change));
@@ -130,6 +137,7 @@ impl Repetition {
                 parents,
             });
         } else if change.op == Op::Insert && self.parent_tables.contains(header.name) {
+            // A parent with the unique key of a restored row is that row, and not a new one.
             let unique_keys = self.unique_keys_of(schema, header, change);
             let is_restored = unique_keys
                 .iter()

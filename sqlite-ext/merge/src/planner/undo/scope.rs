@@ -1,4 +1,8 @@
 //! Restricts the changes of an undo to a table or a row, and separates those of counters.
+//!
+//! An undo is planned as a merge. Its base is the version after the mistake, "theirs" is the
+//! version before it, and "ours" is the current one. So "their changes" are those that the undo
+//! makes.
 
 use std::sync::Arc;
 
@@ -20,11 +24,15 @@ use crate::virtual_tables::content::{Content, virtual_tables};
 /// The choices that distinguish an undo from a merge of two branches.
 #[derive(Clone, Default)]
 pub(crate) struct Scope {
+    /// The only table to undo, if one is selected.
     pub table: Option<String>,
+    /// The key of the only row of that table to undo.
     pub key: Option<String>,
     /// True if a value that was changed and changed back is a conflict too.
     pub checks_each_version: bool,
+    /// True for an undo of versions, and false for a merge of a branch into a followed file.
     pub is_revert: bool,
+    /// True if the undo does not check foreign keys.
     pub ignores_foreign_keys: bool,
     /// True if restored rows have got new ids, so that a second run would not conflict.
     pub has_new_ids: bool,
@@ -158,6 +166,7 @@ pub(crate) fn take_increments(diff: &mut Diff<'_>, rules: &Rules) -> Result<Spoo
         let mut counted = UpdateRecords::default();
         let undefined = Field::UNDEFINED.bytes();
         for (n, (old, new)) in old.fields().zip(new.fields()).enumerate() {
+            // A counter whose values are not both numbers stays an ordinary update.
             if counters.contains(&(header.name, n))
                 && let Some(amount) = difference(old, new)
             {
@@ -208,6 +217,7 @@ impl UpdateRecords {
 }
 
 /// Returns a counter's table and its field in a changeset, if all three versions have both.
+/// `has_rowids` is true if the rowids have not changed since the base.
 fn find_counter<'s>(
     schemas: &'s Schemas,
     table: &str,
@@ -226,7 +236,9 @@ fn find_counter<'s>(
     let table = schemas.theirs.table(table)?;
     let columns = names(table);
     let is_keyless = table.key.is_empty();
+    // The record of a table without a key begins with the rowid.
     let field = columns.iter().position(|name| name == column)? + usize::from(is_keyless);
+    // The field must mean the same column in all versions, so we may only have appended columns.
     let is_stable =
         names(base) == columns && names(ours).starts_with(&columns) && ours.key == table.key;
     if !is_stable || table.kind != TableKind::Ordinary || (is_keyless && !has_rowids) {
@@ -236,6 +248,7 @@ fn find_counter<'s>(
 }
 
 /// Returns the amount by which a number has changed.
+/// Returns `None` if a field is undefined or no number, or the result overflows.
 pub(crate) fn difference(old: Field<'_>, new: Field<'_>) -> Option<Value<'static>> {
     let new = Number::of(&new.value()?)?;
     let old = Number::of(&old.value()?)?;

@@ -2,6 +2,10 @@
 //!
 //! A formula, or a column of the same name, is trusted only if it reproduces the row's document in
 //! every version. Any other value was written by the application, and gets a three-way merge.
+//!
+//! A *document* is a row of a full-text index, and describes a row of a table. A *formula* is the
+//! expression by which a trigger computes one of its columns. The *versions* are the merge base,
+//! our side and their side. The *link* says where a document has the key of its row.
 
 use maniac_base::Value;
 
@@ -48,6 +52,7 @@ impl<'m> DocumentMerge<'m> {
             };
             return self.three_way(None, orphans).unwrap_or_default().to_vec();
         };
+        // Formulas give one document for a row, so several are merged as a whole list.
         let has_several = self
             .entries
             .iter()
@@ -67,6 +72,7 @@ impl<'m> DocumentMerge<'m> {
         } else {
             Vec::new()
         };
+        // The row may have got another key in the merge.
         if let Some(column) = self.index.link.column {
             for document in &mut documents {
                 document[column] = in_class_of(&document[column], &merged.key);
@@ -79,6 +85,8 @@ impl<'m> DocumentMerge<'m> {
     fn is_indexed(&mut self, merged: &Row) -> bool {
         let has_document =
             |entry: &Entry| entry.row.is_some().then_some(!entry.documents.is_empty());
+        // Trust the trigger's condition only if it predicts in every version whether there is a
+        // document.
         let agrees = |entry: &Entry| {
             entry
                 .row
@@ -91,6 +99,7 @@ impl<'m> DocumentMerge<'m> {
         {
             return is_indexed;
         }
+        // A row of which no version says anything is indexed.
         self.three_way(Some(merged), has_document).unwrap_or(true)
     }
 
@@ -99,6 +108,7 @@ impl<'m> DocumentMerge<'m> {
         let indexed =
             |entry: &'m Entry| entry.row.as_ref().zip(entry.documents.first()?.get(column));
         let versions = Vec::from_iter(self.entries.iter().filter_map(indexed));
+        // `run` replaces the key. An existing one is returned only to show its storage class.
         if self.index.link.column == Some(column) {
             return versions
                 .first()
@@ -115,6 +125,7 @@ impl<'m> DocumentMerge<'m> {
                     .is_none_or(|computed| in_class_of(value, computed) == **value)
             })
         {
+            // If the index has stored a result in another storage class, convert the new one alike.
             let converted = versions.iter().find(|(row, value)| {
                 row.computed[column]
                     .as_ref()
@@ -168,6 +179,8 @@ impl<'m> DocumentMerge<'m> {
         match (counts(&ours, here), counts(&theirs, there)) {
             (false, false) => base.or(ours).or(theirs),
             (false, true) => theirs,
+            // Both have changed it. Prefer the side of whose row less was lost, and then the
+            // policy's.
             (true, true) if ours != theirs => {
                 let takes_theirs = there.lost < here.lost
                     || (there.lost == here.lost && self.policy == Policy::Theirs);
@@ -183,6 +196,7 @@ impl<'m> DocumentMerge<'m> {
     }
 
     /// Compares a side's row with the base's, or with the other side's if the base has none.
+    /// `side` is [`OUR_VERSION`] or [`THEIR_VERSION`].
     fn changed_columns(&self, merged: &Row, side: usize) -> ChangedColumns {
         let other_side = if side == OUR_VERSION {
             THEIR_VERSION

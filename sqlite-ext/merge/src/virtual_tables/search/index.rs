@@ -1,4 +1,7 @@
 //! Describes a full-text index whose documents belong to the rows of ordinary tables.
+//!
+//! A *document* is a row of the index. A merge uses this description to give each merged row the
+//! documents that it needs, instead of merging the index's shadow tables.
 
 use std::collections::HashMap;
 use std::rc::Rc;

@@ -1,5 +1,10 @@
 //! Reads rows and their documents from one version of a database. Documents come from shadow
 //! tables, so the connection does not need the index's tokenizer.
+//!
+//! A *document* is a row of a full-text index, and describes a row of a table. The index's *link*
+//! says which key of the row a document has. Its *formulas* and its *condition* are a trigger's
+//! expressions for the document's columns, and for whether a row gets one. A row's *identity* is
+//! the columns that find it in every version.
 
 use std::collections::HashMap;
 
@@ -88,6 +93,7 @@ impl<'c> Reader<'c> {
 
         // Select the key, the identity, and each term that this connection may and can compute.
         let restricted = restricted_names(db)?;
+        // Refuse an expression with a restricted name, unless that is a column after `new.`.
         let is_allowed = |sql: &String| {
             let is_restricted = |name: String| restricted.contains(&name.to_ascii_lowercase());
             tokens(sql).unwrap_or_default().windows(3).all(|three| {
@@ -95,6 +101,7 @@ impl<'c> Reader<'c> {
             })
         };
         let condition = link.condition.as_deref().unwrap_or("1");
+        // A formula may fail for a row that is not indexed, so the condition guards it.
         let formulas = link.formulas.iter().map(|formula| {
             Some(format!(
                 "CASE WHEN {condition} THEN {} END",
@@ -159,9 +166,11 @@ impl<'c> Reader<'c> {
 
     /// Returns true if the connection can evaluate all formulas.
     pub(crate) fn knows_formulas(&self) -> bool {
+        // The first entry is that of the condition, and the formulas follow.
         !self.is_known[..=self.index.columns.len()].contains(&false)
     }
 
+    /// Returns the row with a key, if this version has it.
     pub(crate) fn row(&mut self, key: &Value<'_>) -> Result<Option<Row>> {
         Ok(self
             .by_key
@@ -202,6 +211,7 @@ impl<'c> Reader<'c> {
 
     /// Returns the key in the document with this rowid, if that exists.
     pub(crate) fn key_of(&mut self, rowid: i64) -> Result<Option<Value<'static>>> {
+        // The shadow table's first column is the rowid, and the index's columns follow.
         let field = self.index.link.column.map_or(0, |column| column + 1);
         self.document
             .query_row([rowid], |row| {
@@ -251,7 +261,9 @@ impl<'c> Reader<'c> {
                 continue;
             };
             let document = match (self.index.storage, row) {
+                // Leave out the first value, the rowid.
                 (Storage::Own, _) => stored.split_off(1),
+                // The index does not store its values, so compute them from the row.
                 (_, Some(row)) if row.is_indexed == Some(true) => {
                     row.computed.iter().flatten().cloned().collect()
                 }

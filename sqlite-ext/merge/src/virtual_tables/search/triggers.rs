@@ -1,4 +1,7 @@
 //! Reads from a table's triggers how they compute the documents of an index.
+//!
+//! A *document* is a row of a full-text index. A merge runs no triggers, so it evaluates their
+//! expressions itself.
 
 use maniac_changeset::Op;
 
@@ -32,6 +35,7 @@ pub(crate) fn canonical(name: &str) -> String {
 /// Returns the statements of a trigger that insert documents into `index`, which has `columns`.
 pub(crate) fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert> {
     let all = Vec::from_iter(columns.iter().map(|name| canonical(name)));
+    // FTS3 and FTS4 call the rowid `docid`, unless a column has that name.
     let target = |name: &String| {
         if name == "docid" && !all.contains(name) {
             ROWID.to_owned()
@@ -44,6 +48,7 @@ pub(crate) fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec
         if !write.table.eq_ignore_ascii_case(index) {
             continue;
         }
+        // Only a statement with a single list of expressions can be evaluated for one row.
         let Some(InsertedRow {
             columns,
             values,
@@ -91,6 +96,7 @@ impl Insert {
 
     /// Returns an expression that is true if a new row gets a document.
     pub(crate) fn condition(&self) -> String {
+        // The WHEN clause of another trigger is about the change, and may read `old`.
         let when = match &self.when {
             Some(when) if self.is_on_insert => when,
             _ => "1",

@@ -2,6 +2,10 @@
 //!
 //! TEMP triggers collect the keys, so it does not matter which step of the merge changes a row, or
 //! how often. A rollback removes them too.
+//!
+//! A *document* is a row of a full-text index, and describes the row of a table that has its key.
+//! The *versions* are the merge base, our side and their side, and `merged` reads the result. An
+//! index stores its documents (`Storage::Own`), reads them from its table, or is contentless.
 
 use std::collections::HashSet;
 
@@ -37,6 +41,7 @@ pub(crate) fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
         let [table, key] = [&index.link.table, &index.link.key].map(|name| quote_identifier(name));
         let keys = key_table(n);
         db.execute_batch(&format!("CREATE TEMP TABLE IF NOT EXISTS {keys}(key)"))?;
+        // All rows will be examined, so no keys need collecting.
         if index.examines_all {
             continue;
         }
@@ -116,6 +121,7 @@ impl<'c> IndexUpdate<'c> {
         let name = quote_identifier(&index.name);
         let marks = ", ?".repeat(index.columns.len());
         let columns = column_list(&index.columns);
+        // Without stored documents, FTS5 needs the indexed values to remove one.
         let delete = match index.storage {
             Storage::Own | Storage::Contentless { can_delete: true } => {
                 format!("DELETE FROM main.{name} WHERE rowid = ?")
@@ -154,6 +160,7 @@ impl<'c> IndexUpdate<'c> {
             .db
             .prepare(&format!("INSERT INTO temp.{keys} VALUES (?)"))?;
         self.index.changed_documents.try_for_each(&mut |_, change| {
+            // The first column of the shadow table is the document's rowid.
             let Some(Some(Value::Integer(rowid))) = change.keyed().values().next() else {
                 return Ok(());
             };
@@ -161,6 +168,7 @@ impl<'c> IndexUpdate<'c> {
                 let Some(mut key) = version.key_of(rowid)? else {
                     continue;
                 };
+                // The row may have another key after the merge, so find it there.
                 if let Some(row) = version.row(&key)? {
                     key = self.merged.same_row(&row)?.unwrap_or(row).key;
                 }
@@ -176,6 +184,7 @@ impl<'c> IndexUpdate<'c> {
         let index = self.index;
         let [name, table, key] =
             [&index.name, &index.link.table, &index.link.key].map(|name| quote_identifier(name));
+        // Examine all rows, and all documents, which include those without a row.
         if index.examines_all {
             db.execute_batch(&format!(
                 "INSERT INTO temp.{keys} SELECT t.{key} FROM main.{table} t UNION ALL SELECT key FROM ({})",
@@ -197,6 +206,7 @@ impl<'c> IndexUpdate<'c> {
                 .by_ref()
                 .take(BATCH)
                 .collect::<rusqlite::Result<Vec<_>>>()?;
+            // A key in a column has no index, so find the documents of the batch in one scan.
             if index.link.column.is_some() {
                 self.locate(&batch)?;
             }
@@ -238,6 +248,7 @@ impl<'c> IndexUpdate<'c> {
     }
 
     /// Returns the key and the row that correspond in one version to a key after the merge.
+    /// Returns `None` if that version lacks the index, or has nothing that corresponds.
     fn find(
         &mut self,
         side: usize,
@@ -247,6 +258,7 @@ impl<'c> IndexUpdate<'c> {
         let Some(version) = &mut self.versions[side] else {
             return Ok(None);
         };
+        // The key is a rowid that may differ in each version, so find the row by its primary key.
         if self.index.has_local_keys()
             && let Some(merged) = merged
         {
@@ -303,6 +315,8 @@ impl<'c> IndexUpdate<'c> {
         if current == needed {
             return Ok(());
         }
+        // An empty document is one whose values are unknown, so it can be neither removed nor
+        // written.
         if current.iter().chain(&needed).any(Vec::is_empty) {
             self.is_incomplete = true;
             return Ok(());
@@ -324,6 +338,7 @@ impl<'c> IndexUpdate<'c> {
         Ok(())
     }
 
+    /// Describes a document that could not be computed, and for which `winner` was chosen.
     fn conflict(&self, key: &Value<'_>, entries: &[Entry; 3], winner: Policy) -> Conflict {
         let json = |names: &[String], values: &[Value<'_>]| {
             let mut object = JsonObject::default();
