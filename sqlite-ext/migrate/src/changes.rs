@@ -1,4 +1,7 @@
 //! Finds the keys of the rows that have changed between two snapshots.
+//!
+//! An online migration uses this to find the rows that it must migrate again. A key is the rowid,
+//! or the primary key of a WITHOUT ROWID table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +32,8 @@ pub(crate) struct ChangeFinder {
 
 impl ChangeFinder {
     pub(crate) fn new(snapshot: Snapshot) -> Result<ChangeFinder> {
+        // The tracker turns changed pages into changed rows. `ByRowid` identifies rows by their
+        // rowids, even in a table with another primary key.
         let tracker = Tracker::with_selection(&snapshot, Selection::ByRowid).map_err(|source| {
             HistoryError::Diff {
                 version: snapshot.version(),
@@ -51,6 +56,7 @@ impl ChangeFinder {
             version: newer.version(),
             source,
         })?;
+        // Let the tracker continue from `newer`.
         self.tracker.advance(captured.update);
         self.snapshot = newer.clone();
         if objects_of(self.schema()) != objects {

@@ -1,4 +1,10 @@
 //! Advances a migration through its states. Every step can be repeated after a crash.
+//!
+//! The *source* is the branch to migrate. The script runs on a fork of it, the *work branch*. Each
+//! *round* of the *replay* then migrates the source's newer writes, until the *cutover* gives the
+//! source the work branch's pages. The *state branch* holds the migration's record, and an *undo
+//! branch* prepares a rollback. A migration is *held* while a rejected row keeps it from its
+//! cutover.
 
 use std::time::{Duration, Instant};
 
@@ -51,6 +57,7 @@ pub struct Migration<'o> {
 /// What the rounds of a replay share.
 struct ReplaySession {
     plan: Plan,
+    /// A connection to the work branch.
     target: Connection,
     finder: ChangeFinder,
     /// A connection to the finder's snapshot.
@@ -88,6 +95,7 @@ impl<'o> Migration<'o> {
         observer: Observer<'o>,
     ) -> Result<Migration<'o>> {
         let store = &branch.store;
+        // There, `main` only follows an application's file, and cannot be written.
         if let Some(file) = store.followed_file().path()?
             && branch.id == BranchId::MAIN
         {
@@ -126,6 +134,7 @@ impl<'o> Migration<'o> {
             started_ms: store.now_ms(),
             warnings: Vec::new(),
         };
+        // `admit` refuses a script that needs too many rows at once.
         record.warnings = plan(&record, source)?.admit(&to_snapshot(source)?)?;
         let migration = Migration {
             record,
@@ -133,6 +142,7 @@ impl<'o> Migration<'o> {
             observer,
             _lock,
         };
+        // Remove what an earlier migration of this name has left. `None` forks at the head.
         migration.remove()?;
         migration.fork(&migration.record.branch(Role::State), None)?;
         save(&migration.record)?;
@@ -174,6 +184,7 @@ impl<'o> Migration<'o> {
             observer,
             _lock,
         };
+        // A repeated call returns the version of the earlier cutover.
         if migration.record.state == MigrationState::Completed {
             let is_undone = is_undone(&migration.record, &head, observer)?;
             return match head.merge_of(&migration.migrated()?) {
@@ -184,6 +195,7 @@ impl<'o> Migration<'o> {
 
         migration.recording_errors(|migration| {
             let mut session = migration.catch_up()?;
+            // The last round runs under the source's write lock, so that it misses no commit.
             migration.set_state(MigrationState::Cutover)?;
             let writer = migration.lock_source()?;
             migration.replay(&mut session, writer.head())?;
@@ -231,6 +243,7 @@ impl<'o> Migration<'o> {
     /// Runs a step, and stores the error that holds the migration or makes it fail.
     fn recording_errors<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let name = self.record.name.clone();
+        // Every run of the script must see the same current time.
         let _clock = StoppedClock::at(self.record.started_ms);
         if self.record.state == MigrationState::Failed {
             return Err(MigrateError::Failed {
@@ -238,6 +251,8 @@ impl<'o> Migration<'o> {
                 reason: self.record.error.clone().unwrap_or_default(),
             });
         }
+        // Only an error that a repetition would meet again is recorded. Others, such as a busy lock
+        // or an interrupt, leave the state as it is.
         let error = match step(self) {
             Err(error) if matches!(error.kind(), Kind::Input | Kind::Misuse) => error,
             outcome => return outcome,
@@ -301,6 +316,7 @@ impl<'o> Migration<'o> {
         }
 
         let migrated = self.migrated()?;
+        // This is the version of the source that the work branch has reached.
         let replayed = self.record.replayed(&migrated)?;
         let plan = plan(&self.record, &replayed)?;
         let target = to_branch(migrated.store(), migrated.branch())?;
@@ -334,10 +350,12 @@ impl<'o> Migration<'o> {
     /// Runs the script in one transaction on a new work branch.
     fn run_script(&mut self) -> Result<()> {
         self.set_state(MigrationState::ApplyingDdl)?;
+        // With `None`, the work branch starts at the source's head.
         let fork = self.fork(&self.record.branch(Role::Work), None)?;
         let source = fork.store().snapshot(self.record.source, fork.version())?;
         let plan = plan(&self.record, &source)?;
         let db = to_branch(fork.store(), fork.branch())?;
+        // With `true`, the write lock is taken at once.
         let atomic = Atomic::begin(&db, self.vfs, true)?;
 
         // Each statement that scans a table is an equal share of the progress.
@@ -355,6 +373,8 @@ impl<'o> Migration<'o> {
                 .as_ref()
                 .map_or(f64::INFINITY, |table| estimate_steps(&db, statement, table));
             let mut steps = 0.0;
+            // `watch` calls this after every `STEP` instructions, and interrupts if it returns
+            // false.
             let mut tick = || {
                 steps += f64::from(STEP);
                 let fraction = (steps / expected).min(0.99);
@@ -374,6 +394,7 @@ impl<'o> Migration<'o> {
                 done += 1;
             }
         }
+        // Recording a merge stores the replayed version atomically with the rows.
         Ok(atomic.commit_merge(&source)?)
     }
 
@@ -398,6 +419,7 @@ impl<'o> Migration<'o> {
                 "the schema of the source has changed since the start; start it again".into(),
             )
         };
+        // `None` means that the schema of the source has changed.
         let changes = session.finder.advance(head)?.ok_or_else(schema_changed)?;
         let new = to_snapshot(head)?;
         let atomic = Atomic::begin(&session.target, self.vfs, true)?;
@@ -407,12 +429,14 @@ impl<'o> Migration<'o> {
             new: &new,
             target: &session.target,
         };
+        // This one read transaction serves all queries on that version.
         new.execute_batch("BEGIN")?;
         let rows = watch(
             &session.target,
             &mut || (self.observer.should_continue)(),
             || replay.run(&changes),
         )?;
+        // Recording a merge stores the replayed version atomically with the rows.
         atomic.commit_merge(head)?;
         session.old = new;
         Ok(rows)
@@ -425,6 +449,7 @@ impl<'o> Migration<'o> {
         let name = &self.record.name;
 
         // The undo branch starts at the source's last version before the cutover.
+        // The work branch has the content that the source got at the cutover.
         let cutover = self.migrated()?;
         let tag = store.refs().resolve(
             self.record.source,
@@ -470,6 +495,7 @@ impl<'o> Migration<'o> {
     }
 
     /// Creates a branch of the source, in place of any earlier one, and returns its snapshot.
+    /// It starts at the version `at`, or else at the source's head.
     fn fork(&self, name: &str, at: Option<Version>) -> Result<Snapshot> {
         self.drop_branch(name)?;
         let store = &self.record.store;
@@ -490,6 +516,7 @@ impl<'o> Migration<'o> {
         Ok(())
     }
 
+    /// Removes the tag that keeps the last replayed version. It has the name of the work branch.
     fn untag(&self) -> Result<()> {
         let refs = self.record.store.refs();
         let name = self.record.branch(Role::Work);
@@ -513,6 +540,7 @@ fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
 
     // The last switch is inherited if it is a cutover on another branch, and is newer than this
     // branch's own migration.
+    // A *switch* is a cutover or a rollback. Each is recorded as a merge of its branch.
     let switches = head
         .merged_branches(&|branch| has_role(Role::Work, branch) || has_role(Role::Undo, branch));
     let inherited = switches.into_iter().max().filter(|last| {
@@ -545,6 +573,7 @@ fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
 /// Returns true if the migration was completed and `head` lacks its effect. Fails if the history
 /// does not show that.
 fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result<bool> {
+    // No comparison is needed if nothing has been committed since the cutover.
     if record.state != MigrationState::Completed
         || record.cutover_version()? == Some(head.version())
     {
@@ -553,6 +582,7 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
     let unknown = || MigrateError::EffectUnknown {
         name: record.name.clone(),
     };
+    // These are the snapshots before and after the cutover.
     let cutover @ [before, after] = &record.around_cutover()?.ok_or_else(unknown)?;
 
     // Collect the cutovers since this one, newest first, because they may have changed its effect.

@@ -2,6 +2,8 @@
 //!
 //! The log does not mark a reset or a revert. So each definition and row that the cutover changed
 //! is compared with the head. docs/guides/migrations.md has the rules, under "Run a script again".
+//!
+//! The *cutover* is the commit by which the branch has got the migration's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +38,9 @@ enum Finding {
     Kept,
     /// It is still missing, as it could also be after a reset to a much older version.
     Missing,
+    /// It is as it was before the cutover.
     Restored,
+    /// It has another value, or one that does not show whether the cutover was undone.
     Overwritten,
 }
 
@@ -51,6 +55,7 @@ pub(crate) fn effect(
 ) -> Result<Effect> {
     let snapshots = cutover.iter().chain([head]).chain(later.iter().flatten());
     let dbs = snapshots.map(to_snapshot).collect::<Result<Vec<_>, _>>()?;
+    // One read transaction for each snapshot serves all later queries.
     for db in &dbs {
         db.execute_batch("BEGIN")?;
     }
@@ -77,6 +82,7 @@ pub(crate) fn effect(
         let changes = ChangeFinder::new(cutover[BEFORE].clone())?.advance(head)?;
         Ok(changes.is_some_and(|changes| changes.is_empty()))
     };
+    // The findings are distinct and sorted, so `Kept` comes first if there is one.
     Ok(match Vec::from_iter(findings).as_slice() {
         [Finding::Restored] if is_as_before()? => Effect::Undone,
         all if all.contains(&Finding::Restored) => Effect::Unknown,
@@ -136,6 +142,7 @@ fn compare_rows(
     table: &str,
     should_continue: &dyn Fn() -> bool,
 ) -> Result<BTreeSet<Finding>> {
+    // With `false`, hidden rowids are not among the compared values.
     let layouts = dbs
         .iter()
         .map(|db| Layout::read(db, table, false))
@@ -168,6 +175,7 @@ fn compare_rows(
             continue;
         }
         let existing = layout.values();
+        // A constant stands in for a column that this database lacks.
         let values = Vec::from_iter(columns.iter().map(|name| {
             if existing.contains(name) {
                 name
@@ -208,6 +216,7 @@ fn compare_row(
     key: &Key,
     side: usize,
 ) -> Result<Option<Finding>> {
+    // The result is `None` if the database lacks the row, or has no lookup for it.
     let read = |lookup: &mut Option<Statement<'_>>| {
         let Some(lookup) = lookup else {
             return Ok(None);

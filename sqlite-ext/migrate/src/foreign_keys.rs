@@ -1,6 +1,10 @@
 //! Finds the references that a replay or a rollback leaves without a parent.
 //!
 //! SQLite cannot enforce them during a replay, whose deletions would run their actions.
+//!
+//! A *replay* carries the writes of a branch to its migrated copy, in *rounds* that delete old rows
+//! and insert new ones. A *rollback* carries them back to the old schema. An *orphan* is a row
+//! whose foreign key refers to no row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +29,7 @@ struct KeyColumns {
 
 impl KeyColumns {
     /// Returns the child and the parent of a valid key.
+    /// Returns `None` if a referenced column is unknown.
     fn both(key: &ForeignKey) -> Option<(KeyColumns, KeyColumns)> {
         let pairs = key
             .columns
@@ -41,6 +46,7 @@ impl KeyColumns {
         Some((side(&key.child, from), side(&key.parent, to)))
     }
 
+    /// Returns a query for a row that has the bound values in these columns.
     fn query(&self) -> String {
         let conditions = Vec::from_iter(
             self.columns
@@ -96,11 +102,13 @@ impl CheckedKey {
         keys.retain(|key| {
             let is_involved =
                 tables.contains(&key.child.table) || tables.contains(&key.parent.table);
+            // A key whose parent table or columns do not exist cannot be checked.
             (is_involved || !other_keys.contains(key)) && db.prepare(&key.parent.query()).is_ok()
         });
         Ok(keys)
     }
 
+    /// Returns all foreign keys of `db` whose referenced columns are known.
     pub(crate) fn declared(db: &Connection) -> Result<Vec<CheckedKey>> {
         let keys = ForeignKey::all(db, "main")?;
         Ok(keys
@@ -111,6 +119,7 @@ impl CheckedKey {
     }
 
     /// Returns the referring columns as expressions that compare as the referenced ones do.
+    /// Returns `None` if a table or a column is missing.
     fn operands(&self, db: &Connection) -> Option<Vec<String>> {
         let child = Definition::read(db, &self.child.table)?;
         let parent = Definition::read(db, &self.parent.table)?;
@@ -159,6 +168,7 @@ impl CheckedKey {
             insert.execute(params_from_iter(values.iter().map(sql_value)))?;
         }
 
+        // With `false`, the hidden rowid is not among the selected values.
         let layout = Layout::read(db, &self.child.table, false)?;
         let stored = layout.values().join(", ");
         let referring = column_list(&self.child.columns);
@@ -205,6 +215,7 @@ impl Orphan<'_> {
 
     /// Returns true if another database with this key has the same reference without a parent.
     pub(crate) fn is_also_in(&self, db: &Connection) -> rusqlite::Result<bool> {
+        // If the parent table does not exist there, the row has no parent.
         let has_parent = db.prepare(&self.key.parent.query()).is_ok()
             && self.key.parent.has(db, &self.values)?;
         Ok(!has_parent && self.key.child.has(db, &self.values)?)
@@ -215,6 +226,7 @@ impl Orphan<'_> {
 #[derive(Default)]
 struct Balance {
     values: Key,
+    /// The number of inserted children, minus that of deleted ones. `parents` is counted alike.
     children: i64,
     parents: i64,
     /// Describes the last child that was counted.
@@ -237,6 +249,7 @@ impl<'p> References<'p> {
     }
 
     /// Counts those of these rows of a table that `db` has.
+    /// `sign` is [`INSERTED`] or [`DELETED`].
     pub(crate) fn count_keys(
         &mut self,
         db: &Connection,
@@ -252,6 +265,7 @@ impl<'p> References<'p> {
         if !is_involved {
             return Ok(());
         }
+        // With `true`, the hidden rowid is among the selected values.
         let layout = Layout::read(db, table, true)?;
         let mut select = layout.select_by_key(db)?;
         for key in keys {
@@ -292,6 +306,7 @@ impl<'p> References<'p> {
         let mut removed = BTreeMap::<usize, Vec<Key>>::new();
         for ((n, _), balance) in self.balances {
             let key = &self.keys[n];
+            // A row that was deleted and inserted again cancels out, and needs no check.
             let has_new_child = balance.children > 0;
             let has_lost_parent = balance.parents < 0;
             if !(has_new_child || has_lost_parent) || key.parent.has(db, &balance.values)? {

@@ -1,4 +1,8 @@
 //! The statements that move a table's rows between two connections.
+//!
+//! An online migration copies rows between the source, its migrated branch and a database in
+//! memory. A row's *key* here is its rowid, or the primary key of a WITHOUT ROWID table. A rowid is
+//! *hidden* if no INTEGER PRIMARY KEY holds it.
 
 use maniac_base::Value;
 use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
@@ -41,6 +45,7 @@ impl Layout {
                 name: row.get(0)?,
                 is_in_key: row.get(1)?,
             };
+            // `table_xinfo` marks generated columns as hidden, and they cannot be copied.
             let is_hidden = row.get::<_, u8>(2)? != 0;
             all_columns.push((column, is_hidden));
         }
@@ -171,6 +176,7 @@ impl Layout {
         let condition = is_exactly(&Vec::from_iter(
             positions.iter().map(|n| values[*n].clone()),
         ));
+        // A table without a key may have equal rows, so the subquery picks one of them.
         db.prepare(&match &self.rowid {
             Some(rowid) => {
                 format!("DELETE FROM {table} WHERE {rowid} = (SELECT {rowid} FROM {table} WHERE {condition})")
@@ -229,6 +235,7 @@ impl Layout {
         object.finish()
     }
 
+    /// Describes the row with a key as [`Layout::describe`] does. Fails if `db` lacks it.
     pub(crate) fn describe_key(&self, db: &Connection, key: &Key) -> rusqlite::Result<String> {
         self.select_by_key(db)?
             .query_row(params_from_iter(key.iter().map(sql_value)), |row| {

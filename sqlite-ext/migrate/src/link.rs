@@ -1,4 +1,7 @@
 //! Describes which rows of the source a script needs in order to migrate another row.
+//!
+//! The *source* is the database before the migration script. An online migration runs the script
+//! again on each changed row, together with the rows that these links lead to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +37,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// Selects rows of a table without any condition.
     pub(crate) fn of(table: &str, extent: Extent) -> Selection {
         Selection {
             table: table.to_owned(),
@@ -62,6 +66,7 @@ impl Selection {
         let opcodes: Vec<String> = program
             .query_map([], |row| row.get("opcode"))?
             .collect::<Result<_, _>>()?;
+        // `Next` is the instruction that continues a loop.
         Ok(self.extent == Extent::All
             && !lacks_key
             && opcodes.iter().any(|opcode| opcode == "Next"))
@@ -74,6 +79,7 @@ impl Selection {
             .iter()
             .enumerate()
             .map(|(n, name)| format!("{name} AS maniac_key{n}"));
+        // The subquery gives the source's columns the names that the statement uses.
         let renamed = self
             .columns
             .iter()

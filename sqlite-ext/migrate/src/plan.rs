@@ -1,4 +1,8 @@
 //! Holds what a replay needs to know about a script: its tables, and which rows belong together.
+//!
+//! The *source* is the database before the script. The *replay* migrates its later writes by *runs*
+//! of the script on some rows, in the in-memory database `scratch`. A `Link` says which other rows
+//! a row needs in a run, and *pinned* rows take part in all runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +50,7 @@ pub(crate) struct Plan {
     pub foreign_keys: Vec<CheckedKey>,
     /// An empty database in memory with the source's schema.
     pub scratch: Connection,
+    /// The sets of rows that a run may need all at once, and that must therefore be small.
     bounded: Vec<Bounded>,
     warnings: Vec<String>,
 }
@@ -61,6 +66,7 @@ impl Plan {
         schema: &Schema,
         scratch: Connection,
     ) -> Result<Plan> {
+        // A table that could not be created here is an error only if the script uses it.
         let mut unusable = copy_schema(source, schema, &scratch)?;
         let mut analysis = Analysis::default();
 
@@ -88,6 +94,8 @@ impl Plan {
         drop_temporary_tables(&scratch)?;
         analysis.finish(&scratch)?;
         let outputs = outputs(&scratch, &analysis)?;
+        // The replay must check the keys that the script adds, and those of tables that it writes
+        // while they are enforced.
         let foreign_keys = CheckedKey::all(source, &scratch, &analysis.enforced)?;
         roll_back(&scratch)?;
 
@@ -107,6 +115,7 @@ impl Plan {
             if !is_untouched {
                 changed.insert(name.clone());
             }
+            // With `true`, hidden rowids are copied, since the script may read them.
             if let Some(layout) = read_layout(&scratch, &name, true)? {
                 inputs.insert(name, layout);
             }
@@ -156,6 +165,8 @@ impl Plan {
                 );
                 return Err(MigrateError::Refused { statement, reason });
             }
+            // A small table may grow, so warn once for each, unless it is only a tool's
+            // bookkeeping.
             if !is_routine && rows.can_be_many(source, layout)? && warned.insert(table) {
                 warnings.push(format!(
                     "{statement} runs online only while it needs at most {MAX_SMALL_ROWS} rows of {table}, because \
@@ -181,6 +192,7 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
                 .pinned
                 .contains(&Selection::of(source, Extent::All))
         });
+        // The rowids that SQLite assigns differ between runs, unless each run has all rows.
         let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else {
             continue;
         };
@@ -210,6 +222,7 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
 }
 
 /// Reads the layout of the table with this lower-case name, if `main` has one.
+/// `keeps_rowids` is false if its hidden rowids are arbitrary, and are not to be copied.
 fn read_layout(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Option<Layout>> {
     let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
     let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
@@ -266,6 +279,7 @@ fn copy_schema(
     let mut rows = Vec::from_iter(schema.rows.iter());
     // A virtual table comes first, because it creates its shadow tables.
     rows.sort_by_key(|row| match row.kind.as_str() {
+        // A virtual table has no root page.
         "table" if row.root == 0 => CreationOrder::VirtualTable,
         "table" => CreationOrder::Table,
         "trigger" => CreationOrder::Trigger,

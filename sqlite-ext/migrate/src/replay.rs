@@ -3,6 +3,12 @@
 //! The changed rows are extended to a slice. The script's result for the old version of that slice
 //! is deleted, and its result for the new version is inserted. Rows of tables that the script does
 //! not change are copied as they are.
+//!
+//! The *source* is the branch that the application keeps writing to, and `target` is its copy on
+//! which the migration script has run. A *slice* is a set of rows with all rows that the script
+//! needs to migrate them. A *run* executes the script on a slice in memory. An *output* is a table
+//! that the script changes or creates. It is *whole* if every run produces all its rows. A value is
+//! *repeatable* unless it is random.
 
 use std::collections::HashMap;
 
@@ -44,6 +50,7 @@ impl<'r> Replay<'r> {
     pub(crate) fn run(&self, changes: &Changes) -> Result<usize> {
         let snapshots = [self.old, self.new];
         let mut references = References::new(&self.plan.foreign_keys);
+        // These are the changed rows, and those whose result depends on one.
         let rows = affected(self.plan, snapshots, changes)?;
         let mut count = rows.count();
 
@@ -80,6 +87,7 @@ impl<'r> Replay<'r> {
     fn raise_counters(&self) -> rusqlite::Result<()> {
         for table in self.plan.outputs.values() {
             let layout = &table.layout;
+            // A counter is partial if it comes from runs that lacked some of the copied rows.
             if table.has_partial_counter && layout.id.is_some() && counters(self.target)?.is_some()
             {
                 let largest = format!(
@@ -111,6 +119,7 @@ impl<'r> Replay<'r> {
             figures,
         } in new
         {
+            // The statistics of the source do not describe a table that the script has filled anew.
             let is_kept = self
                 .plan
                 .outputs
@@ -145,6 +154,7 @@ impl<'r> Replay<'r> {
             Pass::InsertNew => self.new,
         };
         let mut is_first = true;
+        // There is always one run, which also migrates whole tables, counters and header fields.
         while is_first || pending.count() > 0 {
             // Take the next rows, with all rows that they need. The whole of `pending` is a slice
             // already.
@@ -208,6 +218,7 @@ impl<'r> Replay<'r> {
         Ok(counts)
     }
 
+    /// Deletes all rows of a table of the target, and counts them for the check of foreign keys.
     fn clear(&self, table: &Layout, references: &mut References<'_>) -> rusqlite::Result<()> {
         let mut select = table.select_all(self.target)?;
         let mut rows = select.query([])?;
@@ -238,6 +249,8 @@ impl<'r> Replay<'r> {
         let mut select = layout.select_all(migrated)?;
         let mut rows = select.query([])?;
         while let Some(row) = rows.next()? {
+            // Skip a row that an earlier run has handled. Equal rows are counted, so skip only that
+            // many.
             if !done.is_empty()
                 && let Some(count @ 1..) =
                     done.get_mut(&(layout.name.as_str(), encoded(&repeatable(table, row))))
@@ -253,6 +266,8 @@ impl<'r> Replay<'r> {
                 Pass::DeleteOld => {
                     let values = repeatable(table, row);
                     let deleted = write.execute(params_from_iter(values.iter().map(sql_value)))?;
+                    // The old result must be in the target exactly, or the script is not
+                    // repeatable.
                     if deleted != 1 {
                         let row = layout.describe(row);
                         let table = &layout.name;
@@ -274,7 +289,9 @@ impl<'r> Replay<'r> {
             let rows = slice(self.plan, &[source], rows.rows().take(count).collect())?;
             Migrated::new(self.plan, source, &rows).map(drop)
         };
+        // This is a binary search for the number of rows at which the script first fails.
         let count = Vec::from_iter(0..rows.count()).partition_point(|count| run(*count).is_ok());
+        // If the script fails even without rows, no row is to blame.
         let Some((table, key)) = rows.rows().take(count).last() else {
             return error;
         };
@@ -302,6 +319,7 @@ pub(crate) fn copy_changes(
     from: &Connection,
     to: &Connection,
 ) -> Result<()> {
+    // With `true`, each row keeps its hidden rowid.
     let layout = Layout::read(from, name, true)?;
     layout.delete_keys(to, &keys.old)?;
     let mut select = layout.select_by_key(from)?;

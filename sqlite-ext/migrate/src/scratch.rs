@@ -1,4 +1,7 @@
 //! Runs the script in memory, on some rows of the source.
+//!
+//! The *source* is the branch to migrate. A *slice* is a set of its rows with all rows that the
+//! script needs to migrate them, so the result is a part of that on the whole source.
 
 use std::ops::Deref;
 
@@ -23,6 +26,7 @@ impl<'p> Migrated<'p> {
         slice: &RowSet<'_>,
     ) -> Result<Migrated<'p>> {
         plan.scratch.execute_batch("BEGIN")?;
+        // Create the guard first, so that an error below also rolls back.
         let scratch = Migrated(&plan.scratch);
         for (name, table) in &plan.inputs {
             table.copy_keys(source, &scratch, slice.keys(name))?;
@@ -68,6 +72,7 @@ pub(crate) fn copy_settings(from: &Connection, to: &Connection) -> rusqlite::Res
     for name in HEADER_FIELDS {
         to.pragma_update(None, name, header_field(from, name)?)?;
     }
+    // `None` means that the database has no table `sqlite_sequence`.
     if counters(to)?.is_some() {
         to.execute_batch("DELETE FROM main.sqlite_sequence")?;
         let mut insert = to.prepare("INSERT INTO main.sqlite_sequence VALUES (?, ?)")?;

@@ -1,4 +1,7 @@
 //! Splits a migration script into statements, and runs them.
+//!
+//! The script's *tool* is the migration tool that it was written for, such as goose. That tool may
+//! run it in a transaction, in which `PRAGMA foreign_keys` has no effect.
 
 use std::ffi::CString;
 
@@ -126,6 +129,7 @@ pub(crate) fn with_actions<T>(
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, has_foreign_keys)?;
     let outcome = work();
+    // Turn both off even after an error, because the replay's own writes must not fire them.
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
     outcome
@@ -134,6 +138,7 @@ pub(crate) fn with_actions<T>(
 /// Returns the statements to run on a connection whose setting is `foreign_keys`. The script
 /// becomes one transaction, so its own BEGIN and COMMIT are left out.
 pub(crate) fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
+    // Take only the part of the file that migrates forwards.
     let up = UpSection::of(file)?;
     let all_tokens =
         tokens(&up.sql).ok_or(MigrateError::BadScript("has a quote that is not closed"))?;
@@ -250,6 +255,8 @@ fn classify(statement: &Stmt<'_>) -> Option<Action> {
     })
 }
 
+/// Returns the table that a statement indexes, updates, deletes from or copies first. It serves
+/// only to estimate the progress.
 fn scanned_table(statement: &Stmt<'_>) -> Option<String> {
     let select = match statement {
         Stmt::CreateIndex { tbl_name, .. } => return Some(name_of(tbl_name.0)),

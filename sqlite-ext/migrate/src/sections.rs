@@ -35,6 +35,7 @@ impl UpSection {
         let mut section = Section::Outside;
         let mut has_up = false;
         let mut opts_out_of_transaction = false;
+        // Skip a byte order mark.
         for line in file.trim_start_matches('\u{feff}').split_inclusive('\n') {
             let comment = line
                 .trim()
@@ -58,11 +59,14 @@ impl UpSection {
                 }
                 ["+goose", "no", "transaction"] => opts_out_of_transaction = true,
                 _ if section == Section::Down => {}
+                // This ends a statement with semicolons inside, which may lack a final one.
                 ["+goose" | "+migrate", "statementend"] => sql.push_str(";\n"),
                 ["+goose", "envsub", "on"] => return Err(MigrateError::BadScript(VARIABLES)),
+                // Django's `sqlmigrate` writes this comment in place of a step in Python.
                 [.., "cannot", "be", "written", "as", "sql" | "sql:"] => {
                     return Err(MigrateError::BadScript(MISSING_STEP));
                 }
+                // The semicolon goes on a new line, in case the statement ends with a comment.
                 _ => match line.trim_end().strip_suffix(BREAKPOINT) {
                     Some(statement_end) => {
                         sql.push_str(statement_end);

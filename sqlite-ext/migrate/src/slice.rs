@@ -2,6 +2,10 @@
 //!
 //! A slice is a set of rows that includes all rows that its rows need. The script's result on a
 //! slice is a part of its result on the whole source.
+//!
+//! The *source* is the branch to migrate. A `Link` says that each row of `from` needs the rows of
+//! `to` with the same values. The plan's *pinned* rows are part of every slice, and its *outputs*
+//! are the tables that the script changes or creates.
 
 use std::collections::BTreeMap;
 
@@ -80,6 +84,7 @@ pub(crate) fn slice<'p>(
 ) -> Result<RowSet<'p>> {
     for db in snapshots {
         for pinned in &plan.pinned {
+            // The condition "1" selects all of these rows, and needs no parameters.
             select(plan, db, pinned, "1", &[], &mut rows)?;
         }
     }
@@ -111,8 +116,10 @@ pub(crate) fn affected<'p>(
         let keys = relevant_changes(plan, link, snapshots, &changed)?;
         let has_new_ids = has_new_ids(link, snapshots)?;
         for db in snapshots {
+            // Links are followed backwards here, from the needed row to those that need it.
             follow(plan, db, (&link.to, &link.from), &keys, &mut dependents)?;
             if has_new_ids {
+                // Any row may depend on those ids, so the condition "1" selects all of them.
                 select(plan, db, &link.from, "1", &[], &mut dependents)?;
             }
         }
@@ -138,6 +145,7 @@ fn relevant_changes<'k>(
 ) -> Result<Vec<&'k Key>> {
     let layout = &plan.inputs[&link.to.table];
     let keys = changed.keys(&link.to.table);
+    // `None` means that any column may matter.
     let Some(watched) = &link.watched else {
         return Ok(keys.collect());
     };
@@ -166,6 +174,7 @@ fn relevant_changes<'k>(
 /// Returns true if the rows that the script inserts into the looked-up table may get other ids.
 /// An AUTOINCREMENT counter can advance without leaving a changed row.
 fn has_new_ids(link: &Link, [old, new]: [&Connection; 2]) -> Result<bool> {
+    // Only a link that needs all columns of all rows can be to a table with inserted rows.
     if link.watched.is_some() || !link.to.values.is_empty() {
         return Ok(false);
     }
@@ -179,6 +188,7 @@ fn has_new_ids(link: &Link, [old, new]: [&Connection; 2]) -> Result<bool> {
 }
 
 /// Adds all rows that can be reached by following links in one direction.
+/// `direction` returns the start and the end of a link.
 fn close<'p>(
     plan: &'p Plan,
     snapshots: &[&Connection],
@@ -280,6 +290,7 @@ fn parameters(keys: &[&Key]) -> impl rusqlite::Params {
     params_from_iter(keys.iter().copied().flatten().map(sql_value))
 }
 
+/// Fails if links have added too many rows. `selection` names a table for the message.
 fn check_size(related: usize, selection: &Selection) -> Result<()> {
     if related <= MAX_RELATED_ROWS {
         return Ok(());

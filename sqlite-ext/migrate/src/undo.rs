@@ -2,6 +2,10 @@
 //!
 //! A script has no inverse, so each row is converted by the names of its columns. The result counts
 //! only if the script, run on it, gives back exactly the row that the application wrote.
+//!
+//! The *cutover* has given the source branch the migrated tables, and `head` is its current state.
+//! A table's `input` is its layout before the script, and its `output` the one after it. An output
+//! is *whole* if each of its rows may depend on all rows of its inputs.
 
 use std::collections::{HashMap, HashSet};
 
@@ -50,6 +54,7 @@ impl Undo<'_> {
         // writes, and the new ones after them.
         for (name, keys) in changes {
             let lowercase = name.to_ascii_lowercase();
+            // Only a table whose rows correspond one to one, by the same key, can be converted.
             if let Some(input) = self.plan.inputs.get(&lowercase)
                 && let Some(output) = self.plan.outputs.get(&lowercase)
                 && !output.is_whole
@@ -76,6 +81,8 @@ impl Undo<'_> {
                 references.count_keys(self.target, name, &keys.old, DELETED)?;
                 match copy_changes(name, keys, self.head, self.target) {
                     Ok(()) => continue,
+                    // The old schema rejects one of the rows, which is a conflict and not a
+                    // failure.
                     Err(error) if error.kind() == maniac_base::Kind::Input => error.to_string(),
                     Err(error) => return Err(error),
                 }
@@ -167,6 +174,7 @@ impl Undo<'_> {
             to.push(name.clone());
             from.push(counterpart.clone());
         }
+        // Only the values of a column that the script has dropped could end up in the wrong row.
         let moved = if to.len() < before.len() {
             self.possibly_moved(output, keys)?
         } else {
@@ -174,6 +182,7 @@ impl Undo<'_> {
         };
 
         let table = input.quoted_name();
+        // The first parameters are the key, which only the UPDATE uses, and the values follow.
         let key_count = input.key().len();
         let marks =
             Vec::from_iter((1..=to.len()).map(|n| format!("?{}", key_count + n))).join(", ");
@@ -211,6 +220,7 @@ impl Undo<'_> {
     /// Returns the hidden rowids that may now belong to another row, as after VACUUM. The values of
     /// a dropped column would stay with the rowid.
     fn possibly_moved<'k>(&self, table: &Layout, keys: &'k ChangedKeys) -> Result<Vec<&'k Key>> {
+        // Without a hidden rowid, the key is the row's own, and cannot move.
         if !table.copies_rowid {
             return Ok(Vec::new());
         }
@@ -246,6 +256,7 @@ impl Undo<'_> {
         let name = output.name.to_ascii_lowercase();
         let mut select_expected = output.select_by_key(expected)?;
         for keys in keys.chunks(MAX_ROWS) {
+            // Add the rows that the script needs to migrate these.
             let rows = slice(
                 self.plan,
                 &[self.target],
@@ -260,6 +271,7 @@ impl Undo<'_> {
                 }
                 Err(error) => return Err(error),
             };
+            // The row would also produce rows in another table, which are not compared here.
             if self.fills_other_table(&migrated, &name) {
                 inexact.extend(keys);
                 continue;
@@ -319,6 +331,7 @@ impl Undo<'_> {
 
         let target_counters = counters(self.target)?;
         let head_counters = counters(self.head)?;
+        // The old schema has no table with AUTOINCREMENT.
         if target_counters.is_none() {
             return Ok(());
         }
@@ -332,6 +345,7 @@ impl Undo<'_> {
     }
 }
 
+/// Returns true if a key means the same row before and after the script.
 fn has_same_key(input: &Layout, output: &Layout) -> bool {
     output.has_stable_key()
         && input.key() == output.key()

@@ -25,6 +25,7 @@ pub(crate) fn watch<T>(db: &Connection, mut tick: Tick<'_>, work: impl FnOnce() 
     unsafe extern "C" fn call(tick: *mut c_void) -> c_int {
         // SAFETY: this is the pointer below, which is valid until the handler is reset.
         let tick = unsafe { &mut *tick.cast::<Tick<'_>>() };
+        // A result other than 0 interrupts the statement. A panic must not unwind into C.
         c_int::from(!catch_unwind(AssertUnwindSafe(tick)).unwrap_or(false))
     }
     let _reset = Reset(db);

@@ -1,4 +1,9 @@
 //! Finds the writes that a statement causes through triggers and the actions of foreign keys.
+//!
+//! An online migration runs its script again on the changed rows alone. That is right only if these
+//! writes stay within a row, or follow a foreign key. A `Query` describes a statement, and has a
+//! `Scan` for each table that it writes or looks up. A `Reason` says why a statement cannot be
+//! traced in this way.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +58,7 @@ impl Referrer {
             } else {
                 key.on_delete
             };
+            // `Restrict` also stands for NO ACTION. Neither writes anything.
             if key.parent.eq_ignore_ascii_case(parent) && action != ReferentialAction::Restrict {
                 let child = key.child.to_ascii_lowercase();
                 let cascades = action == ReferentialAction::Cascade;
@@ -70,7 +76,10 @@ impl Referrer {
     }
 
     /// Describes the action as a statement on the child that looks up the parent.
+    /// Returns `None` if the key's columns are missing, or cannot be compared by a plain equality.
     fn query(&self, db: &Connection, parent: &Definition) -> Option<Query> {
+        // The alias is arbitrary, and `false` says that neither scan is the right side of a LEFT
+        // JOIN.
         let mut child = Scan::new(Definition::read(db, &self.child)?, "t".into(), false);
         let mut lookup = Scan::new(parent.clone(), "t".into(), false);
         for (from, to) in &self.columns {
@@ -82,6 +91,7 @@ impl Referrer {
             }
             child.reads.insert(from.name.clone());
             lookup.reads.insert(to.name.clone());
+            // Scan 0 is the child, and scan 1 the parent.
             lookup.equalities.push(Equality {
                 own: Term::of(1, to),
                 other: Term::of(0, from),
@@ -103,6 +113,7 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
+    /// Follows an event in `table` through all triggers and, if they are enforced, foreign keys.
     pub(crate) fn of(
         db: &Connection,
         table: Definition,
@@ -115,6 +126,7 @@ impl Writes {
         };
         let mut pending = vec![(table, event)];
         while let Some((table, event)) = pending.pop() {
+            // Skipping repeated events ends the cycles of triggers and of foreign keys.
             let is_known = writes.events.iter().any(|(other_table, other_event)| {
                 other_table.name == table.name && *other_event == event
             });
@@ -139,8 +151,10 @@ impl Writes {
                 let child = &query.scans[0];
                 let parent = &query.scans[1];
                 let caused = match &event {
+                    // An update that changes no referenced column runs no action.
                     Event::Update(columns) if columns.is_disjoint(&parent.reads) => continue,
                     Event::Delete | Event::Drop if key.cascades => Event::Delete,
+                    // Any other action sets the referring columns.
                     _ => Event::Update(child.reads.clone()),
                 };
                 pending.push((child.table.clone(), caused));
@@ -188,8 +202,10 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
         (TriggerEvent::Insert, Event::Insert) | (TriggerEvent::Delete, Event::Delete) => {
             return None;
         }
+        // The event does not fire this trigger, so it sets nothing.
         _ => return Some(updated),
     };
+    // With one of these, the trigger may read other rows or stop the statement.
     if calls_random(sql)
         || ["select", "in", "raise"]
             .iter()

@@ -1,4 +1,7 @@
 //! Reads the schema that a statement of the script meets, and the statement's compiled program.
+//!
+//! The *script* is the SQL of an online migration. Its analysis runs on an empty copy of the
+//! schema, and needs to know which tables and functions each statement uses.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +61,7 @@ impl Definition {
         let rowid = match table.rowid_alias {
             Some(n) => Some(columns[n].clone()),
             None if table.without_rowid => None,
+            // This is `None` too if columns have taken all names of the rowid.
             None => hidden_rowid(&columns),
         };
         let primary_key = table
@@ -90,6 +94,7 @@ impl Definition {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 
+    /// Returns the rowid, if the table has one that is not a column.
     pub(crate) fn hidden_rowid(&self) -> Option<&Column> {
         self.rowid
             .as_ref()
@@ -160,11 +165,14 @@ pub(crate) struct Program {
 }
 
 impl Program {
+    /// Reads what a statement uses from its bytecode, without running it. With `has_foreign_keys`,
+    /// that includes the checks and the actions of foreign keys.
     pub(crate) fn compile(
         db: &Connection,
         sql: &str,
         has_foreign_keys: bool,
     ) -> rusqlite::Result<Program> {
+        // `with_actions` enables triggers, so that their programs are listed too.
         let instructions: Vec<Instruction> = with_actions(db, has_foreign_keys, || {
             db.prepare(&format!("EXPLAIN {sql}"))?
                 .query_map([], Instruction::read)?
@@ -192,6 +200,7 @@ impl Program {
             let (root, is_write) = match opcode.as_str() {
                 "OpenRead" | "ReopenIdx" => ((p2, p3), false),
                 "OpenWrite" if !creates_table => ((p2, p3), true),
+                // A DELETE without a condition empties the b-tree without opening it.
                 "Clear" => ((p1, p2), true),
                 "Function" => {
                     // The operand has the form `name(argument count)`.

@@ -1,4 +1,7 @@
 //! Tracks from which rows and columns of the source the content of each table comes.
+//!
+//! The *source* is the database before the migration script. A *run* executes the script on some of
+//! its rows, and a `Term` is an expression of one row of one table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +48,7 @@ pub(crate) struct Lineage {
 }
 
 impl Lineage {
+    /// Returns the lineage of a table of the source, in which each column is its own origin.
     pub(crate) fn of_source(table: &Definition) -> Lineage {
         let names = table
             .stored_columns()
@@ -62,6 +66,8 @@ impl Lineage {
         }
     }
 
+    /// Returns true if the term can be evaluated on every table of the source that contributes
+    /// rows.
     pub(crate) fn knows(&self, term: &Term) -> bool {
         self.origins.iter().all(|origin| origin.knows(term))
     }

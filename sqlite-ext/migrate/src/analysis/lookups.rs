@@ -1,4 +1,10 @@
 //! Translates the lookups of a statement into links between rows of the source.
+//!
+//! An online migration runs its script again on the changed rows of the *source*, the database
+//! before the script. A `Link` says which other rows such a row needs. A *scan* is one occurrence
+//! of a table in a statement. The *driver* is the scan for whose rows the statement produces
+//! results, and all others are *lookups*. A table's *origins* are the tables of the source from
+//! which its rows come, and a *free* row belongs to no single row of those.
 
 use maniac_sqlite_format::{Collation, has_keyword};
 
@@ -16,7 +22,9 @@ struct LinkEnd<'q> {
 }
 
 impl LinkEnd<'_> {
+    /// Expresses this end in the columns of one table of the source.
     fn selection(&self, origin: &Origin) -> Selection {
+        // A filter that the source cannot evaluate is left out, which only selects more rows.
         let filters = self.filters.iter().filter(|filter| origin.knows(filter));
         let names = filters
             .clone()
@@ -42,6 +50,7 @@ struct Linker<'q> {
 }
 
 /// Returns links through which each driving row reaches all rows that its result depends on.
+/// The error says why the statement cannot be traced row by row.
 pub(crate) fn links(query: &Query, tables: &Lineages) -> Result<Vec<Link>, Reason> {
     let mut linker = Linker {
         query,
@@ -96,6 +105,7 @@ impl<'q> Linker<'q> {
             && collated(other, own).is_some()
     }
 
+    /// Describes the rows of a scan that a link compares by `values`, with a further `filter`.
     fn end(&self, scan: usize, values: Vec<Term>, filter: Option<Term>) -> LinkEnd<'q> {
         let scan = &self.query.scans[scan];
         // A filter may guard an expression against errors, or may need such a guard itself. Keep
@@ -114,6 +124,7 @@ impl<'q> Linker<'q> {
         }
     }
 
+    /// Makes each row of `from` need the rows of `to` that are equal in all pairs of terms.
     fn link_equal<'t>(
         &mut self,
         from: usize,
@@ -137,6 +148,7 @@ impl<'q> Linker<'q> {
         };
         let all_searching = self.end(other.scan, Vec::new(), None);
         let all_looked_up = self.end(own.scan, Vec::new(), None);
+        // `null_test` is `None` for a term that is never NULL, which needs no such link.
         if let Some(test) = own.null_test() {
             self.link(
                 &all_searching,
@@ -145,6 +157,7 @@ impl<'q> Linker<'q> {
             );
         }
         if let Some(test) = other.null_test() {
+            // Without a WHERE clause, any one row shows that the subquery is not empty.
             let extent = if has_where {
                 Extent::All
             } else {
@@ -185,12 +198,16 @@ impl<'q> Linker<'q> {
     /// Links each origin of one scan to each origin of another.
     fn link(&mut self, from: &LinkEnd<'_>, to: &LinkEnd<'_>, extent: &Extent) {
         for looked_up in &self.tables[&to.scan.table.name].origins {
+            // A change of a looked-up row matters only in the columns that the scan reads. `None`
+            // means any column, if one of those is no plain copy of the source's.
             let watched: Option<_> = to
                 .scan
                 .reads
                 .iter()
                 .map(|name| looked_up.columns.get(name).cloned())
                 .collect();
+            // If earlier statements have filtered the rows, any column may decide whether a row is
+            // there.
             let (watched, extent) = if looked_up.has_all_rows {
                 (watched, extent)
             } else {

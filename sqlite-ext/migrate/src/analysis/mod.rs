@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Pinned rows take part in every run of the script, so any statement on them has its exact result.
+//!
+//! The *source* is the database before the script. A *run* executes the script on some of its rows,
+//! to migrate those that have changed. A `Link` says which other rows a row needs in a run. A
+//! table's *lineage* says from which rows and columns of the source its content comes.
 
 mod actions;
 mod catalog;
@@ -86,6 +90,8 @@ impl Analysis {
             Action::Drop(table) if Definition::read(db, table).is_some() => {
                 self.drop_table(db, statement, table)
             }
+            // This creates or drops a virtual table, if any. The difference shows its shadow
+            // tables.
             Action::Drop(_) | Action::CreateVirtual => {
                 let before = table_names(db)?;
                 statement.run(db)?;
@@ -117,6 +123,7 @@ impl Analysis {
     }
 
     /// Pins the resulting tables whose rows cannot be found again without their random values.
+    /// `db` has the schema after the script.
     pub(crate) fn finish(&mut self, db: &Connection) -> Result<()> {
         let keys = r#"SELECT i.name, lower(c.name), c."notnull" OR i.origin = 'pk'
             FROM pragma_index_list(?1) i, pragma_index_info(i.name) k LEFT JOIN pragma_table_info(?1) c ON c.name = k.name
@@ -152,9 +159,11 @@ impl Analysis {
             let has_key = parts
                 .chunk_by(|part, next| part.index == next.index)
                 .any(|key| key.iter().all(is_fixed));
+            // The rowid finds a row too, unless SQLite has assigned it during the script.
             if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
                 let reason = "it stores random values in a table that has no other unique key";
                 for source in &lineage.sources() {
+                    // With `false`, the pin is not routine, and so may cause a warning.
                     self.pin(source, "the script".into(), reason, false);
                 }
             }
@@ -197,6 +206,7 @@ impl Analysis {
         Ok(lineage)
     }
 
+    /// Analyzes CREATE TABLE. `is_copy` is true if it has a SELECT.
     fn create(
         &mut self,
         db: &Connection,
@@ -205,6 +215,8 @@ impl Analysis {
         is_copy: bool,
     ) -> Result<()> {
         let program = if is_copy {
+            // Compile it first, since that fails once the table exists. `false` leaves foreign keys
+            // off.
             Some(compile(db, statement, false)?)
         } else {
             None
@@ -212,16 +224,20 @@ impl Analysis {
         let existed = Definition::read(db, table).is_some();
         statement.run(db)?;
         check_one_table(db, statement, table)?;
+        // With IF NOT EXISTS, the statement may have created nothing.
         if existed || Definition::read(db, table).is_none() {
             return Ok(());
         }
         self.tables.insert(table.to_owned(), Lineage::default());
         if let Some(program) = program {
+            // `None` says that no INSERT of constants is taken to precede the statement.
             self.trace(db, statement, table, program, None)?;
         }
         Ok(())
     }
 
+    /// Analyzes DROP TABLE. With foreign keys, that deletes all rows first, which runs their
+    /// actions.
     fn drop_table(&mut self, db: &Connection, statement: &Statement, table: &str) -> Result<()> {
         self.change(db, statement, table)?;
         if statement.has_foreign_keys || statement.asks_for_foreign_keys {
@@ -251,6 +267,8 @@ impl Analysis {
         statement.run(db)
     }
 
+    /// Analyzes a statement that writes rows of `table`. `last_insert` has the tables that the
+    /// previous statement has pinned, if that was an INSERT of constants.
     fn write(
         &mut self,
         db: &Connection,
@@ -258,6 +276,7 @@ impl Analysis {
         table: &str,
         last_insert: Option<BTreeSet<String>>,
     ) -> Result<()> {
+        // Compile it without foreign keys first, to see what those add.
         let mut program = compile(db, statement, false)?;
         if statement.has_foreign_keys {
             // The tables that are only read to check a key are left out, unless an action may run.
@@ -285,6 +304,7 @@ impl Analysis {
                 .flatten()
                 .map(|token| name_of(token.text)),
         );
+        // These functions return the effect of the previous statement, so they need its rows too.
         let reads_history = ["changes", "last_insert_rowid"]
             .iter()
             .any(|name| program.functions.contains(*name));
@@ -331,6 +351,7 @@ impl Analysis {
     }
 
     /// Pins all rows that a statement reads or writes.
+    /// `reason` says why it cannot be traced row by row.
     fn pin_tables(
         &mut self,
         db: &Connection,
@@ -339,6 +360,7 @@ impl Analysis {
         mut program: Program,
         reason: Reason,
     ) -> Result<()> {
+        // The program may not show the target, as when the statement creates it.
         if target != COUNTERS && Definition::read(db, target).is_some() {
             program.opened.insert(target.to_owned());
             program.written.insert(target.to_owned());
@@ -386,6 +408,8 @@ impl Analysis {
         Ok(())
     }
 
+    /// Makes all rows of a table take part in every run. `statement` and `reason` are for the
+    /// message if they are too many. `is_routine` suppresses the warning about that limit.
     fn pin(&mut self, source: &str, statement: String, reason: Reason, is_routine: bool) {
         let rows = Selection::of(source, Extent::All);
         if !self.pinned.contains(&rows) {
@@ -410,6 +434,7 @@ impl Analysis {
         {
             let id = Definition::read(db, &name).and_then(|table| table.rowid);
             for origin in &lineage.origins {
+                // If all rows were copied with their ids, the largest id alone sets the counter.
                 if origin.has_all_rows
                     && let Some(id) = &id
                     && let Some(source_id) = origin.columns.get(&id.name)
@@ -432,6 +457,7 @@ impl Analysis {
 }
 
 /// Compiles a statement, and refuses what a run in memory cannot repeat.
+/// With `has_foreign_keys`, the program includes their checks and actions.
 fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Result<Program> {
     let program = Program::compile(db, &statement.sql, has_foreign_keys)
         .map_err(|error| statement.failure(error))?;

@@ -1,4 +1,8 @@
 //! The tables, conditions and results of one statement, independent of its syntax.
+//!
+//! The analysis of a migration script uses this to find which other rows the result for one row
+//! needs. The *driver* is the table for whose rows a statement produces results. It only looks up
+//! the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +22,7 @@ pub(crate) struct Term {
 }
 
 impl Term {
+    /// Returns the term that consists of one column of a scan.
     pub(crate) fn of(scan: usize, column: &Column) -> Term {
         let columns = BTreeMap::from([(column.name.clone(), column.clone())]);
         Term {
@@ -93,6 +98,7 @@ impl Scan {
         }
     }
 
+    /// Notes that the statement may use every column.
     pub(crate) fn read_all(&mut self) {
         self.reads
             .extend(self.table.columns.iter().map(|column| column.name.clone()));

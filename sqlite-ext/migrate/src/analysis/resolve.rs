@@ -1,6 +1,11 @@
 //! Resolves the names in expressions and subqueries, and collects the conditions of each scan.
 //!
 //! A condition that is not understood is left out, which only makes a lookup need more rows.
+//!
+//! An online migration runs its script again on changed rows, and must know which other rows these
+//! need. A *scan* is one occurrence of a table in a statement, and a `Term` is an expression of one
+//! scan's row. An expression is *opaque* if it may depend on anything else. An error is the reason
+//! why the statement cannot be traced row by row.
 
 use maniac_sqlite_host::syntax::ast::{
     As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name,
@@ -71,6 +76,7 @@ impl<'c> Resolver<'c> {
         }
     }
 
+    /// Notes the names of a WITH clause, and visits its queries.
     pub(crate) fn add_common_tables(&mut self, with: Option<&With<'_>>) -> Result<(), Reason> {
         let tables = with.map_or(&[][..], |with| with.ctes);
         self.common_tables
@@ -97,6 +103,7 @@ impl<'c> Resolver<'c> {
     fn derived_table(&mut self, select: &Select<'_>) -> Result<(), Reason> {
         let first = self.scans.len();
         self.subquery(select)?;
+        // Forget the equalities with outer scans, since their names may have been resolved wrongly.
         for scan in &mut self.scans[first..] {
             scan.equalities.retain(|pair| pair.other.scan >= first);
         }
@@ -109,6 +116,8 @@ impl<'c> Resolver<'c> {
         !self.common_tables.is_empty()
     }
 
+    /// Adds a table of a FROM clause to the scope. `is_optional` marks the right side of a LEFT
+    /// JOIN.
     pub(crate) fn add_table(
         &mut self,
         name: &Name<'_>,
@@ -121,6 +130,7 @@ impl<'c> Resolver<'c> {
             self.scope.derived.push(alias);
         } else {
             self.scope.scans.push(self.scans.len());
+            // A view or a virtual table has no such definition.
             let table = Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?;
             self.scans.push(Scan::new(table, alias, is_optional));
         }
@@ -150,6 +160,7 @@ impl<'c> Resolver<'c> {
         let mut conditions = Vec::new();
         let mut arguments = Vec::new();
         for (table, kind, constraint) in first.into_iter().chain(joins) {
+            // A RIGHT or FULL JOIN has results that belong to no row of its left side.
             if kind.contains(JoinType::RIGHT) {
                 return Err(UNKNOWN_FORM);
             }
@@ -187,6 +198,8 @@ impl<'c> Resolver<'c> {
                 };
                 conditions.push((condition, restricted));
             } else if constraint.is_some() || kind.contains(JoinType::NATURAL) {
+                // USING and NATURAL compare columns that no expression names, so assume all of
+                // them.
                 self.scope.merges_columns = true;
                 self.read_all();
             }
@@ -228,6 +241,7 @@ impl<'c> Resolver<'c> {
                 self.condition(left, restricted)?;
                 return self.condition(right, restricted);
             }
+            // As a whole condition, IN must be true for a row to count, which the `true` says.
             Expr::InSelect {
                 lhs,
                 not: false,
@@ -239,6 +253,7 @@ impl<'c> Resolver<'c> {
                 if let Some(left) = left
                     && let Some(right) = right
                 {
+                    // Each side learns that its rows matter only where they equal the other side.
                     for (own, other) in [(left.clone(), right.clone()), (right, left)] {
                         if own.scan != other.scan && restricted.contains(&own.scan) {
                             self.scans[own.scan].equalities.push(Equality {
@@ -273,6 +288,8 @@ impl<'c> Resolver<'c> {
         let other = self.term(value, uses)?;
         let own = self.subquery(select)?;
         uses.is_opaque = true;
+        // If NULLs matter, as under NOT, the equality is recorded only for a plain query of one
+        // table.
         if let Some(own) = own
             && let Some(other) = other
             && let OneSelect::Select {
@@ -325,6 +342,7 @@ impl<'c> Resolver<'c> {
         Ok(if is_simple { result } else { None })
     }
 
+    /// Visits one part of a compound query, and returns its result as [`Resolver::subquery`] does.
     fn simple_select(&mut self, select: &OneSelect<'_>) -> Result<Option<Term>, Reason> {
         let (columns, groups, having) = match select {
             OneSelect::Values(rows) => {
@@ -349,6 +367,7 @@ impl<'c> Resolver<'c> {
         for column in columns {
             match column {
                 ResultColumn::Expr(value, _) => result = self.term(value, &mut Uses::default())?,
+                // A star reads all columns.
                 _ => self.read_all(),
             }
         }
@@ -361,6 +380,7 @@ impl<'c> Resolver<'c> {
         }))
     }
 
+    /// Counts a SELECT, and notes the aliases of its results, which its other clauses may use.
     pub(crate) fn begin_select(&mut self, columns: &[ResultColumn<'_>]) {
         self.selects += 1;
         for column in columns {
@@ -372,6 +392,7 @@ impl<'c> Resolver<'c> {
         }
     }
 
+    /// Marks the columns of these expressions as read.
     pub(crate) fn visit<'e>(
         &mut self,
         values: impl IntoIterator<Item = &'e Expr<'e>>,
@@ -388,6 +409,7 @@ impl<'c> Resolver<'c> {
     }
 
     /// Visits a part of an expression, and adds what it refers to to `all`.
+    /// Returns the part as a term, if it depends on one scan alone.
     fn term(&mut self, value: &Expr<'_>, all: &mut Uses) -> Result<Option<Term>, Reason> {
         let mut uses = Uses::default();
         self.walk(value, &mut uses)?;
@@ -429,9 +451,11 @@ impl<'c> Resolver<'c> {
                 uses.is_opaque |= table.is_none() && scope.merges_columns;
                 return Some(uses);
             }
+            // The name may belong to a subquery or to a result here, and hide the outer columns.
             uses.is_opaque |= scope.derived.iter().any(is_meant)
                 || (table.is_none() && scope.result_names.contains(&name));
         }
+        // A name that is no column is unknown, unless it is a boolean literal.
         uses.is_opaque |= !["true", "false"].contains(&name.as_str());
         Some(uses)
     }
@@ -470,6 +494,7 @@ impl<'c> Resolver<'c> {
                 .chain(*base)
                 .chain(*else_expr)
                 .collect(),
+            // Inside another expression, a NULL result may differ from false.
             Expr::InSelect { lhs, rhs, .. } => return self.membership(lhs, rhs, false, uses),
             Expr::Exists(select) | Expr::Subquery(select) => {
                 uses.is_opaque = true;
@@ -487,6 +512,8 @@ impl<'c> Resolver<'c> {
         Ok(())
     }
 
+    /// Visits a function call. Fails for a window function, an aggregate of outer rows, and a
+    /// random value in a subquery.
     fn call(&mut self, call: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
         let (name, arguments, order, tail) = match call {
             Expr::FunctionCall {
@@ -516,6 +543,7 @@ impl<'c> Resolver<'c> {
             self.walk(operand, uses)?;
         }
 
+        // The type 's' marks a scalar function, and -1 any number of arguments.
         let query = "SELECT count(*) FROM pragma_function_list WHERE name = ? AND type != 's' AND narg IN (?, -1)";
         let is_aggregate = self
             .db

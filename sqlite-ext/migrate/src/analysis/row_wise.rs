@@ -1,4 +1,10 @@
 //! Traces a statement whose result for a row depends only on that row and on its lookups.
+//!
+//! An online migration *runs* its script again on the changed rows of the *source*, the database
+//! before the script. A `Link` says which other rows a row needs. The *driver* is the table for
+//! whose rows a statement produces results, and a `Scan` is one occurrence of a table. A table's
+//! `Lineage` says from which rows and columns of the source it comes. An error is the reason why
+//! the statement does not work row by row.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +64,7 @@ pub(crate) fn trace(
             .chain([&query])
             .flat_map(|query| &query.scans)
     };
+    // A table that the script has not used yet is one of the source.
     for table in scans().map(|scan| &scan.table).chain([&target]) {
         tables
             .entry(table.name.clone())
@@ -109,6 +116,7 @@ pub(crate) fn trace(
         lineage.is_untouched = false;
         for origin in &mut lineage.origins {
             match event {
+                // An updated column no longer has the values of the source.
                 Event::Update(columns) => origin.columns.retain(|name, _| !columns.contains(name)),
                 Event::Delete | Event::Drop => origin.has_all_rows = false,
                 Event::Insert => {}
@@ -120,11 +128,13 @@ pub(crate) fn trace(
 
 /// Checks that the values that a scan reads are the same in every run.
 fn check_repeatable(scan: &Scan, lineage: &Lineage) -> Result<(), Reason> {
+    // A generated column may be computed from a random one.
     let may_derive = !lineage.random_columns.is_empty()
         && scan.table.columns.iter().any(|column| column.is_generated);
     if lineage.is_unrepeatable || may_derive || !lineage.random_columns.is_disjoint(&scan.reads) {
         return Err(USES_RANDOM);
     }
+    // The rowids that SQLite assigns depend on which other rows are in the run.
     let reads_hidden_rowid = scan
         .table
         .hidden_rowid()
@@ -151,6 +161,7 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
                 .lookups()
                 .any(|scan| scan.table.name == table.name && scan.reads.iter().any(is_changed))
         };
+        // With ON CONFLICT IGNORE or REPLACE in its definition, one row can displace another.
         let resolves_conflicts = table.has_keyword("conflict")
             && (table.has_keyword("ignore") || table.has_keyword("replace"));
         let lineage = &tables[&table.name];
@@ -168,6 +179,7 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
                 .is_some_and(|id| columns.contains(&id.name)),
             _ => *event == Event::Delete,
         };
+        // A replay raises such a counter to the largest id in the table, which must still be there.
         if loses_ids && lineage.has_partial_counter {
             return Err("the AUTOINCREMENT counter depends on copied ids that it removes");
         }
@@ -176,6 +188,7 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
 }
 
 /// Adds the rows of a copy to its target.
+/// `driver` is the lineage of the copied table, and `stored` pairs each column with its value.
 fn fill(
     lineage: &mut Lineage,
     target: &Definition,
@@ -230,6 +243,7 @@ fn fill(
     }
     lineage.has_free_rows |= driver.has_free_rows;
     lineage.is_filled = true;
+    // A run has only some of the rows, so it may lack the largest id.
     lineage.has_partial_counter = target.has_keyword("autoincrement");
     Ok(())
 }

@@ -1,4 +1,9 @@
 //! Turns a statement that writes rows into a [`Query`].
+//!
+//! An online migration runs its script again on changed rows, and must know which other rows these
+//! need. A *scan* is one occurrence of a table. The *driver* is the scan for whose rows the
+//! statement produces results, and the others are *lookups*. An error is the reason why the
+//! statement cannot be traced row by row.
 
 use maniac_sqlite_format::tokens;
 use maniac_sqlite_host::syntax::ast::{
@@ -32,6 +37,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     {
         resolver.add_common_tables(with.as_ref())?;
     }
+    // These statements are driven by their own table, which is never the right side of a LEFT JOIN.
     if let Stmt::Update { tbl_name, .. }
     | Stmt::Delete { tbl_name, .. }
     | Stmt::DropTable { tbl_name, .. } = &statement
@@ -91,6 +97,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
         _ => {}
     }
 
+    // A random value that is only stored has not set this flag, but one in a condition has.
     if resolver.has_random {
         return Err(USES_RANDOM);
     }
@@ -106,6 +113,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     if resolver.scope.has_aggregate && query.groups.is_empty() {
         return Err(COMBINES_ROWS);
     }
+    // A common table expression may read columns that were not noted, so assume all of them.
     if resolver.may_miss_reads() {
         for scan in &mut resolver.scans {
             scan.read_all();
@@ -122,6 +130,7 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
     if select.body.compounds.is_some() || select.limit.is_some() {
         return Err(COMBINES_ROWS);
     }
+    // VALUES, and a SELECT without FROM, read no table.
     let OneSelect::Select {
         distinctness,
         columns,
@@ -173,9 +182,11 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
     } else {
         None
     };
+    // An aggregate without GROUP BY combines all rows into one.
     if resolver.scope.has_aggregate && group_by.is_empty() {
         return Err(COMBINES_ROWS);
     }
+    // The right side of a LEFT JOIN may have no row for a result, so it cannot drive.
     let is_required = |scan: &usize| !resolver.scans[*scan].is_optional;
     let driver = match &groups {
         None => resolver
@@ -225,6 +236,7 @@ fn copy(resolver: &mut Resolver<'_>, select: &Select<'_>) -> Result<Query, Reaso
 
 /// Returns the values of one result column. A star stands for several.
 fn results(resolver: &mut Resolver<'_>, result: &ResultColumn<'_>) -> Result<Vec<Stored>, Reason> {
+    // A star leaves the name of its table here, or `None` if it stands for all tables.
     let table = match result {
         ResultColumn::Expr(value, _) => {
             let stored = match resolver.column(value) {
@@ -237,6 +249,7 @@ fn results(resolver: &mut Resolver<'_>, result: &ResultColumn<'_>) -> Result<Vec
         ResultColumn::TableStar(name) => Some(name_of(name.0)),
     };
     let is_meant = |alias: &String| table.as_ref().is_none_or(|table| table == alias);
+    // The columns of a subquery are unknown, and USING or NATURAL omits some.
     if resolver.scope.merges_columns || resolver.scope.derived.iter().any(is_meant) {
         return Err(UNKNOWN_FORM);
     }
