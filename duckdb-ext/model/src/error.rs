@@ -1,4 +1,11 @@
 //! The error type of the DuckDB extension.
+//!
+//! A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database. A
+//! *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows.
+//!
+//! `on_mismatch` is the option that says what a mirror does with a value that does not fit its
+//! column's type.
 
 use maniac_base::Kind;
 
@@ -146,6 +153,7 @@ impl Error {
     /// Describes the error for a log, which must not contain the values of rows.
     pub fn without_values(&self) -> String {
         match self {
+            // These messages contain no values of rows, so they are logged in full.
             Error::Fenced(_)
             | Error::Gone(_)
             | Error::NewerFormat(_)

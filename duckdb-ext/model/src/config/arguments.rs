@@ -1,4 +1,7 @@
 //! Deserializes the named arguments of a call, or the `options` of a served mirror.
+//!
+//! A served mirror is one that the configuration file of `maniac serve` lists. Both forms are
+//! converted to TOML values, so that they are checked like the options of a configuration file.
 
 use std::sync::LazyLock;
 
@@ -50,6 +53,7 @@ pub struct Arguments {
 
 /// Lists the named parameters of `maniac_attach`, or those of `maniac_attach_all`.
 pub fn parameters(scope: Scope) -> impl Iterator<Item = &'static OptionInfo> {
+    // Only a set of tenants has the section `tenants`, and a tenant cannot have tiers.
     let other_section = match scope {
         Scope::Mirror => "tenants",
         Scope::Tenants => "tiers",
@@ -86,12 +90,15 @@ impl Arguments {
     pub fn from_json(
         given: &serde_json::Map<String, serde_json::Value>,
     ) -> Result<Arguments, OptionError> {
+        // TOML has no null, so a JSON null fails to convert and becomes `None`.
         let values = given
             .iter()
             .map(|(name, value)| (name.as_str(), Value::try_from(value).ok()));
         Arguments::from_values(values)
     }
 
+    /// Sorts each value into the mirror's options or those of the call. `None` stands for NULL,
+    /// which resets the option to its default.
     fn from_values<'a>(
         given: impl IntoIterator<Item = (&'a str, Option<Value>)>,
     ) -> Result<Arguments, OptionError> {
@@ -141,6 +148,7 @@ fn value_of(field: &Field) -> Result<Option<Value>, &'static str> {
     }))
 }
 
+/// Converts the members of a SQL struct to a TOML table.
 fn table_of(members: &[(String, SqlValue)]) -> Result<Table, &'static str> {
     const EXPECTED: &str =
         "must be a struct of texts or whole numbers, such as {orders: 'created'}";

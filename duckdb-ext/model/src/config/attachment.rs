@@ -1,6 +1,10 @@
 //! What a mirror or a set of tenants stores, so that a later call can resume it by its name.
 //!
 //! `docs/format.md` describes the stored form. Anyone who can write to a lake can change it there.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *move* continues a mirror in
+//! another database or lake, and leaves its old schema behind.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -62,12 +66,14 @@ impl Attachment {
         if name.kind == SourceKind::Path {
             return absolute(source.strip_suffix('/').unwrap_or(source));
         }
+        // A URL without settings contains no local path.
         let Some((base, _)) = source.split_once('?') else {
             return Ok(source.to_owned());
         };
         // Every setting of a URL is the path of a cache or of a file for TLS, so make it absolute.
         let mut settings = Vec::new();
         for (setting, path) in &name.settings {
+            // The path returns into the URL's query, where `%` and `&` have meanings.
             let escaped = absolute(path)?.replace('%', "%25").replace('&', "%26");
             settings.push(format!("{setting}={escaped}"));
         }
@@ -77,6 +83,7 @@ impl Attachment {
     /// Returns true if `source`, in its stored form, names this source, also through a symbolic
     /// link. The settings of a URL do not count.
     pub fn has_source(&self, source: &str) -> bool {
+        // A name that cannot be parsed names no source.
         let (Ok(stored), Ok(other)) = (SourceName::parse(&self.source), SourceName::parse(source))
         else {
             return false;
@@ -137,6 +144,7 @@ fn without_parent_steps(path: &Path) -> PathBuf {
     resolved
 }
 
+/// Returns true if both paths exist, and are equal after symbolic links have been resolved.
 fn is_same_file(first: &Path, second: &Path) -> bool {
     match (first.canonicalize(), second.canonicalize()) {
         (Ok(first), Ok(second)) => first == second,

@@ -1,4 +1,7 @@
 //! Parses a configuration, and locates errors in it: `shop.toml, line 12, tables.orders.filter`.
+//!
+//! A configuration is a TOML text with sections of options, the mappings under `tables`, and the
+//! materialized views under `views`. Options may contain environment variables, as in `${LAKE}`.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -62,6 +65,8 @@ impl Document {
     /// # Errors
     /// Fails on invalid TOML, an unknown key, a missing variable, or a value of the wrong type.
     pub fn read(&self) -> Result<Config> {
+        // The text is parsed twice: into types for the mappings and views, and into plain values
+        // for the options, whose variables must be expanded first.
         let Definitions { tables, views } = self.parse()?;
 
         let mut options = Options::default();
@@ -89,6 +94,7 @@ impl Document {
         })
     }
 
+    /// Expands the variables in one option's value, and stores it in `options`.
     fn read_option(
         &self,
         options: &mut Options,
@@ -96,6 +102,7 @@ impl Document {
         name: &str,
         mut value: Value,
     ) -> std::result::Result<(), OptionError> {
+        // An unknown option has no declaration. `set` refuses it below.
         let declared = OPTIONS
             .iter()
             .find(|option| option.section == section && option.name == name);
@@ -108,6 +115,7 @@ impl Document {
         options.set(section, name, value)
     }
 
+    /// Deserializes the whole text. An error names the line and the key at which it occurred.
     fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         toml::from_str(&self.text).map_err(|error| {
             let at = error.span().map(|span| span.start);
@@ -147,6 +155,7 @@ impl Document {
         &self,
         is_wanted: &dyn Fn(&str, std::ops::Range<usize>) -> bool,
     ) -> Option<(String, usize)> {
+        // A text with a syntax error has no keys to search.
         let table = DeTable::parse(&self.text).ok()?;
         find_in(table.get_ref(), "", is_wanted)
     }

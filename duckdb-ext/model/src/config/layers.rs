@@ -2,6 +2,9 @@
 //!
 //! The options of a call take precedence over those of its configuration file, and those over the
 //! ones that the mirror has stored.
+//!
+//! An option is *given* if its field is not `None`. Its *key* is its section and its name, such as
+//! `ingestion.mode`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,6 +47,7 @@ impl Options {
         name: &str,
         value: Value,
     ) -> Result<(), OptionError> {
+        // Deserializing options that have only this entry checks its name and its type.
         let entry = ((section.to_owned(), name.to_owned()), value);
         let single = Options::from_entries([entry]).map_err(|error| {
             // "Variant" is serde's word for one of an option's choices.
@@ -107,6 +111,7 @@ impl Options {
                 inherited.mirror.database = None;
             }
         }
+        // Only a mirror in a lake may have maintenance options.
         if self.mirror.lake.is_none() && inherited.mirror.lake.is_none() {
             inherited.maintenance = Maintenance::default();
         }
@@ -151,6 +156,8 @@ impl Options {
     /// Returns the entries in a form that is equal for options with the same effect.
     fn effective_entries(&self) -> BTreeMap<Key, Value> {
         let mut entries = self.with_defaults().entries();
+        // A switch that is off and an empty list have the same effect as an option that is not
+        // given.
         entries.retain(|_, value| match value {
             Value::Boolean(is_on) => *is_on,
             Value::Array(items) => !items.is_empty(),
@@ -159,6 +166,7 @@ impl Options {
         entries
     }
 
+    /// Returns the values of the options that are given. Serialization omits the others.
     fn entries(&self) -> BTreeMap<Key, Value> {
         let sections = Table::try_from(self).expect("options are tables of plain values");
         let mut entries = BTreeMap::new();
@@ -173,6 +181,8 @@ impl Options {
         entries
     }
 
+    /// Deserializes options from their entries. Fails on an unknown option or a value of the wrong
+    /// type.
     fn from_entries(
         entries: impl IntoIterator<Item = (Key, Value)>,
     ) -> Result<Options, toml::de::Error> {

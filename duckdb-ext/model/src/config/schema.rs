@@ -1,4 +1,7 @@
 //! Derives the names and the kinds of options from the types that declare them.
+//!
+//! The derivation goes through the JSON schema of those types, in which each section is a property,
+//! and each option a property of its section.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,13 @@
 //! The options of a tiered mirror, parsed and with their defaults.
+//!
+//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//! *hot tier* has the recent rows and changes in native DuckDB tables. A *flush* is a batch of the
+//! lake tier.
+//!
+//! *Cold storage* is a second location for the lake's old files. The *temperature* of a range of
+//! rows measures how often and how recently queries have read it. A *warm-up rule* (the option
+//! `keep_hot`) keeps the rows that match a condition in the hot tier, always or during a *season*,
+//! which is a month or a weekday.
 
 use std::time::Duration;
 
@@ -81,6 +90,7 @@ fn refusal(name: &str, message: impl Into<String>) -> OptionError {
     OptionError::new(format!("tiers.{name}"), message)
 }
 
+/// Refuses an interval below one second, and rounds any other up to whole seconds.
 fn at_least_a_second(name: &str, interval: Interval) -> Result<Duration, OptionError> {
     if interval.0 < Duration::from_secs(1) {
         let given = maniac_base::duration::format(interval.0);
@@ -91,6 +101,8 @@ fn at_least_a_second(name: &str, interval: Interval) -> Result<Duration, OptionE
     Ok(interval.whole_seconds())
 }
 
+/// Returns the directory of cold storage and the age at which files move there, or `None` if the
+/// mirror has no cold storage.
 fn cold_storage(tiers: &Tiers) -> Result<Option<(String, Duration)>, OptionError> {
     let Some(path) = &tiers.cold_path else {
         if tiers.cold_after.is_some() {
@@ -111,6 +123,7 @@ fn cold_storage(tiers: &Tiers) -> Result<Option<(String, Duration)>, OptionError
         let message = format!("'{path}' has a folder size=..., which DuckDB can't read: rename it");
         return Err(refusal("cold_path", message));
     }
+    // A `file://` URL with an absolute path is stored as that path.
     let local_path = path
         .strip_prefix("file://")
         .filter(|rest| rest.starts_with('/'));
@@ -121,6 +134,7 @@ fn cold_storage(tiers: &Tiers) -> Result<Option<(String, Duration)>, OptionError
     Ok(Some((directory.to_owned(), age)))
 }
 
+/// Returns `None` if no half-life is given, in which case reads are not counted.
 fn temperature_policy(tiers: &Tiers) -> Result<Option<TemperaturePolicy>, OptionError> {
     const NEEDS_HALF_LIFE: &str =
         "this needs a half-life: give temperature_half_life := '1 hour' too";
@@ -149,6 +163,8 @@ fn temperature_policy(tiers: &Tiers) -> Result<Option<TemperaturePolicy>, Option
         };
         *slot = *weight;
     }
+    // The weights are those of frequency, recency and size, in this order. Without the first two,
+    // reads would not affect the temperature.
     if let [(_, 0), (_, 0), _] = weights {
         return Err(refusal(
             "temperature_weights",
@@ -213,6 +229,8 @@ impl WarmUpRule {
             .trim_start()
             .split_once(':')
             .map(|(when, condition)| (when.to_lowercase(), condition));
+        // A text that does not begin with `every ...:` is only a condition, which holds on all
+        // days.
         let Some((when, condition)) = scheduled.filter(|(when, _)| when.starts_with("every "))
         else {
             return Ok(WarmUpRule {
@@ -258,6 +276,7 @@ impl WarmUpRule {
             .find(|time| self.has(*time))
     }
 
+    /// Returns true if this time is on a day of the season.
     fn has(&self, time_ms: i64) -> bool {
         let day = time_ms.div_euclid(DAY_MS);
         match self.every {

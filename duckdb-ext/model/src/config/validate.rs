@@ -1,4 +1,9 @@
 //! Checks options without opening anything, for the extension and for `maniac serve --check`.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *tiered* mirror consists of
+//! two mirrors: the *lake tier* has all rows in a DuckLake, and the *hot tier* has the recent rows
+//! and changes in native DuckDB tables.
 
 use super::document::Document;
 use super::options::{OptionError, Options, Scope};
@@ -45,6 +50,7 @@ impl Options {
             .find(|key| key.starts_with(&format!("{section}.")))
     }
 
+    /// Refuses the options that only a set of tenants can have.
     fn check_single_mirror(&self) -> Checked {
         match self.first_key_in("tenants") {
             Some(key) => refuse(
@@ -94,6 +100,7 @@ impl Options {
         Ok(())
     }
 
+    /// Refuses maintenance options without a lake, and two targets for a mirror that is not tiered.
     fn check_lake(&self) -> Checked {
         if self.mirror.lake.is_none() {
             return match self.first_key_in("maintenance") {
@@ -104,6 +111,7 @@ impl Options {
                 None => Ok(()),
             };
         }
+        // Only a tiered mirror needs both: the database for its hot tier, and the lake.
         if self.mirror.database.is_some() && !self.is_tiered() {
             return refuse(
                 "mirror.database",
@@ -113,6 +121,7 @@ impl Options {
         Ok(())
     }
 
+    /// Refuses tiering options on a mirror that is not tiered, and checks those of one that is.
     fn check_tiers(&self) -> Checked {
         if !self.is_tiered() {
             return match self.first_key_in("tiers") {
@@ -132,6 +141,8 @@ impl Options {
                 "a tiered mirror cannot have this option: omit it, or the tiers",
             );
         }
+        // Only the errors matter here. The lake's batch interval merely sets a default, so it is
+        // omitted.
         TierRules::new(self, None)?;
         Ok(())
     }

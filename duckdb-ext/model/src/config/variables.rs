@@ -22,6 +22,8 @@ pub(super) fn expand_value(value: Value, kind: OptionKind) -> Result<Value, Stri
         other => return Ok(other),
     };
     let expanded = expand(&text, &|name| env::var(name).ok())?;
+    // A variable can only be written inside a string, so convert the result if the option takes a
+    // number or a switch.
     let typed = match kind {
         OptionKind::Integer => expanded.parse().ok().map(Value::Integer),
         OptionKind::Boolean => expanded.parse().ok().map(Value::Boolean),
@@ -30,7 +32,8 @@ pub(super) fn expand_value(value: Value, kind: OptionKind) -> Result<Value, Stri
     typed.ok_or_else(|| format!("{text} expands to the invalid value '{expanded}'"))
 }
 
-/// Replaces each variable with its value or its default.
+/// Replaces each variable with its value or its default. `${NAME:-text}` has the default `text`,
+/// and `variable` looks a name up.
 fn expand(text: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut expanded = String::new();
     let mut rest = text;

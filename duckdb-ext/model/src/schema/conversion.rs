@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Any other expression may be a hash or a mask, so the grammar errs towards rejecting.
+//!
+//! A mapping may replace a column by an expression. If that is a mere conversion, the mirror still
+//! reveals the column's values, and otherwise it counts as concealing them. Each parsing function
+//! returns `None` if the text does not begin with its construct.
 
 /// Functions whose result is their first argument in another format.
 const FUNCTIONS: [&str; 12] = [
@@ -48,16 +52,19 @@ fn value<'t>(text: &'t str, column: &str) -> Option<&'t str> {
 
 fn operand<'t>(text: &'t str, column: &str) -> Option<&'t str> {
     let (name, rest) = word(text);
+    // Without a parenthesis, the operand must be the column itself, bare or quoted.
     let Some(inner) = sign(rest, "(") else {
         let quoted = format!("\"{}\"", column.replace('"', "\"\""));
         return keyword(text, column).or_else(|| sign(text, &quoted));
     };
     let rest = value(inner, column)?;
     let rest = match name {
+        // Parentheses without a function's name only group.
         "" => rest,
         "cast" | "try_cast" => data_type(keyword(rest, "as")?)?,
         // A slice removes a header, because no other part of a blob is valid WKB.
         "st_geomfromwkb" => slice(rest).unwrap_or(rest),
+        // A conversion function may have a string as its second argument, such as a format.
         _ if FUNCTIONS.contains(&name) => match sign(rest, ",") {
             Some(argument) => string(argument)?,
             None => rest,
@@ -67,6 +74,7 @@ fn operand<'t>(text: &'t str, column: &str) -> Option<&'t str> {
     sign(rest, ")")
 }
 
+/// Skips a type name, such as `double precision`, `decimal(6, 2)` or `float[3]`.
 fn data_type(text: &str) -> Option<&str> {
     let (_, mut rest) = word(text);
     for suffix in ["precision", "with", "without", "time", "zone"] {
@@ -97,6 +105,7 @@ fn string(text: &str) -> Option<&str> {
     Some(rest)
 }
 
+/// Skips white space and then exactly this text.
 fn sign<'t>(text: &'t str, sign: &str) -> Option<&'t str> {
     text.trim_start().strip_prefix(sign)
 }

@@ -1,4 +1,9 @@
 //! The partitioning, sort order and indexes of a mapped table.
+//!
+//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows. A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
+//!
+//! The *output columns* are those that the mapped table has in the mirror.
 
 use std::collections::BTreeSet;
 
@@ -65,6 +70,8 @@ impl Layout {
             let is_time = ["DATE", "TIMESTAMP"]
                 .iter()
                 .any(|time| data_type.starts_with(time));
+            // `before` is the text in front of the column, such as `year(`, and so names the
+            // transform.
             if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
                 let message = format!(
                     "{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}"
@@ -121,6 +128,8 @@ pub(crate) fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
         .joined(", ")
 }
 
+/// Parses a partition key: a column, a time transform such as `year(day)`, or `bucket(16, id)`.
+/// `names` are the output columns.
 fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
     if let Some(column) = position(text, names) {
         return Ok(Term {
@@ -161,6 +170,7 @@ fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
     })
 }
 
+/// Parses a sort key: a column with an optional `ASC` or `DESC`.
 fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
     let (column, after) = match text.rsplit_once(' ') {
         Some((column, order)) if order.eq_ignore_ascii_case("desc") => (column.trim(), " DESC"),
@@ -175,6 +185,8 @@ fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
     })
 }
 
+/// Returns the position of an indexed column. An index has one column, because DuckDB's lookups use
+/// no other kind.
 fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
     position(text, names).ok_or_else(|| {
         if text.contains([',', '(']) {

@@ -2,6 +2,12 @@
 //!
 //! SQLite alters most tables by copying them into a new one, often in several transactions. Nothing
 //! marks that copy, so it is recognized by its columns. See docs/design/mappings.md#lineage.
+//!
+//! A mapping is the user's rule that selects, renames or computes a table's columns. It *shows* a
+//! column whose values reach the mirror, and *conceals* the others. A table is *held back*, which
+//! means that it receives no changes, if it might show concealed values under another name. The
+//! checks are heuristics that prefer a false alarm, because a leak into a lake's snapshots cannot
+//! be taken back.
 
 use std::collections::BTreeMap;
 
@@ -96,6 +102,7 @@ impl Lineage {
             .iter()
             .filter(|change| change.after.is_none())
             .filter_map(|change| change.before.as_deref());
+        // A table that is dropped and created again under its name has not disappeared.
         let dropped: Vec<String> = dropped
             .filter(|name| !is_created(name))
             .map(lower)
@@ -116,11 +123,15 @@ impl Lineage {
                 continue;
             };
             let columns = columns_of(table);
+            // A migration may rename the old table out of the way, and then create the new one
+            // under its name.
             let renamed_away = self.renamed.get(&lower(&table.name)).filter(|old| {
                 self.tables
                     .get(*old)
                     .is_some_and(|old| shares_half(old, &columns))
             });
+            // Equal columns identify a successor only if one dropped and one changed table have
+            // them.
             let twins = changes
                 .iter()
                 .filter_map(|change| change.after.as_ref())
@@ -144,6 +155,7 @@ impl Lineage {
                         after: Some(table.clone()),
                     }],
                 );
+                // The mapping has moved without a rename in the source, so `old` is no former name.
                 self.renamed.remove(&old);
                 moves.push((old, table.name.clone()));
             }
@@ -188,9 +200,11 @@ impl Lineage {
             }
         }
         for (columns, types, from, to) in moved {
+            // A table that is suspected of holding concealed values stays so under its new name.
             if let Some(lost) = self.suspects.remove(&from) {
                 self.suspects.insert(to.clone(), lost);
             }
+            // Make all former names of a mapped table lead to its newest name.
             if mappings.get(&from).is_some() {
                 for current in self.renamed.values_mut() {
                     if *current == from {
@@ -200,6 +214,7 @@ impl Lineage {
                 self.renamed.remove(&to);
                 self.renamed.insert(from, to.clone());
             }
+            // An existing record under the new name is kept, as is an existing mapping.
             if let Some(columns) = columns {
                 self.types
                     .entry(to.clone())
@@ -213,6 +228,7 @@ impl Lineage {
     }
 
     /// Returns why a table must be held back, if it might reveal a column that a mapping conceals.
+    /// `None` means that the table may be mirrored.
     pub fn leak(&self, mappings: &Mappings, table: &SourceTable) -> Option<String> {
         let name = lower(&table.name);
         let table_mapping = mappings.get(&name);
@@ -249,6 +265,7 @@ impl Lineage {
             )
         };
 
+        // A suspect is released when the user gives it a mapping.
         if let Some(of) = self.suspects.get(&name)
             && table_mapping.is_none()
         {
@@ -264,6 +281,8 @@ impl Lineage {
                 .zip(&columns)
                 .any(|pair| pair == (hidden, hidden))
         };
+        // Old and new columns are paired in two ways: after leaving out the shown columns that are
+        // gone, since a drop shifts the later ones, and by their plain positions.
         let remaining = former_columns
             .iter()
             .filter(|column| !shows(table_mapping, column) || columns.contains(column));
@@ -329,6 +348,7 @@ impl Lineage {
 
         // The table may be a copy of another one, whose mapping conceals columns.
         let mut candidates = columns.clone();
+        // In a table without a record, even the key may be a copy of a concealed column.
         if !self.tables.contains_key(&name) {
             candidates.extend(table.key.iter().map(|key| lower(&table.columns[*key].name)));
         }
@@ -342,6 +362,7 @@ impl Lineage {
             if lower(other) == name {
                 continue;
             }
+            // Without a record, the columns of the other table are unknown.
             let Some(original) = self.tables.get(&lower(other)) else {
                 continue;
             };
@@ -355,7 +376,8 @@ impl Lineage {
             }
 
             // In a table that has just come to resemble the other, a column under any new name may
-            // hold the concealed values.
+            // hold the concealed values. A name that contains the other's, such as `new_orders`,
+            // needs less resemblance.
             let is_copy = |columns: &[String]| {
                 resembles(original, columns)
                     || (name.contains(&lower(other))
@@ -414,6 +436,7 @@ fn shows(mapping: Option<&Mapping>, column: &str) -> bool {
     })
 }
 
+/// Counts the columns of `original` that `columns` has too.
 fn shared(original: &[String], columns: &[String]) -> usize {
     original
         .iter()
@@ -421,6 +444,7 @@ fn shared(original: &[String], columns: &[String]) -> usize {
         .count()
 }
 
+/// Returns true if at least half of the original columns remain, or both lists have one column.
 fn shares_half(original: &[String], columns: &[String]) -> bool {
     2 * shared(original, columns) >= original.len() || (original.len() == 1 && columns.len() == 1)
 }

@@ -1,6 +1,13 @@
 //! Resolves a mapping against a source table.
 //!
 //! Key columns are always included, because changed rows are found by them.
+//!
+//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows. A table's *projection* is its mapping, resolved against its columns. An unmapped table
+//! has none.
+//!
+//! The *inputs* are the source columns, under the names by which expressions refer to them. The
+//! *outputs* are the columns that the table has in the mirror.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,6 +43,7 @@ pub fn map_table(
     read: &BTreeSet<String>,
     reserved: &Names,
 ) -> Result<(), MappingError> {
+    // `claim` makes each name unique and not empty, as DuckDB requires.
     let mut names = Names::default();
     let inputs: Vec<String> = table
         .columns
@@ -46,6 +54,7 @@ pub fn map_table(
     check_key(mapping, table)?;
     let columns = name_columns(columns(mapping, table, &inputs)?, reserved)?;
 
+    // A column is needed if an expression reads it or the mirror shows it.
     let mut needed = read.clone();
     for (index, input) in inputs.iter().enumerate() {
         let output = columns.iter().find(|column| column.index == Some(index));
@@ -61,6 +70,7 @@ pub fn map_table(
         }
     }
 
+    // The types stay empty until DuckDB has bound the expressions.
     let outputs = columns.into_iter().map(|column| OutputColumn {
         name: column.name,
         expression: column.expression,
@@ -89,6 +99,8 @@ impl MirrorTable {
         let (Some(one), Some(two)) = (&self.projection, &other.projection) else {
             return false;
         };
+        // Only the source columns that the mapping uses matter, with their types and their
+        // positions in the key.
         let needed = |table: &MirrorTable,
                       projection: &Projection|
          -> BTreeSet<(String, String, Option<usize>)> {
@@ -112,6 +124,7 @@ impl MirrorTable {
 /// Rejects soft deletes without a stable key, and filters on tables whose distinct keys may be
 /// equal in the mirror.
 fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError> {
+    // A table without a primary key has the hidden rowid as its key.
     if mapping.soft_deletes.is_some()
         && table.key_is_rowid
         && table.key_columns().all(|key| key.source == ROWID_COLUMN)
@@ -209,6 +222,8 @@ fn columns(
             index: None,
             expression: Sql::unchecked(expression),
         };
+        // A column that the user has renamed or computed is not replaced. `name_columns` reports
+        // that clash.
         let same = columns
             .iter()
             .position(|other| other.name.eq_ignore_ascii_case(name) && other.named_by.is_none());
@@ -234,6 +249,8 @@ fn name_columns(
     reserved: &Names,
 ) -> Result<Vec<DraftColumn>, MappingError> {
     let mut names = reserved.clone();
+    // The user's names are claimed first, so that only the others can get a suffix. `claim` returns
+    // another name if this one is empty or reserved.
     for column in columns.iter().filter(|column| column.named_by.is_some()) {
         let uses = columns
             .iter()

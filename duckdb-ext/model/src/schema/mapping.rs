@@ -1,4 +1,8 @@
 //! Mappings as the user wrote them. `mapped_table` resolves them against a table.
+//!
+//! A mapping is a rule that selects, renames or computes a table's columns, and filters its rows.
+//! It may also ask for a *history table*, which keeps every version of each row, or a *soft-delete
+//! table*, which keeps the last version of deleted rows too.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -57,6 +61,7 @@ pub struct Mapping {
 impl Mapping {
     /// Returns the selection of source columns. Key columns are included regardless.
     pub fn chosen(&self) -> Selection {
+        // `Selection` matches any names against patterns, so its `tables` are columns here.
         Selection {
             tables: self.columns.clone(),
             exclude: self.exclude.clone(),
@@ -227,6 +232,7 @@ impl Mappings {
             }
         }
         for (after, mapping) in moved {
+            // A mapping that was already written for the new name takes precedence.
             if mappings.get(after).is_none() {
                 mappings.set(after, mapping);
             }

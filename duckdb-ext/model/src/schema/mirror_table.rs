@@ -1,4 +1,13 @@
 //! The definitions of mirrored tables, and the names of a mirror's metadata tables.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//!
+//! The *output columns* are those that the table has in the mirror.
 
 use std::sync::Arc;
 
@@ -80,7 +89,8 @@ impl MirrorColumn {
         steps.collect::<Vec<_>>().join(ARROW)
     }
 
-    /// Parses the output of `steps` into the earlier types and the current one.
+    /// Parses the output of `steps` into the earlier types and the current one. Returns `None` if a
+    /// step names no type.
     pub fn parse_steps(text: &str) -> Option<(Vec<ColumnType>, ColumnType)> {
         let mut types = text
             .split(ARROW)
@@ -266,7 +276,8 @@ impl MirrorTable {
         for (index, value) in self.key.iter().zip(values) {
             let name = &self.columns[*index].name;
             match (&value, super::fit(&value, ColumnType::Varchar)) {
-                // Invalid UTF-8 is written in the mirror's escaped notation.
+                // Invalid UTF-8 is written in DuckDB's notation for blobs (`\xHH`). `Fitted::Made`
+                // means that the conversion had to produce such a text.
                 (BorrowedValue::Text(_), Some(Fitted::Made(escaped))) => {
                     object.add(name, &BorrowedValue::text(&escaped))
                 }

@@ -1,4 +1,11 @@
 //! Policies for type mismatches.
+//!
+//! SQLite lets any column hold any value, whereas a column in DuckDB has one type. A value that
+//! does not fit that type is a *mismatch*.
+//!
+//! To *widen* a column is to give it a type that holds all its values, which needs a reload of its
+//! table. *Rejects* are values that do not fit their column's type. The mirror has NULL in their
+//! place, and lists them in `_maniac_rejects`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -46,6 +53,7 @@ impl OnMismatch {
             OnMismatch::Error => false,
             // `sqlite3` imports an empty cell as an empty text, which must not make numbers texts.
             OnMismatch::Widen | OnMismatch::Round => {
+                // The first type is the one that the column had before any widening.
                 let first_type = column.narrower.first().unwrap_or(&column.column_type);
                 is_empty_text(value) && first_type.is_number()
             }
@@ -56,6 +64,8 @@ impl OnMismatch {
     /// Returns the scale to which the column's values are rounded, if they are.
     pub fn rounds(self, column: &MirrorColumn, in_key: bool) -> Option<u32> {
         let declared = ColumnType::of_declared(&column.declared);
+        // Only a column that was declared as a DECIMAL is rounded, and not one that was widened to
+        // it.
         match (declared, column.column_type) {
             (ColumnType::Decimal { .. }, ColumnType::Decimal { scale, .. })
                 if self == OnMismatch::Round && !in_key =>
@@ -75,6 +85,7 @@ impl OnMismatch {
     ) -> Option<crate::source::Value> {
         let scale = self.rounds(column, in_key)?;
         let rounded = Value::Real(Decimal::of(value)?.rounded(scale).to_real());
+        // `fit` returns `None` if the rounded number still has too many digits for the column.
         fit(&rounded, column.column_type)?;
         Some(rounded)
     }

@@ -1,4 +1,7 @@
 //! Assigns unique names that DuckDB and DuckLake accept.
+//!
+//! A *lake* is a DuckLake. It can *inline* small tables, which means that it stores their rows in
+//! its catalog database, whose reserved column names then apply too.
 
 use std::collections::HashSet;
 
@@ -42,6 +45,7 @@ impl Names {
     pub fn claim(&mut self, name: &str) -> String {
         // DuckDB has no empty identifiers, so an empty name becomes an underscore.
         let base = if name.is_empty() { "_" } else { name };
+        // A suffix would not remove DuckLake's prefix, so remove its leading underscore instead.
         let base = if self.in_lake && has_lake_prefix(base) {
             base.trim_start_matches('_')
         } else {

@@ -5,6 +5,14 @@
 //!
 //! The source determines which new table corresponds to which old one, because the commit's row
 //! changes depend on that. Columns are matched by name, or by position and type if renamed.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - A *target* is the database and the schema that hold a mirror's tables.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -106,15 +114,19 @@ pub fn plan(
     let mut copied = Vec::new();
     for (before, change) in before.iter().zip(changes) {
         let Some(after) = &change.after else { continue };
+        // The table is new to the mirror, so it must be loaded.
         let Some(before) = before else {
             copied.push((None, after));
             continue;
         };
+        // `followed` holds the ALTER steps and the new definition, or `None` for a reload.
         let followed = match (mapped.get(&after.name.to_ascii_lowercase()), &before.table) {
+            // A table that is still waiting to be loaded has nothing to alter.
             _ if !before.in_target => None,
             (None, table) if table.projection.is_none() => {
                 follow(table, after, tables.names(), reserved)
             }
+            // A mapped table stays as it is if the change does not affect its rows.
             (Some(mapped_table), table) if mapped_table.has_same_output(table) => Some((
                 Vec::new(),
                 MirrorTable {
@@ -122,8 +134,10 @@ pub fn plan(
                     ..mapped_table.clone()
                 },
             )),
+            // The table has gained or lost its mapping, or the mapping's output has changed.
             _ => None,
         };
+        // `refused` only forbids ALTER statements, so it does not matter if there are none.
         match followed.filter(|(steps, _)| steps.is_empty() || !refused(&before.table)) {
             Some((statements, table)) => {
                 if table.name != before.table.name {
@@ -189,6 +203,7 @@ impl FormerTable {
         })
     }
 
+    /// Releases the table's name, and adds a step that drops the table if it has been created.
     fn drop(&self, tables: &mut Tables, steps: &mut Vec<Step>) {
         tables.names().release(&self.table.name);
         if self.in_target {
@@ -215,6 +230,7 @@ fn follow(
     // Follow a rename of the table.
     if before.source != table.name {
         after.source.clone_from(&table.name);
+        // Names ignore case, so a rename that changes only the case needs no statement.
         if !same(&before.name, &table.name) {
             if !names.is_free(&table.name) {
                 // Another table still has the name, as in a swap, so reload this one.
@@ -242,6 +258,8 @@ fn follow(
         .enumerate()
         .take_while(|(index, column)| is_at(column, *index))
         .count();
+    // With as many columns as before, only renames are possible. With more, the old columns must be
+    // a prefix of the new ones.
     if table.columns.len() == after.columns.len() {
         for (index, new) in table.columns.iter().enumerate().skip(same_prefix) {
             if new.declared != after.columns[index].declared {
@@ -305,6 +323,7 @@ fn follow(
                 });
             }
         }
+        // A new column that matches no old one means that more has happened than drops.
         if index != table.columns.len() {
             return None;
         }
@@ -317,6 +336,7 @@ fn follow(
             .map(|index| table.columns.get(*index).map(|column| column.name.clone()))
             .collect()
     };
+    // A key at the same positions is the same key, even if its columns were renamed.
     let renamed_key = table.columns.len() == before.columns.len() && before.key == table.key;
     if !renamed_key && key_names(before, &before.key) != key_names(&after, &table.key) {
         return None;
@@ -330,6 +350,7 @@ fn follow(
 pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<String> {
     let mut renewed = HashSet::new();
     for source in sources {
+        // A source table that the mirror does not have is skipped.
         let Some(index) = tables.position(&source.name) else {
             continue;
         };
@@ -346,6 +367,7 @@ pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> 
         {
             continue;
         }
+        // The table keeps its name in the mirror, so it claims one only from a throwaway set.
         let mut fresh = MirrorTable::of_source(source, &mut Names::default(), reserved);
         keep_widened(table, &mut fresh);
         fresh.name.clone_from(&table.name);

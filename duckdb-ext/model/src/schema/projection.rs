@@ -6,6 +6,12 @@
 //! ```
 //!
 //! `mapped_table` makes one of a mapping.
+//!
+//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows.
+//!
+//! The *inputs* are the columns of the source table, and the *outputs* those of the mapped table. A
+//! user's expression may end in a `--` comment, so a line break follows it wherever it is embedded.
 
 use std::collections::BTreeSet;
 
@@ -92,6 +98,8 @@ impl Projection {
         sql!("(FROM {})", self.named(from, names))
     }
 
+    /// Returns a FROM item with the mapped and filtered rows of `from`, whose columns get `names`.
+    /// A failing expression yields NULL, and a failing filter leaves its row out.
     fn named(&self, from: &Sql, names: Vec<Sql>) -> Sql {
         // DuckDB 1.5 hoists common subexpressions out of TRY, but not out of CASE. So each computed
         // value stands in a CASE, whose condition on an uncomputed column is always true.
@@ -131,6 +139,7 @@ impl Projection {
     /// Returns a query for the key, column and reason of each failing expression, or `None` if
     /// there are no expressions.
     pub fn failures(&self, from: &Sql) -> Option<Sql> {
+        // A computed column's failure counts only in a row that the filter includes.
         let is_included = self
             .condition()
             .as_ref()
@@ -157,6 +166,8 @@ impl Projection {
             return None;
         }
 
+        // Each failing row yields a list with one entry for each expression, which is NULL unless
+        // it has failed. Unnesting the list gives one result row for each failure.
         let any = failures
             .iter()
             .map(|check| sql!("({})", check.condition))

@@ -2,6 +2,10 @@
 //!
 //! A mirror's conversions merge values: 1 and '1' in a VARCHAR, or two spellings of one TIMESTAMP.
 //! They can be inverted if all values of a column have the same representation in SQLite.
+//!
+//! A column's *profile* starts with all representations that its type allows, and each value
+//! removes those that it contradicts. Translated views and routed queries rely on a remaining one
+//! to answer as SQLite would.
 
 use super::ColumnType;
 use super::convert::{Cell, EXACT_IN_DOUBLE, Fitted, fit, is_utf8};
@@ -38,9 +42,14 @@ impl Representation {
     /// Returns true if the value has this form, and can be recovered from a column of this type.
     fn recovers(self, value: &Value<'_>, column: ColumnType) -> bool {
         use {ColumnType as T, Representation as R};
+        // `fit` converts the value to the column's type, as the mirror does. A value that does not
+        // fit is not in the column.
         let Some(fitted) = fit(value, column) else {
             return false;
         };
+        // The mirror stores a TIMESTAMP as microseconds and a DATE as days since 1970, and a
+        // DECIMAL without its point. The zero is a placeholder for values that are stored
+        // otherwise.
         let integer = if let Fitted::Cell(Cell::Integer(integer)) = fitted {
             integer
         } else {
@@ -63,15 +72,19 @@ impl Representation {
             }
         };
         match (self, value, column) {
+            // The mirror converts a GeoPackage geometry to plain WKB, so only an unchanged blob can
+            // be recovered.
             (R::Blob, Value::Blob(bytes), T::Wkb) => fitted.cell() == Cell::Bytes(bytes),
             (_, Value::Null, _)
             | (R::Integer, Value::Integer(_), _)
             | (R::Blob, Value::Blob(_), _) => true,
             (R::Real, Value::Real(number), _) => converts_to(*number),
+            // A whole real could not be distinguished from an integer in such a column.
             (R::Numeric, Value::Real(number), _) => number.fract() != 0.0 && converts_to(*number),
             (R::Numeric, Value::Integer(number), _) => {
                 is_small(*number as f64) && converts_to(*number as f64)
             }
+            // DuckDB prints a UUID in lower case, and a TIME without a fraction as `HH:MM:SS`.
             (R::Text, Value::Text(text), T::Uuid) => !text.iter().any(u8::is_ascii_uppercase),
             (R::Text, Value::Text(text), T::Time) => text.len() == "00:00:00".len(),
             (R::Text, Value::Text(text), _) => is_utf8(text) && !text.contains(&0),

@@ -74,6 +74,7 @@ fn matches(pattern: &str, name: &str) -> bool {
             },
         }
     }
+    // The name is used up, so the rest of the pattern must be able to match nothing.
     pattern[in_pattern..].iter().all(|c| *c == '*')
 }
 

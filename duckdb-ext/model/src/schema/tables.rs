@@ -1,4 +1,7 @@
 //! The tables of a mirror, found by their names in the source.
+//!
+//! A table's name in the mirror may differ from that in the source. It is *claimed* in `Names`,
+//! which keeps the names in the mirror's schema unique.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -61,6 +64,7 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
+        // A table's history is in the same schema, so no other table may take its name.
         if let Some(history) = table.history() {
             inner.names.keep(&history.name);
         }
@@ -79,6 +83,7 @@ impl Tables {
         let inner = Arc::make_mut(&mut self.0);
         inner.indexes.remove(&source.to_ascii_lowercase());
         let table = inner.list.swap_remove(position);
+        // `swap_remove` has moved the last table into the gap, so update its index.
         if let Some(moved) = inner.list.get(position) {
             inner
                 .indexes
@@ -105,6 +110,7 @@ impl Tables {
                 .map(|position| &others[position]);
             other.is_some_and(|other| Arc::ptr_eq(table, other) || table == other)
         };
+        // Two sets that share their storage are equal, which saves comparing their tables.
         let all_same = Arc::ptr_eq(&self.0, &others.0);
         self.iter().filter(move |table| !all_same && !same(table))
     }

@@ -1,4 +1,7 @@
 //! The text formats of dates and times that a mirror can reproduce from its own types.
+//!
+//! SQLite stores times as texts, and a mirror converts them to DATE or TIMESTAMP. If all texts of a
+//! column have one format, a translated query can compute the original text again.
 
 use super::time::{MICROS_PER_DAY, YEAR_1, YEAR_10000, date_text, timestamp_text};
 use crate::sql::{Sql, literal, sql};
@@ -97,6 +100,7 @@ impl TimeFormat {
         if text.len() != self.length(micros) {
             return false;
         }
+        // In the template below, `0` stands for a digit and the space for the format's separator.
         let fits = |(byte, expected): (&u8, &u8)| match expected {
             b'0' => byte.is_ascii_digit(),
             b' ' => self.separator.as_bytes() == [*byte],
@@ -125,6 +129,8 @@ impl TimeFormat {
 
     /// Returns, as a literal, the earliest time whose text passes a test that all later ones pass.
     pub fn earliest(self, test: impl Fn(&str) -> bool) -> Sql {
+        // Search by bisection, which works because the texts sort as their times do. If no time
+        // passes the test, the result is the start of the year 10000.
         let mut low = YEARS.start;
         let mut high = YEARS.end;
         while low < high {
@@ -146,6 +152,7 @@ impl TimeFormat {
         )
     }
 
+    /// Formats a time in microseconds since 1970.
     fn text(self, micros: i64) -> String {
         let day = date_text(micros.div_euclid(MICROS_PER_DAY)).unwrap_or_default();
         let of_day = micros.rem_euclid(MICROS_PER_DAY);

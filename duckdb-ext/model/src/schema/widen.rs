@@ -11,6 +11,9 @@
 //!
 //! A column takes the first later type that holds all its values. `load::narrow` may undo that.
 //! A DOUBLE holds integers up to 2^53.
+//!
+//! *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//! and lists them in `_maniac_rejects`.
 
 use super::convert::{EXACT_IN_DOUBLE, fit};
 use super::decimal::{Decimal, MAX_WIDTH};
@@ -47,12 +50,14 @@ pub struct ValueProfile {
     scale: u32,
 }
 
+/// The kinds of wider types that a column can take before VARCHAR.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Family {
     /// Numeric types, and others whose values may all be numbers.
     Numbers,
     /// DATE, which widens to TIMESTAMP if possible, and otherwise like a number.
     Dates,
+    /// VARCHAR is the only wider type.
     #[default]
     None,
 }
@@ -118,6 +123,8 @@ impl ValueProfile {
             column_type: ColumnType::Untyped,
             ..MirrorColumn::default()
         };
+        // A column with numbers gets the first type that holds all its values. The `true` allows
+        // HUGEINT.
         if self.has_numbers {
             self.next_type(&column, true)
         } else {
@@ -165,16 +172,21 @@ impl ValueProfile {
 
         // List the later types from narrow to wide, as the picture above shows them.
         let steps = match (declared, current) {
+            // A declared DECIMAL gets more digits, and becomes a DOUBLE only if that does not
+            // suffice.
             (T::Decimal { .. }, T::Decimal { width, scale }) => {
                 let wider = self.decimal(u32::from(width - scale), u32::from(scale));
                 wider.into_iter().chain([T::Double]).collect()
             }
+            // A declared DECIMAL that has already become a DOUBLE has only VARCHAR left.
             (T::Decimal { .. }, _) => Vec::new(),
+            // Another column reaches DECIMAL after DOUBLE, so it can only get more digits.
             (_, T::Decimal { width, scale }) => {
                 Vec::from_iter(self.decimal(u32::from(width - scale), u32::from(scale)))
             }
             _ if self.family != Family::None => {
                 let steps = [T::Boolean, T::BigInt, T::Double, T::HugeInt];
+                // A type that is not in this list counts as BOOLEAN, and so continues with BIGINT.
                 let position = steps.iter().position(|step| *step == current).unwrap_or(0);
                 let later = steps[position + 1..]
                     .iter()
@@ -191,7 +203,8 @@ impl ValueProfile {
     }
 
     /// Returns a DECIMAL that holds all numbers, with at least `scale` fractional digits and, if
-    /// the width allows, `whole` integer digits.
+    /// the width allows, `whole` integer digits. Returns `None` if the numbers need more digits
+    /// than a DECIMAL can have.
     fn decimal(&self, whole: u32, scale: u32) -> Option<ColumnType> {
         let scale = self.scale.max(scale);
         let whole = self
@@ -203,6 +216,8 @@ impl ValueProfile {
         (whole >= self.whole).then_some(ColumnType::Decimal { width, scale })
     }
 
+    /// Returns true if this numeric type holds all values. A DECIMAL comes from `decimal`, which
+    /// has checked its digits already.
     fn fits(&self, step: ColumnType) -> bool {
         use ColumnType as T;
         if self.has_non_numbers {

@@ -4,6 +4,9 @@
 //! precede an ALTER of their table would have the wrong columns, so the batch ends before that
 //! ALTER. Tables that the batch creates or drops are exempt: they are loaded at the batch's last
 //! version, or have no rows.
+//!
+//! A batch is the commits that a mirror applies in one DuckDB transaction. The sink, which writes
+//! the mirror's tables, may be unable to rename a table that the same transaction has altered.
 
 use std::collections::HashSet;
 
@@ -35,11 +38,13 @@ impl Coalesce {
     pub fn takes(&mut self, commit: &Commit) -> bool {
         let changes = commit.schema.as_deref().unwrap_or_default();
         let fits = |change: &TableChange| match (&change.before, &change.after) {
+            // The commit alters or renames an existing table.
             (Some(before), Some(after)) => {
                 let is_rename_after_alter =
                     !before.eq_ignore_ascii_case(&after.name) && self.altered.contains(before);
                 (self.renames_altered || !is_rename_after_alter) && !self.written.contains(before)
             }
+            // Creating or dropping a table never ends a batch.
             _ => true,
         };
         if !changes.iter().all(fits) {
@@ -49,6 +54,7 @@ impl Coalesce {
         // Remove all old names before adding new ones, because tables may swap names.
         let mut created = Vec::new();
         for change in changes {
+            // A table that the batch has created stays a created one when it is altered or renamed.
             let is_created = match &change.before {
                 Some(before) => {
                     self.written.remove(before);

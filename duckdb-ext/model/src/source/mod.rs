@@ -1,5 +1,9 @@
 //! Defines the source of a mirror: a branch, read as tables at a version and as a stream of
 //! commits.
+//!
+//! A mirror *follows* a table by applying its changed rows. If that would cost more than reloading
+//! the table, its changes are *left out* of the decoded commit. To *squash* commits is to read them
+//! as one difference between two versions.
 
 mod coalesce;
 
@@ -102,6 +106,7 @@ impl RowChange {
         }
     }
 
+    /// Estimates the bytes that the change takes in memory.
     fn memory(&self) -> usize {
         // A text or a blob is an allocation of its own.
         const ALLOCATION: usize = 16;
