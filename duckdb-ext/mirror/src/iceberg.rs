@@ -1,4 +1,14 @@
 //! Decides when a mirror in a lake publishes to Iceberg, and which of its tables.
+//!
+//! To *publish* is to write Iceberg metadata that describes the lake's Parquet files. The applier's
+//! *generation* changes with each of its transactions.
+//!
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,6 +118,8 @@ impl IcebergExport {
             return Ok(relations);
         };
 
+        // Histories are maintained in the hot tier. The lake has their backup, at a version of its
+        // own.
         if let Some(backup) = Definition::backup(session, target)? {
             let histories = backup.histories(session, target).into_iter();
             relations.extend(
@@ -117,6 +129,8 @@ impl IcebergExport {
         let views = stored_view_names(session, hot)?.into_iter();
         let lake_views = applier.materialized_views();
         for name in views {
+            // The lake tier maintains partitioned views itself. The rows of all others come from
+            // the hot tier.
             let is_in_lake = lake_views
                 .iter()
                 .any(|view| view.name == name && view.is_live && !view.partition_by.is_empty());

@@ -1,4 +1,12 @@
 //! Creates, plans and drops a mirror's incremental materialized views.
+//!
+//! `Functions` lists the functions of the DuckDB database, which the planner of views needs.
+//!
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
+//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
+//!   with the new definition, and then swaps it with the live table.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use std::sync::Arc;
 
@@ -37,6 +45,8 @@ pub fn create(
     {
         Migration::check_not_evolving(applier, name)?;
         let schema = applier.connection().target.display_name();
+        // Evolutions name their tables with these prefixes. A view's own name is free for its
+        // replacement.
         let is_reserved = name.starts_with(SHADOW) || name.starts_with(OLD);
         if is_reserved
             || (!applier.state().views.contains(name)
@@ -53,9 +63,13 @@ pub fn create(
                 .views
                 .plan(applier.connection(), &applier.state().tables, request)?;
         let cx = applier.context();
+        // A view of SQLite that could not be translated has left a placeholder, whose name this
+        // view may take.
         cx.source_views.drop_placeholder(cx.sink, cx.state, name);
         applier.change_views(&format!("view {name} made"), name, |cx| {
             cx.state.views.add(&mut *cx.sink, request, plan.clone())?;
+            // Compute the view's rows. The tables are unchanged, so the other views keep their
+            // plans.
             cx.finish_views(false)?;
             Ok(())
         })?;

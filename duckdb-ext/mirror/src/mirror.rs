@@ -1,4 +1,13 @@
 //! Shares a mirror's status and commands between its worker thread and the SQL functions.
+//!
+//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
+//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - The source's *timeline* increases when it switches to a replica that may have another history.
+//!
+//! The report's `complete` is the store version up to which the mirror has all commits of its
+//! branch. A *request* is a pending command, pause or stop.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -167,12 +176,15 @@ impl Mirror {
     }
 
     /// Describes the worker's statement if it is overdue, and may be waiting for PostgreSQL.
+    /// Returns `None` for a mirror without such a catalog, and for a worker that is not running
+    /// statements.
     pub(crate) fn stall(&self) -> Option<String> {
         let lake = &self.in_lake()?.target;
         if !lake.is_in_postgres() {
             return None;
         }
         let activity = self.activity.get()?;
+        // The mirror holds one reference itself, so any other is a guard.
         let is_watched = Arc::strong_count(&self.working) > 1;
         if !is_watched {
             return None;
@@ -224,6 +236,8 @@ impl Mirror {
         work: impl FnOnce() -> Result<T>,
     ) -> Result<ControlFlow<(), T>> {
         let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
+        // The sessions are gone if the database has closed, and give no work guard if the process
+        // is exiting.
         let Some(sessions) = sessions.upgrade() else {
             return Ok(ControlFlow::Break(()));
         };
@@ -296,9 +310,11 @@ impl Mirror {
     /// branches count only while a caller waits, who may have named one of their versions.
     pub(crate) fn has_commits_after(&self, seen: Version) -> bool {
         let timeline = self.inner.lock().report.timeline;
+        // Another timeline calls for a reload, even without a new version.
         if self.source.timeline() != timeline {
             return true;
         }
+        // The source cannot tell without opening its files, so the worker must look.
         let Some(heads) = self.source.known_heads() else {
             return true;
         };
@@ -442,7 +458,9 @@ impl Mirror {
         since
     }
 
-    /// Waits until the worker has compared its state with the catalog of its lake.
+    /// Waits until the worker has compared its state with the catalog of its lake. Only a catalog
+    /// in PostgreSQL is checked, since a failover there can lose commits that the report still
+    /// shows.
     fn confirm_report(&self, deadline: Instant) -> Result<()> {
         let is_attached = !matches!(
             self.health().state,
@@ -465,6 +483,7 @@ impl Mirror {
             match answer.try_recv() {
                 Ok(Some(error)) => return Err(error),
                 Ok(None) => return Ok(()),
+                // The worker has not run the command yet.
                 Err(_) => {}
             }
             if self.changed.wait_until(&mut inner, deadline).timed_out() {
@@ -498,6 +517,7 @@ impl Mirror {
 
         let since = self.expedite(version);
         let timeline = self.source.timeline();
+        // A version of an earlier timeline may be another commit with the same number.
         let is_reached =
             |report: &Report| report.complete >= version && report.timeline >= timeline;
         let mut inner = self.inner.lock();
@@ -576,6 +596,7 @@ impl Mirror {
         loop {
             let before = progress();
             match self.wait(version, timeout) {
+                // `Busy` means that the wait has timed out.
                 Err(error) if error.kind() == maniac_base::Kind::Busy && progress() != before => {}
                 outcome => return outcome,
             }
@@ -606,6 +627,7 @@ impl Mirror {
                 return answer;
             }
             if inner.report.state == MirrorState::Detached {
+                // No worker will run the queued commands any more.
                 inner.commands.clear();
                 return Err(Error::input(format!("mirror {} was detached", self.name)));
             }
@@ -640,7 +662,8 @@ impl Mirror {
         self.with_pipeline(|pipeline| work(&mut pipeline.applier))
     }
 
-    /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view.
+    /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view. A
+    /// computation is slow after half a second. The worker cannot serve the request until it ends.
     pub fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
         const GRACE: Duration = Duration::from_millis(500);
         let Some(activity) = self.activity.get() else {
@@ -732,6 +755,8 @@ impl Mirror {
         self.changed.notify_all();
     }
 
+    /// Wakes the worker wherever it waits: on the condition variable, in the source, or parked in a
+    /// pool.
     fn wake(&self) {
         self.changed.notify_all();
         self.source.interrupt();

@@ -1,4 +1,15 @@
 //! Groups the parts of an attached mirror that its worker thread owns.
+//!
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//! - A *flush* is a batch of the lake tier.
+//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
+//!   of its catalog can lose. Native tables have none.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use maniac_model::error::{Error, Result};
 use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, StepReport, state};
@@ -42,6 +53,7 @@ impl Pipeline {
 
         // Publish even if the maintenance has failed. The status shows a failure to publish.
         let has = |step| request.steps.contains(&step);
+        // If the call expires the lake's snapshots by an age, that age applies to Iceberg's too.
         let retention = if has(MaintenanceStep::Expire) {
             request.older_than
         } else {
@@ -122,6 +134,7 @@ impl Pipeline {
     /// # Errors
     /// Fails if the state row cannot be updated. It then still names this process as the owner.
     pub fn detach(&mut self) -> Result<()> {
+        // Cancel a comparison with the source that may be running on another connection.
         self.audit.suspend();
         let release = |cx: &mut Context| {
             state::release(cx.sink.connection(), cx.state.version)?;

@@ -2,6 +2,15 @@
 //!
 //! The lake of a tiered mirror keeps a backup of what only the hot tier has, so that it can be the
 //! predecessor of a lost native database. See docs/design/mappings.md#lineage.
+//!
+//! A new mirror inherits these from such a *predecessor*, because the source cannot supply them.
+//!
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
+//!   DuckLake is not safe against a query over all catalogs during a schema change.
 
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::Lease;
@@ -41,6 +50,7 @@ impl Definition {
         let mapper = Mapper::read(session, target)?.unwrap_or_default();
         let views = ViewDefinitions::read(session, target)?;
         Ok(Definition {
+            // Inherited histories may be ahead of the mirror's own version.
             version: version.0.max(mapper.histories_at()),
             mappings: mapper.mappings().clone(),
             lineage: mapper.lineage().clone(),
@@ -50,6 +60,7 @@ impl Definition {
         })
     }
 
+    /// Returns the backup of a hot tier's definition, or `None` if the lake has none.
     pub(crate) fn backup(session: &Session, lake: &Target) -> Result<Option<Definition>> {
         state::read_document(session, lake, BACKUP_TABLE)
     }
@@ -105,6 +116,8 @@ impl Predecessor {
         session.with_writers_paused(|session| Predecessor::search(session, target, of))
     }
 
+    /// Reads the mirrors with this name in all other databases, and returns the newest one of the
+    /// branch `of`.
     fn search(session: &Session, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
         let rows = session.query(&sql!(
             "SELECT database_name, type FROM duckdb_tables() JOIN duckdb_databases() USING (database_name) \
@@ -120,6 +133,8 @@ impl Predecessor {
             let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
             if state.store == of.store && state.branch_id == of.branch_id {
+                // If the snapshots that recorded a later version have expired, the state row's
+                // version counts.
                 let version =
                     applied_version(session, &target, of, &state)?.unwrap_or(state.version);
                 candidates.push(Predecessor {

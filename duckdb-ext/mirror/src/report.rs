@@ -1,4 +1,15 @@
 //! Defines the status of a mirror, as `maniac_status` reports it.
+//!
+//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//!
+//! An *attempt* is one round in which the worker tries to advance the mirror. A mirror is *starved*
+//! if other writers of its lake keep committing first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -229,6 +240,7 @@ impl Report {
             (MirrorState::Streaming | MirrorState::CatchingUp, None) if self.is_iceberg_failing => {
                 (MirrorState::Error, None)
             }
+            // A stalled statement is still running, so it counts as a retry that is due now.
             (MirrorState::Streaming | MirrorState::CatchingUp | MirrorState::Paused, _)
                 if self.is_stalled =>
             {
@@ -240,6 +252,7 @@ impl Report {
 
     /// Returns true if the mirror has stopped at an error that the user must resolve.
     pub fn has_given_up(&self) -> bool {
+        // A mirror that is stuck at an unreadable commit may recover with a later one.
         self.state == MirrorState::Error && self.retry.is_none() && self.stuck.is_none()
     }
 
@@ -284,6 +297,7 @@ impl Report {
     pub fn record_maintenance(&mut self, request: &MaintenanceRequest) {
         if !request.dry_run {
             self.maintained_ms = Some(now_ms());
+            // A run of only some steps does not show that the failed step works again.
             if request.steps == MaintenanceStep::ALL {
                 self.maintenance_retry_ms = None;
             }
@@ -298,6 +312,7 @@ impl Report {
         self.failed += stats.failed;
     }
 
+    /// Adds a batch to the counters, and to the window from which `rate` is computed.
     pub(crate) fn record_batch(&mut self, transactions: u64, applied: WriteStats) {
         let now = Instant::now();
         self.transactions += transactions;

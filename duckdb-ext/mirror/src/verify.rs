@@ -1,4 +1,12 @@
 //! Compares a mirror's rows with its source, and reloads what differs.
+//!
+//! Other clients can write to a mirror's tables, and `maniac_verify` finds such writes.
+//!
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use maniac_base::Version;
 use maniac_model::error::Result;
@@ -49,6 +57,7 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
             let is_reloaded = verified
                 .as_ref()
                 .is_some_and(|table| table.result != "equal");
+            // The hot tier of a tiered mirror must learn of the lake's new files.
             if is_reloaded {
                 pipeline.publish_inventory(InventoryTrigger::Maintenance)?;
             }
@@ -98,6 +107,7 @@ pub fn check_tables(mirror: &Mirror) -> Result<()> {
     mirror.report().check_tables()
 }
 
+/// Returns `None` for a view that has been dropped or cannot be compared.
 fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> {
     applier.reconcile()?;
     let has_stopped = applier
@@ -115,6 +125,8 @@ fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> 
     verify_subject(applier, &Subject::View(name))
 }
 
+/// Compares a table or view, and repairs it if it differs. Returns `None` if it has been dropped or
+/// cannot be compared.
 fn verify_subject(applier: &mut Applier, subject: &Subject) -> Result<Option<Verified>> {
     applier.reconcile()?;
     let Some(comparison) = subject.compare(applier)? else {

@@ -1,4 +1,9 @@
 //! Describes where a mirror's values mean something other than their declarations suggest.
+//!
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
 
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, REJECTS_TABLE};
 
@@ -16,6 +21,7 @@ pub struct Warning {
     pub message: String,
 }
 
+/// Returns the warnings about all tables, ordered by their names.
 pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for table in applier.state().tables.iter() {
@@ -42,6 +48,8 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
             until,
         } in applier.state().mapper.gaps()
         {
+            // A gap without an end belongs to a table that has stopped, which the status reports
+            // anyway.
             if history == name
                 && let Some(until) = until
             {
@@ -62,6 +70,7 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
 
 /// Returns what a reader must know about a column. Each text continues a sentence that names it.
 fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<String> {
+    // A mapping may omit the column, or replace it by a value of another type.
     let is_output = || {
         table
             .output_columns()
@@ -70,6 +79,7 @@ fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<S
     };
 
     let mut facts = Vec::new();
+    // `narrower` lists the earlier types of a column that was widened.
     if column.column_type == ColumnType::Varchar && !column.narrower.is_empty() && is_output() {
         facts.push(
             "has become VARCHAR to hold all its values, so it compares and sorts as text".into(),

@@ -1,4 +1,22 @@
 //! Runs a mirror's transactions, and keeps its in-memory state consistent with their outcome.
+//!
+//! A transaction is *in doubt* if it has reported an error but may have committed. *Source views*
+//! are the translations of SQLite's views, as opposed to materialized views.
+//!
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - *Drift* is a difference from the source that another client has caused by writing to the
+//!   mirror's tables.
+//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
+//!   of its catalog can lose. Native tables have none.
+//! - The *state row* stores a mirror's applied version, its options and its owner. A new owner
+//!   *fences* the previous one, whose transactions then fail.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +101,8 @@ impl Applier {
         self.source_views = SourceViews::default();
         self.refreshes = Refreshes::default();
         self.in_doubt = InDoubt::Nothing;
+        // The locators map keys to DuckDB's row ids. Like the cached plans, they describe the old
+        // tables.
         self.connection().locators.clear();
         self.connection().session.forget_plans();
         self.sink.reset()
@@ -183,6 +203,8 @@ impl Applier {
             source_views,
         } = self.context();
         let mut draft = None;
+        // `repeat_aborted` repeats a transaction that has lost to another writer of a lake. Each
+        // attempt starts from a fresh copy of the state.
         let outcome = repeat_aborted(|| {
             let draft = draft.insert(state.clone());
             in_transaction(sink, |sink| {
@@ -194,6 +216,8 @@ impl Applier {
                     rejects,
                     source_views,
                 })?;
+                // The source cannot supply a history table's rows again, so the lake must protect
+                // its files during the commit.
                 sink.connection().with_continuity(|continuity| {
                     continuity.files().histories.extend(draft.history_names())
                 });
@@ -215,6 +239,8 @@ impl Applier {
     /// Returns true if a materialized view caused the error of a failed transaction. The applier
     /// then recomputes or stops that view.
     fn blame_view(&mut self, mut draft: MirrorState, error: &Error) -> bool {
+        // `undo` returns the draft's views to their committed state, but remembers which one has
+        // failed.
         let has_view_failed = draft.views.undo(&self.state.views, error);
         self.state.views = draft.views;
         has_view_failed
@@ -246,6 +272,7 @@ impl Applier {
             let (outcome, draft) = self.try_commit(|cx| work(cx, &failed_mappings));
             let Err(error) = outcome else { return outcome };
             let has_view_failed = self.blame_view(draft, &error);
+            // `table` is the source table to stop, if the error concerns only one that may stop.
             let table = error
                 .stopped_table()
                 .filter(|table| !is_required(table, self.mappings()));
@@ -274,6 +301,7 @@ impl Applier {
             self.in_doubt = InDoubt::Configuration;
         }
         let value = outcome?;
+        // Tables may have been created or dropped, so make the sink read them again.
         self.sink.reload(&self.state.tables)?;
         self.committed_schema_change();
         self.source_views.invalidate();
@@ -281,6 +309,7 @@ impl Applier {
     }
 
     /// Changes materialized views in a transaction. Retries if a view other than `view` fails.
+    /// `message` labels the commit, and an empty `view` names no view.
     pub(crate) fn change_views<T>(
         &mut self,
         message: &str,
@@ -304,6 +333,7 @@ impl Applier {
             let has_other_failed = self.blame_view(draft, &error) && !has_named_view_failed;
             self.reconcile()?;
             if !has_other_failed {
+                // There is no retry, so read the views that are really stored.
                 self.state.read_views(self.sink.connection())?;
                 return Err(error);
             }
@@ -333,7 +363,9 @@ impl Applier {
     /// Reads the applied version from the sink, and the rest of the state if it may have changed.
     /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
     pub(crate) fn reread_state(&mut self) -> Result<()> {
+        // In a lake, check that the catalog has not lost any of the mirror's commits.
         self.connection().verify()?;
+        // The transaction may have changed row ids, so forget the cached ones.
         self.sink.connection().locators.clear();
         let connection @ Connection {
             session,
@@ -359,6 +391,7 @@ impl Applier {
             // If one of these reads fails, the next call must repeat them all.
             self.state.version = version;
             self.in_doubt = InDoubt::Configuration;
+            // A mirror that has never had mappings has stored none.
             if let Some(mapper) = Mapper::read(session, target)? {
                 self.state.mapper = mapper;
             }
@@ -377,10 +410,13 @@ impl Applier {
     pub(crate) fn apply(&mut self, commits: &[Commit]) -> Result<(usize, WriteStats)> {
         let error = match self.apply_atomically(commits) {
             Ok(stats) => return Ok((commits.len(), stats)),
+            // The batch may have committed, so applying a part of it again would be wrong.
             Err(error) if self.in_doubt != InDoubt::Nothing => return Err(error),
             Err(error) => error,
         };
 
+        // A column without a declared type is always widened, so its values cannot have stopped the
+        // batch.
         let has_mismatch = |commit: &Commit| {
             commit.tables.iter().any(|changes| {
                 rejects::has_mismatch(&self.state.tables, changes, |column| !column.is_inferred())
@@ -388,9 +424,12 @@ impl Applier {
         };
         let mut prefix_length = 0;
         let mut total = WriteStats::default();
+        // `split` returns no parts if smaller batches would fail in the same way.
         for part in recovery::split(commits, &error, has_mismatch) {
             let (applied, stats) = match self.apply(part) {
                 Ok(applied) => applied,
+                // After some progress, the error is dropped. The next batch meets it again if it
+                // persists.
                 Err(error) if prefix_length == 0 => return Err(error),
                 Err(error) => {
                     tracing::debug!(kind = ?error.kind(), count = prefix_length, "applied only a prefix of the batch");
@@ -418,6 +457,8 @@ impl Applier {
             .iter()
             .flat_map(Commit::changed_tables)
             .any(|table| self.state.mapper.is_stopped(table));
+        // The changes may have removed the rows on which the table's mapping failed, so try it
+        // again soon.
         if changes_stopped_table {
             self.restart.schedule();
         }
@@ -537,6 +578,7 @@ impl Applier {
         if self.restart.take_due() {
             self.restart_tables()?;
         }
+        // A refreshed view is computed on another connection. Store the results that are ready.
         while let Some(refresh) = self.refreshes.take_finished(&self.state.views) {
             if let Err(error) = self.apply_refresh(&refresh) {
                 refresh.fail(
@@ -549,6 +591,8 @@ impl Applier {
             self.reconcile()?;
         }
 
+        // Then retry the stopped views whose delay has passed, recompute the stale ones, and start
+        // the next refreshes. The tables have kept their columns, so no view is planned again.
         self.state.views.restart_due();
         self.recompute_stale_views(false)?;
         self.state.views.maintain_tables(&mut *self.sink);
@@ -582,6 +626,8 @@ impl Applier {
 
     fn restart_tables(&mut self) -> Result<()> {
         if remap::can_restart(&self.context())? {
+            // Applying the same mappings again reloads the stopped tables that now work. No caller
+            // watches its progress.
             self.configure(self.mappings().clone(), &|_, _| ())?;
         }
         if self.state.mapper.stopped().is_empty() {
@@ -613,6 +659,8 @@ impl Applier {
         }
     }
 
+    /// Reloads the tables that `drift` names, recomputes their views, and returns the number of
+    /// tables.
     pub(crate) fn repair(&mut self, drift: &Drift) -> Result<u64> {
         let outcome = self.transaction(|cx| repair::while_running(cx, drift));
         if outcome.is_err() {

@@ -1,4 +1,23 @@
 //! Writes one batch: first its schema changes, then the tables that it loads, then its net changes.
+//!
+//! A batch is the commits that one transaction of the mirror applies. A table is *unfollowed* if
+//! the commits lack its changed rows, and is *in pieces* if those are too many to decode at once.
+//!
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - *Drift* is a difference from the source that another client has caused by writing to the
+//!   mirror's tables.
+//! - A *retired* table is about to be dropped. A lake reuses it if the transaction creates its name
+//!   again.
 
 use std::collections::HashSet;
 
@@ -59,6 +78,7 @@ pub(crate) fn prepare(
     commits: &[Commit],
     rows: &[(String, NetTable)],
 ) -> Result<()> {
+    // Freeing dead rows and building indexes for views must happen between transactions.
     state.views.maintain_tables(sink);
     // Counts the changes of other tables for which a view looks up a row of `table` by its key.
     let view_lookups = |table: &MirrorTable| {
@@ -95,6 +115,7 @@ pub(crate) fn write(
     let mapper_before = cx.state.mapper.clone();
     let mut stats = WriteStats::default();
 
+    // A commit that stands for pruned or unreadable ones leaves a gap in all histories.
     let mut previous_version = cx.state.version;
     for commit in commits {
         if commit.spans_gap {
@@ -102,6 +123,8 @@ pub(crate) fn write(
         }
         previous_version = commit.version;
     }
+    // A regular batch has several commits that neither alter nor reload a table with a history. Its
+    // row versions are recorded together.
     let batches_histories =
         cx.state.mapper.has_histories() && history_batch::is_regular(cx.state, commits);
 
@@ -119,9 +142,12 @@ pub(crate) fn write(
         copies,
         altered,
     } = match rows {
+        // The caller nets the rows beforehand only if the batch has no schema change.
         Some(rows) => RowPlan::rows(commits, rows),
         None => apply_schema_changes(cx, commits, recovery)?,
     };
+    // Stop the tables whose mappings failed in an earlier attempt at this batch. They keep their
+    // names.
     for (source, reason) in recovery.failed_mappings() {
         if cx.state.tables.position(source).is_some() {
             cx.state.stop(source, source, reason);
@@ -143,12 +169,14 @@ pub(crate) fn write(
             commits,
             at,
         )?;
+        // No caller watches the progress of a load inside a batch.
         stats += loader::load(cx, index, at, &|_| {})?;
     }
 
     // Write the net changes of each table, or reload the table if that is impossible.
     let mut copied = copies;
     let keeps_schema = commits.iter().all(|commit| commit.schema.is_none());
+    // An unfollowed table needs an entry too, so that the loop below reloads it.
     for name in &unfollowed {
         if !netted.iter().any(|(table, _)| table == name) {
             netted.push((name.to_string(), NetTable::default()));
@@ -171,6 +199,7 @@ pub(crate) fn write(
         let has_pieces = commits
             .iter()
             .any(|commit| commit.in_pieces.contains(&name));
+        // A changed row whose key contains NULL cannot be looked up, so its table must be reloaded.
         let is_unkeyed = commits.iter().any(|commit| commit.unkeyed.contains(&name));
         let pieces = if has_pieces && !is_unkeyed {
             cx.source.table_changes(cx.state.version, at, &name)?
@@ -195,6 +224,7 @@ pub(crate) fn write(
             at,
         )?;
         let mut needs_reload = has_narrowed || is_unfollowed;
+        // A table is bloated if the changes would leave it with too many dead rows.
         if !needs_reload && !has_drifted && cx.sink.is_bloated(&cx.state.tables[index], &changes)? {
             // Replace a bloated table between batches if possible, and reload it now otherwise.
             needs_reload = !records::copy_in_background(cx.sink, cx.state, index)?;
@@ -206,6 +236,8 @@ pub(crate) fn write(
             keeps_schema,
         };
         let is_in_pieces = pieces.is_some();
+        // `Unsuitable` means that the rows are sound but the table must be reloaded, and `Diverged`
+        // that its rows are wrong.
         let outcome = if needs_reload {
             Outcome::Unsuitable
         } else if has_drifted {
@@ -222,6 +254,8 @@ pub(crate) fn write(
             // The keys of the pieces are gone, so a history compares the whole table.
             history::record(cx.sink, cx.state, index, at, None)?;
         } else if cx.state.tables[index].history().is_some() && !has_history_rows {
+            // The batch's row versions were not recorded above, so compare the changed keys with
+            // the history.
             history::record(cx.sink, cx.state, index, at, Some(&changes.keys(|_| true)))?;
         }
     }
@@ -235,6 +269,7 @@ pub(crate) fn write(
         &mapper_before,
         at,
     )?;
+    // If a table has appeared, disappeared or changed its definition, the views are planned again.
     let reshaped = cx.state.tables.unlike(&tables_before).next().is_some()
         || tables_before.unlike(&cx.state.tables).next().is_some();
     let has_recreated_view =
@@ -249,6 +284,7 @@ pub(crate) fn write(
         || has_recreated_view
         || !copied.is_empty()
         || !cx.state.mapper.is_unchanged_since(&mapper_before);
+    // This fails if another process has taken the mirror over, or has applied the batch already.
     cx.sink.advance(
         VersionChange {
             from: cx.state.version,
@@ -269,10 +305,13 @@ pub(crate) fn write(
 /// Reloads a table whose changes could not be written, for the reason that `outcome` gives.
 fn reload(cx: &mut Context, index: usize, at: Version, outcome: Outcome) -> Result<WriteStats> {
     let mut stats = WriteStats::default();
+    // The mirrors of other branches may share this table's rows, and can keep them only if they are
+    // right.
     let has_valid_rows = outcome != Outcome::Diverged;
     cx.sink
         .retire_table(&cx.state.tables[index].name, has_valid_rows)?;
     match outcome {
+        // These columns have values that do not fit their types.
         Outcome::Mismatches(columns) => {
             stats.widened = columns.len() as u64;
             let Connection {
@@ -289,6 +328,7 @@ fn reload(cx: &mut Context, index: usize, at: Version, outcome: Outcome) -> Resu
                 cx.options.on_mismatch,
             )?;
         }
+        // `Clashed` means that two source keys have become the same key in the mirror.
         Outcome::Diverged | Outcome::Clashed => {
             let table = &cx.state.tables[index].source;
             tracing::warn!(table, "the table has drifted from its source");
@@ -318,15 +358,18 @@ fn narrow_columns(
     // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
     let of_any_type = state.views.has_stopped() && state.tables[index].history().is_none();
     for column in narrow::candidates(&state.tables[index], commits, of_any_type) {
+        // A column is narrowed only under the policies that widen all columns.
         let policy = on_mismatch.of(&state.tables[index].columns[column]);
         if !matches!(policy, OnMismatch::Widen | OnMismatch::Round) {
             continue;
         }
+        // `None` means that the column still has a value which needs the wide type.
         let Some(narrow) = narrow::narrowed(&**source, at, &state.tables[index], column)? else {
             continue;
         };
         let table = state.tables.table(index);
         table.columns[column] = narrow;
+        // The types of a mapping's computed columns may depend on this column, so infer them again.
         bind(session, target, table)?;
         has_narrowed = true;
     }
@@ -349,6 +392,8 @@ fn apply_schema_changes<'c>(
             commit.schema.as_deref().unwrap_or_default(),
         );
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
+        // Mappings move to the tables that succeed theirs. `successors` pairs the old and new
+        // source names.
         let successors = remap::follow_migration(cx, &mut changes, commit.version)?;
         let has_renames = successors.iter().any(|(old, new)| old != new);
         let tables_before_renames = has_renames.then(|| cx.state.tables.clone());
@@ -424,6 +469,7 @@ fn reserve_existing_names(sink: &dyn Sink, tables: &mut Tables, changes: &[Table
         .filter(has_new_name)
         .filter_map(|change| change.after.as_ref())
     {
+        // A retired table is still visible, but its name is about to become free.
         if tables.names().is_free(name)
             && sink.connection().has_table(name)
             && !sink.is_retired(name)
@@ -448,12 +494,14 @@ fn selected_changes(selection: &Selection, changes: &[TableChange]) -> Vec<Table
     changes.iter().map(selected).collect()
 }
 
+/// Runs one DDL step, after updating the views and the rejects that depend on its table.
 fn apply_step(
     sink: &mut dyn Sink,
     state: &mut MirrorState,
     rejects: &Rejects,
     step: &Step,
 ) -> Result<()> {
+    // The views that read a changed or dropped table must be rebuilt.
     if let Some(table) = step.changed() {
         state.views.table_reloaded(table);
     }

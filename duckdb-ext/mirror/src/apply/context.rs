@@ -1,4 +1,11 @@
 //! Defines the resources that an applier passes to an operation.
+//!
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
+//! - A *retired* table is about to be dropped. A lake reuses it if the transaction creates its name
+//!   again.
 
 use std::sync::Arc;
 
@@ -66,6 +73,7 @@ impl Context<'_> {
     }
 }
 
+/// Returns a test for the source tables that the mirror's selection includes.
 pub(crate) fn table_filter(options: &StoredOptions) -> TableFilter {
     let selection = options.selection.clone();
     Arc::new(move |table, is_virtual| selection.has_table(table, is_virtual))

@@ -1,4 +1,11 @@
 //! Creates and ends the records of evolutions inside a transaction, which may be a batch.
+//!
+//! An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
+//! with the new definition, and then swaps it with the live table. An *overlay* is a table that
+//! stores only the rows in which its branch differs, and reads the others from the mirror of
+//! another branch, its *base mirror*.
+//!
+//! After the swap, the old table is *kept* for a while, so that the evolution can be rolled back.
 
 use std::time::Duration;
 
@@ -13,7 +20,8 @@ use crate::apply::mapper::{Evolution, Stage};
 use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
 
-/// Returns a new record whose shadow names are not in use.
+/// Returns a new record whose shadow names are not in use. `keep` is how long the old table is
+/// kept.
 pub(crate) fn new_evolution(state: &mut MirrorState, table: &str, keep: Duration) -> Evolution {
     let numbers_in_use = state.mapper.evolutions().iter().map(|other| other.number);
     let mut number = numbers_in_use.max().unwrap_or(0) + 1;
@@ -49,6 +57,7 @@ pub(crate) fn copy_in_background(
         return Ok(false);
     }
     match state.mapper.evolution_of(&table) {
+        // A shadow that is being built will replace the overlay anyway.
         Some(Evolution {
             stage: Stage::Building,
             ..
@@ -57,6 +66,7 @@ pub(crate) fn copy_in_background(
             stage: Stage::Failed(_) | Stage::Kept,
             ..
         }) => Ok(false),
+        // The copy is an evolution to the same mapping, which need not keep the old table.
         _ => {
             let mapping = state.mapper.mapping_of(&table);
             let copy = Evolution {
@@ -95,11 +105,13 @@ pub(crate) fn end_for_renamed_tables(
         if evolution.is_view || before.eq_ignore_ascii_case(&after.name) {
             continue;
         }
+        // A shadow that is being built is abandoned, and a kept table can no longer be restored.
         let stage = match evolution.stage {
             Stage::Building => {
                 Stage::Failed(format!("the source has renamed {before} to {}", after.name))
             }
             Stage::Kept => Stage::Done,
+            // The evolution has ended already.
             _ => continue,
         };
         drop_shadow(sink, state, rejects, before)?;

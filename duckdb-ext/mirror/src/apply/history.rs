@@ -12,6 +12,17 @@
 //! New versions are found by comparing the table with the current rows of its history: for the
 //! changed keys after a commit, and for all keys after a reload. See `history_batch` for a batch of
 //! several commits.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A *gap* is a range of versions of which a history has only the net change.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//!
+//! In the statements, `t` is a row of the table or of its history, and `k` a changed key or its new
+//! row.
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Row, Session};
@@ -98,10 +109,14 @@ pub(crate) fn record(
     } = sink.connection();
     // Another client may have dropped the history. It is then recreated from all rows.
     let exists = target.columns(session, name).is_some();
+    // A history that was inherited from another mirror may be ahead of this one, and then has these
+    // changes already.
     if exists && at.0 < state.mapper.histories_at() {
         return Ok(());
     }
     let changed = if exists { changed } else { None };
+    // A full comparison follows a load, after which the history may have a gap to close, or the
+    // table other columns.
     if changed.is_none() {
         if state.mapper.close_gap(name, at, !exists) {
             state.mapper.write(sink)?;
@@ -116,8 +131,10 @@ pub(crate) fn record(
     } = sink.connection();
     let now = target.table(&table.name);
     let history = target.table(name);
+    // This is the list of the columns that the table has in the mirror.
     let projected = delta::columns_of(&table);
     let keys = table.key_list();
+    // `_maniac_new` is true if the key has a new row, and false if its row was deleted.
     let compare = |now: &Sql, valid: &Sql| {
         let now = sql!("SELECT {projected} FROM {now}");
         let valid = sql!("SELECT {projected} FROM {valid}");
@@ -129,6 +146,7 @@ pub(crate) fn record(
     };
     match changed {
         None => compare(&now, &sql!("{history} WHERE {ended} IS NULL"))?,
+        // `of_keys` passes the text after FROM that selects the rows with these keys.
         Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
             let history = MirrorTable {
                 name: name.to_string(),
@@ -145,6 +163,8 @@ pub(crate) fn record(
     let repeats = repeats_values(&table);
     let time = time_of(sink.connection(), &state.mapper, at)?;
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
+    // A history table ends the last version, unless a deletion has done so, and appends the new
+    // one. A soft-delete table replaces the key's row, or marks it as deleted.
     let statements = if *has_versions {
         vec![
             sql!(
@@ -169,6 +189,7 @@ pub(crate) fn record(
         ]
     };
     let write = || run_all(session, &statements);
+    // Materialized views may read the history. They get the change of these keys, or are rebuilt.
     match changed {
         Some(keys) => state
             .views
@@ -195,6 +216,7 @@ pub(crate) fn close_dropped(
     mapper: &Mapper,
     at: Version,
 ) -> Result<()> {
+    // A table that has stopped is missing from `tables` too, but its history must stay open.
     let has_stopped = |name: &String| {
         state
             .mapper
@@ -208,6 +230,7 @@ pub(crate) fn close_dropped(
         .filter(|table| state.tables.position(&table.source).is_none())
         .filter(|table| !has_stopped(&table.name))
         .filter_map(|table| history_of(&table.source));
+    // These tables were stopped before, and are not any more: they were dropped, or have restarted.
     let of_dropped_stopped_tables = mapper
         .stopped()
         .iter()
@@ -236,6 +259,7 @@ pub(crate) fn abandon_versions(
     common: Version,
     at: Version,
 ) -> Result<()> {
+    // No history is ahead of the source any more, and later rows must not get times before now.
     mapper.set_history_start(0, now_ms());
     let Connection {
         session, target, ..
@@ -263,6 +287,7 @@ pub(crate) fn abandon_versions(
     Ok(())
 }
 
+/// Ends all current rows of a history at the version `at`, unless a client has dropped the history.
 fn close_rows(
     connection: &Connection,
     mapper: &Mapper,
@@ -288,12 +313,15 @@ fn close_rows(
 /// Returns the commit time of a version. It is the current time for the version that a branch
 /// starts from, and for a head that is older than the retention.
 fn time_of(connection: &Connection, mapper: &Mapper, at: Version) -> Result<Sql> {
+    // The first commit after the previous version is that of `at`.
     let previous = Version(at.0.saturating_sub(1));
     let time = match connection.source.pending(previous, 1) {
         Ok((_, time_ms)) => time_ms,
         Err(Error::HistoryPruned(_)) => None,
         Err(error) => return Err(error),
     };
+    // After a resync, the source's times may precede rows that the history already has, so use no
+    // time before the resync. DuckDB takes microseconds.
     Ok(sql!(
         "make_timestamp({})",
         time.unwrap_or_else(now_ms)
@@ -307,6 +335,7 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
     let Connection {
         session, target, ..
     } = sink.connection();
+    // A history that does not exist yet has nothing to rename.
     let Some(history_columns) = target.columns(session, history) else {
         return Ok(());
     };
@@ -372,6 +401,7 @@ fn create_or_alter(
         key: history.key().to_string(),
         message,
     };
+    // The name must be neither that of a mirrored table nor that of another table's history.
     let is_taken = |other: &MirrorTable| {
         other.name.eq_ignore_ascii_case(name)
             || (other.source != table.source
@@ -447,10 +477,13 @@ fn create_or_alter(
                 && plain.column_type.to_string() == data_type.as_str()
                 && !table.in_key(index)
         };
+        // A plain VARCHAR column outside the key may keep its type if old values do not fit the new
+        // one.
         let may_stay = before == "VARCHAR" && table.columns.iter().enumerate().any(is_plain);
         let column = ident(column);
         let cast = sql!("CAST({column} AS {data_type})");
         let before = Sql::unchecked(before);
+        // A value is lost if casting it to the new type and back changes it.
         let changed = sql!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
         let lossy_row = sql!("SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1");
         if session.value(&lossy_row)?.is_some() {
@@ -503,13 +536,17 @@ pub(crate) fn copy_from(
     let Connection {
         session, target, ..
     } = sink.connection();
+    // The source cannot supply these rows again, so a lake must protect the history's files.
     sink.connection()
         .with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
     let original = from.table(&history.name);
     let copy = target.table(&history.name);
     let shape = |of: &Target| of.columns(session, &history.name);
     let statements = match earlier {
+        // A partial copy needs the same columns on both sides. Otherwise all rows are replaced.
         Some((keys, since)) if shape(from) == shape(target) => {
+            // A soft-delete table does not record when a row was written, so all its rows are
+            // compared.
             let recent = if history.has_versions {
                 sql!("from_version >= {since} OR to_version >= {since}")
             } else {

@@ -8,6 +8,14 @@
 //! ```
 //!
 //! The result equals that of `history::record` after each commit.
+//!
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - A *patch* is an update that has only the changed columns.
+//!
+//! In the statements, `t` is a row of the history, and `k` a changed key.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -41,6 +49,8 @@ const ORDINAL: &str = "_maniac_ordinal";
 /// Returns true if a commit must have a batch of its own, because it may alter or reload a table
 /// that has a history.
 pub(crate) fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
+    // A table is reloaded if the commit lacks its changed rows, if a column may return to a
+    // narrower type, or if a value does not fit its column.
     let is_irregular = |table: &Arc<MirrorTable>| {
         commit.unfollowed().any(|name| *name == table.source)
             || !narrow::candidates(table, std::slice::from_ref(commit), false).is_empty()
@@ -86,6 +96,7 @@ pub(crate) fn record(
         return Ok(true);
     }
 
+    // Each entry begins with its key. Collect the distinct keys.
     let mut seen_keys = HashSet::new();
     let keys = versions
         .keys
@@ -107,6 +118,7 @@ pub(crate) fn record(
     } = sink.connection();
     let statements = statements(&table, history, &target.table(&history.name));
     let write = || run_all(session, &statements);
+    // `around_history` runs `write`, and passes its effect on to the views that read the history.
     state
         .views
         .around_history(connection, &table, &keys, write)?;
@@ -124,6 +136,7 @@ struct RowVersions {
 }
 
 impl RowVersions {
+    /// Computes the whole row after each change that the commits make to the table.
     fn read(
         source: &dyn Source,
         mapper: &Mapper,
@@ -143,6 +156,7 @@ impl RowVersions {
                 .pop()
                 .map_or(Vec::new(), |(_, net)| net.changes)
         };
+        // A history that was inherited from another mirror may contain the first commits already.
         let already_recorded =
             commits.partition_point(|commit| commit.version.0 < mapper.histories_at());
         let commits = &commits[already_recorded..];
@@ -150,10 +164,12 @@ impl RowVersions {
             return Ok(RowVersions::default());
         };
         let changes: Vec<Vec<(Row, Net)>> = commits.iter().map(net_of).collect();
+        // `rows` holds the latest known row of each key, to which the next patch applies.
         let mut rows = initial_rows(source, table, changes.iter().flatten(), first.version)?;
 
         let mut versions = RowVersions::default();
         for (commit, changes) in commits.iter().zip(changes) {
+            // No history row may be older than the last resync, which reloaded all tables.
             let time_ms = commit.time_ms.max(mapper.resynced_ms());
             for (key, net) in changes {
                 let ordinal = versions.keys.len() as i64;
@@ -170,6 +186,7 @@ impl RowVersions {
                         .collect(),
                 );
                 let row = match net {
+                    // A key without a row in `versions.rows` counts as deleted.
                     Net::Delete => continue,
                     Net::Insert(row) | Net::Replace(row) => row,
                     Net::Patch(values) => {
@@ -211,8 +228,11 @@ impl RowVersions {
     ) -> Result<()> {
         let Connection { session, .. } = connection;
         let numbered = with_ordinal(table);
+        // Round or remove the values that do not fit their columns, as the mapped table does.
         make_fit(&numbered, &mut self.rows, on_mismatch);
         let rows = RowsJob::take(&numbered, &mut self.rows);
+        // Under this policy, a failing expression must stop the mirror even if a later commit of
+        // the batch overwrites its row.
         if on_mismatch == OnMismatch::Error {
             reject_failed_rows(
                 connection,
@@ -235,12 +255,14 @@ impl RowVersions {
             typed.joined(", ")
         ))?;
 
+        // The rows are available to SQL for as long as these handles live.
         let (_keys, keys) = register_keys(session, table, self.keys);
         let (_rows, rows) = rows.register(session);
         let rows = match &numbered.projection {
             Some(projection) => projection.table_of(&rows),
             None => rows,
         };
+        // A deleted key has no row in `r`, so the key columns come from `k`.
         let value = |(name, _): (&str, Sql)| {
             let alias = if is_key(table, name) { "k" } else { "r" };
             sql!("{alias}.{}", ident(name))
@@ -269,6 +291,8 @@ fn initial_rows<'c>(
         changes: first.cloned().collect(),
         ..NetTable::default()
     };
+    // `complete` reads the patched rows from the source. The `false` says that the table is no view
+    // over several tables.
     complete(source, table, false, &mut patches, at)?;
     Ok(patches
         .changes
@@ -289,6 +313,8 @@ fn integer_column(name: &str) -> MirrorColumn {
     }
 }
 
+/// Returns a FROM item for the entries of `RowVersions::keys`, which is valid while the handle
+/// lives.
 fn register_keys(session: &Session, table: &MirrorTable, rows: Vec<Row>) -> (Handle, Sql) {
     let mut table = table.key_table();
     table
@@ -342,6 +368,8 @@ fn find_changes(
     )?;
 
     let window = sql!("WINDOW w AS (PARTITION BY {key} ORDER BY _maniac_version)");
+    // Distinct source keys, such as 1 and '1', may be equal in the mirror. That shows as an insert
+    // of a key that exists, or as two changes of a key in one commit.
     if table.keys_may_clash() {
         let is_duplicate = "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
         let duplicate = sql!(
@@ -366,6 +394,8 @@ fn find_changes(
     let differs: Sql = values
         .map(|(name, _)| sql!(" OR {0} IS DISTINCT FROM lag({0}) OVER w", ident(name)))
         .collect();
+    // Keep the states that differ from the previous one, and give each the version and time of the
+    // next. The history's own rows, with version -1, serve only for that comparison.
     session.run(&sql!(
         "CREATE OR REPLACE TEMP TABLE {CHANGES} AS SELECT *, row_number() OVER w = 1 AS _maniac_is_first, \
          lead(_maniac_version) OVER w AS _maniac_next_version, lead(_maniac_time) OVER w AS _maniac_next_time, \
@@ -382,6 +412,9 @@ fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
     let projected = delta::columns_of(table);
     let same = has_same_key(table);
     let repeats = repeats_values(table);
+    // A history table ends each key's last version at its first change, and gets all new versions.
+    // A soft-delete table drops the rows that return, marks those that were deleted, and gets the
+    // last state of each new row.
     if history.has_versions {
         vec![
             sql!(

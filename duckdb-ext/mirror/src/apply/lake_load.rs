@@ -2,6 +2,13 @@
 //!
 //! The tiers apply their batches independently, so the lake may be at an earlier or at a later
 //! version than the one to load. The difference between the two is written as ordinary changes.
+//!
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
 
 use maniac_base::Version;
 use maniac_model::error::Result;
@@ -30,6 +37,7 @@ pub(crate) fn load_from_lake(
     let Some(inventory) = tier.inventory_for_load(&table, cx.source, at)? else {
         return Ok(None);
     };
+    // The lake's rows are of no use if the source cannot supply the changes from their version.
     let Some(difference) = difference(cx.source, &table.source, inventory.version, at)? else {
         return Ok(None);
     };
@@ -46,6 +54,8 @@ pub(crate) fn load_from_lake(
         at,
         keeps_schema: false,
     };
+    // If the changes cannot be applied row by row, remove what was created, so that the caller can
+    // copy the table from the source.
     if changes.write_pieces(cx, difference, &mut WriteStats::default())? != Outcome::Applied {
         cx.rejects.delete(cx.sink.connection(), &table.name)?;
         cx.sink.drop_table(&table.name, true)?;
@@ -58,7 +68,8 @@ pub(crate) fn load_from_lake(
     }))
 }
 
-/// Returns the changes of a table between two versions, if it has the same definition at both.
+/// Returns the changes of a table between two versions, if it has the same definition at both. They
+/// come in pieces of bounded size. `None` also means that the table's pages cannot be compared.
 fn difference(
     source: &dyn Source,
     table: &str,
@@ -102,6 +113,7 @@ fn copy_rejects(
     };
     cx.rejects.create_table(session, cx.sink.target())?;
     cx.rejects.mark(&table.name);
+    // Read the snapshot from which the rows came. The table may have another name in the lake.
     session.run(&sql!(
         "INSERT INTO {} SELECT * REPLACE ({} AS table_name) FROM {} AT (VERSION => {}) WHERE table_name = {}",
         cx.sink.target().table(REJECTS_TABLE),

@@ -1,4 +1,14 @@
 //! Loads, renames and drops whole tables, together with their rejects and reserved names.
+//!
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - A *retired* table is about to be dropped. A lake reuses it if the transaction creates its name
+//!   again.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +31,7 @@ use crate::load::stats::WriteStats;
 pub(crate) type LoadObserver<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
 
 /// Creates and fills a table that does not exist in the sink or is retired, and updates its
-/// history.
+/// history. `index` is the table's position in the state, and `at` the version to load.
 pub(crate) fn load(
     cx: &mut Context,
     index: usize,
@@ -32,7 +42,10 @@ pub(crate) fn load(
     cx.source_views
         .drop_conflicting_view(cx.sink.connection(), &name)?;
     cx.rejects.delete(cx.sink.connection(), &name)?;
+    // The materialized views that read the table must be rebuilt.
     cx.state.views.table_reloaded(&name);
+    // Only the hot tier of a tiered mirror can take the rows from a lake. Any other copies them
+    // from the source.
     let copied = match load_from_lake(cx, index, at)? {
         Some(copied) => copied,
         None => {
@@ -58,6 +71,7 @@ pub(crate) fn load(
     if copied.rejected > 0 {
         cx.rejects.mark(&table.name);
     }
+    // The changed keys are unknown after a load, so `None` makes the history compare all rows.
     history::record(cx.sink, cx.state, index, at, None)?;
     Ok(copied)
 }
@@ -79,6 +93,8 @@ pub(crate) fn drop_table(
 ) -> Result<()> {
     state.tables.names().release(name);
     rejects.delete(sink.connection(), name)?;
+    // The `true` says that the rows are right, so the mirrors of other branches that share them may
+    // keep them.
     sink.retire_table(name, true)
 }
 

@@ -1,4 +1,15 @@
 //! Keeps a mirror's mappings, and the state of its mapped tables, in memory and in the sink.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
+//!   with the new definition, and then swaps it with the live table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,6 +130,8 @@ impl Mapper {
 
     /// Returns the mirror table for a mapped source table, without reserving its name. Fails with
     /// `HeldBack` if the table, mapped or not, might reveal a column that a mapping conceals.
+    /// Returns `None` for a table without a mapping. Columns that were widened in `former`, its
+    /// previous definition, stay widened.
     pub(crate) fn map(
         &self,
         connection: &Connection,
@@ -128,6 +141,7 @@ impl Mapper {
         let Connection {
             session, target, ..
         } = connection;
+        // `form` resolves the mapping against the table, and lets DuckDB infer its types.
         let mapped_table = form(session, target, self.mappings(), source, former)?;
         match self.0.lineage.leak(self.mappings(), source) {
             Some(reason) => Err(Error::HeldBack {
@@ -172,6 +186,8 @@ impl Mapper {
         !self.0.stopped.is_empty() && self.0.stopped.contains_key(&source.to_ascii_lowercase())
     }
 
+    /// Records that a source table has stopped. `table` is its name in the mirror, if it exists
+    /// there.
     pub(crate) fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
         tracing::error!(
             table = source,
@@ -197,6 +213,7 @@ impl Mapper {
             .table
     }
 
+    /// Keeps other tables from taking the names of stopped ones, which still exist in the mirror.
     pub(crate) fn reserve_stopped_names(&self, tables: &mut Tables) {
         for stopped in self.0.stopped.values() {
             if let Some(name) = &stopped.table {
@@ -286,6 +303,7 @@ impl Mapper {
         self.0.resynced_ms
     }
 
+    /// Sets the values of `histories_at` and `resynced_ms`.
     pub(crate) fn set_history_start(&mut self, histories_at: u64, resynced_ms: i64) {
         let stored = self.edit();
         stored.histories_at = histories_at;

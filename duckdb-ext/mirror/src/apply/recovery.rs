@@ -1,6 +1,13 @@
 //! Decides how to retry a batch whose transaction has rolled back. This module performs no I/O.
 //!
 //! Each retry records a new fact or changes the state of a view, so the retries terminate.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - *Drift* is a difference from the source that another client has caused by writing to the
+//!   mirror's tables.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -52,8 +59,10 @@ impl Recovery {
             return Decision::Retry;
         }
         let is_new_finding = match (error, error.stopped_table()) {
+            // The mirror has a row that it should not have, so the next attempt reloads that table.
             (Error::DuplicateKey { table, .. }, _) => self.drifted.insert(table.clone()),
             _ if self.must_split_first => false,
+            // The error concerns one table's mapping, so the next attempt stops that table.
             (_, Some(table)) => self
                 .failed_mappings
                 .insert(table.to_ascii_lowercase(), error.to_string())
@@ -103,6 +112,8 @@ pub(crate) fn split<'c>(
     has_mismatch: impl Fn(&Commit) -> bool,
 ) -> Vec<&'c [Commit]> {
     let mut parts: Vec<&[Commit]> = match error {
+        // These errors do not depend on the commits: another process owns the mirror, its version
+        // is unknown, other writers keep winning, or the lake is not ready.
         Error::Fenced(_) | Error::Expired(_) | Error::Starved(_) | Error::LakeBehind(_) => {
             Vec::new()
         }
@@ -112,9 +123,11 @@ pub(crate) fn split<'c>(
         }
         // Apply only the commits before the first one with a mismatch.
         Error::TypeMismatch { .. } => commits.split(has_mismatch).take(1).collect(),
+        // The commit on whose row an expression fails is unknown, so try each one alone.
         Error::Transform { .. } => commits.chunks(1).collect(),
         _ => Vec::new(),
     };
+    // A part that is the whole batch would only fail again.
     parts.retain(|part| !part.is_empty() && part.len() < commits.len());
     parts
 }

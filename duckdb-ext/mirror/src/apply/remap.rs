@@ -7,6 +7,13 @@
 //! ```
 //!
 //! A stopped table keeps its rows, and is reloaded when its mapping works again.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
 
 use std::collections::HashMap;
 
@@ -25,7 +32,8 @@ use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
-/// Replaces the mappings, and reloads the tables that are missing or whose mappings differ.
+/// Replaces the mappings, and reloads the tables that are missing or whose mappings differ. The
+/// tables in `failed_mappings` have failed in an earlier attempt, and stop.
 pub(crate) fn apply_mappings(
     cx: &mut Context,
     mappings: Mappings,
@@ -67,6 +75,8 @@ pub(crate) fn apply_mappings(
         } else if cx.state.tables.position(&key).is_some() {
             continue;
         }
+        // A mapping that the caller has just changed must work, so its failure is returned. A table
+        // without a mapping yields `None`.
         match cx.state.mapper.map(cx.sink.connection(), &source, None) {
             Ok(mapped_table) => to_load.push((source, mapped_table)),
             Err(error) if !differs && error.stopped_table().is_some() => {
@@ -110,6 +120,7 @@ pub(crate) fn apply_mappings(
         });
     }
 
+    // A new mapping may give a table another name in the mirror, although its source name stays.
     record_renames(
         cx.sink,
         cx.state,
@@ -117,6 +128,7 @@ pub(crate) fn apply_mappings(
         stored.iter().map(|table| (&*table.source, &*table.source)),
     )?;
 
+    // Store the selection of tables with the unchanged version.
     state::rebase(
         cx.sink.connection(),
         cx.state.version,
@@ -124,12 +136,14 @@ pub(crate) fn apply_mappings(
     )?;
     cx.write_tables(&stored)?;
     cx.state.mapper.write(cx.sink)?;
+    // The `true` plans the materialized views again, because their tables may have other columns.
     cx.finish_views(true)?;
     cx.set_commit_message(&format!("mapped at version {}", cx.state.version))?;
     Ok(loaded)
 }
 
-/// Returns true if the mapping of a stopped table binds. The rows that stopped it may be gone.
+/// Returns true if the mapping of a stopped table binds. The rows that stopped it may be gone. To
+/// bind is to pass DuckDB's check of names and types, which reads no rows.
 pub(crate) fn can_restart(cx: &Context) -> Result<bool> {
     let may_restart = |source: &SourceTable| {
         let is_missing = cx.state.tables.position(&source.name).is_none();
@@ -174,6 +188,8 @@ pub(crate) fn map_changes(
             }
             continue;
         }
+        // The table has changed and its mapping has not failed, so a stopped copy of it is
+        // obsolete.
         if let Some(before) = &change.before {
             loader::drop_stopped(sink, state, rejects, before)?;
         }
@@ -190,6 +206,7 @@ pub(crate) fn map_changes(
         if let Some(table) = state.mapper.map(sink.connection(), after, former)? {
             mapped_tables.insert(after.name.to_ascii_lowercase(), table);
         }
+        // Record the table's new columns in the lineage, now that they are known to reveal nothing.
         state.mapper.accept(after);
     }
     Ok(mapped_tables)
@@ -210,7 +227,8 @@ pub(crate) fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
 }
 
 /// Moves mappings for the schema changes of the commit `at`. A table that loses its mapping is
-/// added to the changes as dropped and created.
+/// added to the changes as dropped and created. Returns the old and the new source name of each
+/// table that continues.
 pub(crate) fn follow_migration(
     cx: &mut Context,
     changes: &mut Vec<TableChange>,
@@ -227,6 +245,8 @@ pub(crate) fn follow_migration(
     start_lineage(cx, cx.state.version)?;
     for (old, new) in cx.state.mapper.move_mappings(changes) {
         let tables = cx.selected_tables(at)?;
+        // The table from which the mapping has moved may still exist, and must then be loaded
+        // without it.
         let unmapped_table = tables
             .into_iter()
             .find(|table| table.name.eq_ignore_ascii_case(&old));
@@ -260,6 +280,7 @@ pub(crate) fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<
 }
 
 /// Notifies the materialized views of the tables whose names in the mirror differ from `before`.
+/// `successors` pairs each table's old source name with its new one.
 pub(crate) fn record_renames<S: AsRef<str>>(
     sink: &mut dyn Sink,
     state: &mut MirrorState,

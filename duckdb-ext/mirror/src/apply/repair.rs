@@ -1,6 +1,12 @@
 //! Repairs drift, which is any change that another client has made to a mirror's tables.
 //!
 //! Data tables are reloaded from the source. Metadata tables are rewritten from memory.
+//!
+//! - The *state row* stores a mirror's applied version, its options and its owner.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - A *retired* table is about to be dropped. A lake reuses it if the transaction creates its name
+//!   again.
 
 use std::collections::HashSet;
 
@@ -14,8 +20,10 @@ use crate::apply::loader;
 use crate::apply::loader::LoadObserver;
 use crate::apply::recovery::FailedMappings;
 
-/// Repairs drift between two batches. Returns the number of recreated tables.
+/// Repairs drift between two batches. Returns the number of recreated tables. `drift` has the
+/// source names of the tables to reload.
 pub(crate) fn while_running(cx: &mut Context, drift: &Drift) -> Result<u64> {
+    // Writing the unchanged version fails if another process has taken the mirror over.
     state::write_version(cx.sink.connection(), cx.state.version)?;
     let stored = cx.state.tables.clone();
     let repaired = reload_tables(cx, drift, &|_, _| {})?;
@@ -32,9 +40,11 @@ pub(crate) fn on_attach(
     stored: &Tables,
     progress: LoadObserver,
 ) -> Result<()> {
+    // These mappings have failed in an earlier attempt at this transaction.
     for (source, reason) in failed_mappings {
         cx.state.stop(source, source, reason);
     }
+    // Writing the unchanged version fails if another process has taken the mirror over.
     state::write_version(cx.sink.connection(), cx.state.version)?;
     reload_tables(cx, drifted, progress)?;
     cx.write_tables(stored)?;
@@ -55,6 +65,8 @@ fn reload_tables(
     for index in &indexes {
         let name = cx.state.tables[*index].name.clone();
         tracing::warn!(table = name, "the table has drifted from its source");
+        // The `false` says that the rows are wrong, so the mirrors of other branches must not keep
+        // sharing them.
         cx.sink.retire_table(&name, false)?;
         loader::load(cx, *index, cx.state.version, &|counter| {
             progress(&name, counter)

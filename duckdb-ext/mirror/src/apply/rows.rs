@@ -1,4 +1,15 @@
 //! Writes the changed rows of one table, at once or in pieces.
+//!
+//! Changes that are too large to decode at once come in *pieces*, and no key is in two of them. The
+//! views here are materialized views.
+//!
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
 
 use maniac_base::Version;
 use maniac_model::error::Result;
@@ -55,12 +66,15 @@ impl RowChanges {
         let mut written = WriteStats::default();
         for piece in pieces {
             let piece = piece?;
+            // A changed row whose key contains NULL cannot be looked up, so the table must be
+            // reloaded.
             if !piece.unkeyed.is_empty() {
                 return Ok(Outcome::Unsuitable);
             }
             let Some((_, mut changes)) = net(&[piece]).pop() else {
                 continue;
             };
+            // A reload is better than leaving the table with too many dead rows.
             if cx.sink.is_bloated(&table, &changes)? {
                 return Ok(Outcome::Unsuitable);
             }
@@ -74,8 +88,10 @@ impl RowChanges {
                 return Ok(outcome);
             }
             let rows = changes.changes.len() as u64;
+            // A caller that waits for the mirror takes this count as a sign of progress.
             cx.sink.session().activity().add_loaded_rows(rows);
         }
+        // A lake has postponed the deletions of all pieces until now.
         let outcome = cx.sink.finish_pieces(&table)?;
         if outcome == Outcome::Applied {
             *stats += written;
@@ -83,6 +99,8 @@ impl RowChanges {
         Ok(outcome)
     }
 
+    /// Writes all changes or one piece. Returns `Mismatches`, without writing, if columns need
+    /// wider types.
     fn write_share(
         self,
         cx: &mut Context,
@@ -132,12 +150,16 @@ impl RowChanges {
             cx.state.views.before_write(connection, table, changes)?;
         }
 
+        // For a mapped table, `mapped` holds the handle that keeps the rows available to the write
+        // below, and the number of failed expressions.
         let mapped = transform(connection, table, cx.rejects, changes, on_mismatch, at)?;
         stats.failed += mapped.as_ref().map_or(0, |(_, failed)| *failed);
         let written = match share {
             Share::All => cx.sink.write(table, changes),
             Share::Piece => cx.sink.write_piece(table, changes),
         };
+        // A violated primary key becomes `DuplicateKey`, after which the batch is retried with a
+        // reload.
         let outcome = written.map_err(|error| error.of_rows(&table.source))?;
         if outcome == Outcome::Applied {
             match &old_and_new_rows {
@@ -160,7 +182,8 @@ impl RowChanges {
     }
 }
 
-/// Marks the columns in which the changes have the first number that is read as a time.
+/// Marks the columns in which the changes have the first number that is read as a time. The
+/// mirror's status warns about such columns.
 fn find_numeric_times(cx: &mut Context, index: usize, changes: &NetTable) {
     for position in 0..cx.state.tables[index].columns.len() {
         let column = &cx.state.tables[index].columns[position];

@@ -2,6 +2,16 @@
 //! expose mapped tables in other schemas. A comment distinguishes each of them from a user's view.
 //!
 //! Each view is created in its own transaction, so a failure is reported but never stops a batch.
+//!
+//! A view that cannot be translated gets a *placeholder*, which fails with the reason when it is
+//! read. The *profiles* record how SQLite represents the values of columns, such as the format of
+//! their timestamps, on which a translation can depend.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,6 +121,7 @@ impl SourceViews {
         };
         for SourceView { name, .. } in self.statuses.iter().filter(|view| view.reason.is_some()) {
             let key = name.to_ascii_lowercase();
+            // A view that can be read but lacks the placeholder's column is no longer ours.
             if self.created.contains_key(&key)
                 && !binds(PLACEHOLDER_COLUMN, name)
                 && binds("1", name)
@@ -166,6 +177,7 @@ impl SourceViews {
         Ok(())
     }
 
+    /// Fails if the alias that a mapping asks for would take the name of another table or view.
     pub(crate) fn check_alias(
         &self,
         connection: &Connection,
@@ -185,6 +197,7 @@ impl SourceViews {
 
         let (schema, _) = alias;
         let existing = target.with_schema(&schema).table(name);
+        // The statement binds only if something has that name.
         if session.bind(&sql!("FROM {existing}")).is_ok() {
             return Err(Error::input(format!(
                 "{schema}.{name} already exists: drop it, or choose another schema or target"
@@ -194,6 +207,7 @@ impl SourceViews {
     }
 
     /// Updates the views if they are stale. One that fails is retried after the next schema change.
+    /// Returns their status, or `None` if they were not stale or the source's schema is unreadable.
     pub(crate) fn refresh(
         &mut self,
         sink: &mut dyn Sink,
@@ -262,6 +276,7 @@ impl SourceViews {
                     view.name
                 );
                 let query = placeholder(&view.sql, &schema, &message);
+                // If even the placeholder fails, an earlier view with this name is dropped below.
                 if self.create(sink, state, view, &query).is_err() {
                     continue;
                 }
@@ -292,6 +307,7 @@ impl SourceViews {
         query: &Sql,
     ) -> Result<()> {
         let SourceView { name, sql, .. } = view;
+        // The checksum reveals a new translation of an unchanged SQLite view.
         let comment = format!("{sql}\n-- translation {:016x}", checksum(query.as_bytes()));
         let Connection {
             session, target, ..
@@ -299,6 +315,7 @@ impl SourceViews {
         let key = name.to_ascii_lowercase();
         let qualified = target.table(name);
         let existing = self.created.get(&key);
+        // Binding the view shows that it still exists, and still fits its tables.
         if existing.is_some_and(|(_, existing_comment)| *existing_comment == comment)
             && session.bind(&sql!("FROM {qualified} LIMIT 0")).is_ok()
         {
@@ -320,6 +337,7 @@ impl SourceViews {
         Ok(())
     }
 
+    /// Drops a translated view or a placeholder by its lower-case name, unless it is not ours.
     fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, key: &str) {
         let Some((name, _)) = self.created.remove(key) else {
             return;
@@ -344,6 +362,7 @@ impl SourceViews {
             .tables
             .iter()
             .map(|table| (&table.source, &table.name));
+        // A stopped table receives no changes but keeps its rows, so it keeps its alias too.
         let stopped = state
             .mapper
             .stopped()
@@ -401,6 +420,7 @@ fn unmapped_mirror_of(state: &MirrorState, definition: &Table) -> Outcome<Arc<Mi
             "it reads {name}, which the mirror does not have"
         )));
     };
+    // SQLite's schema lists no columns for a virtual table.
     if definition.columns.is_empty() {
         return Err(Untranslatable(format!("it reads the virtual table {name}")));
     }
@@ -413,7 +433,8 @@ fn unmapped_mirror_of(state: &MirrorState, definition: &Table) -> Outcome<Arc<Mi
     Ok(table.clone())
 }
 
-/// Returns the lower-case schema and the name of the alias that a mapping asks for.
+/// Returns the lower-case schema and the name of the alias that a mapping asks for. Returns `None`
+/// if the mapping names no schema other than the mirror's own.
 fn alias_of(target: &Target, mapping: &Mapping, name: &str) -> Option<(String, String)> {
     let schema = mapping
         .schema
@@ -431,13 +452,15 @@ fn drop_statement(target: &Target, name: &str) -> Sql {
     sql!("DROP VIEW IF EXISTS {}", target.table(name))
 }
 
-/// Runs statements in their own transaction, and logs a failure.
+/// Runs statements in their own transaction, and logs a failure. `change` describes them in the log
+/// and in a lake's commit message.
 fn commit_ddl(
     sink: &mut dyn Sink,
     version: Version,
     change: &str,
     statements: &[Sql],
 ) -> Result<()> {
+    // `repeat_aborted` repeats a transaction that has lost to another writer of a lake.
     let outcome = repeat_aborted(|| {
         in_transaction(sink, |sink| {
             sink.check_owner()?;

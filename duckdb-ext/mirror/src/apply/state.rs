@@ -1,4 +1,15 @@
 //! Describes a mirror's contents in memory.
+//!
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
@@ -63,6 +74,7 @@ impl MirrorState {
             let Some(index) = self.tables.position(&source) else {
                 continue;
             };
+            // `project` resolves the mapping against the table, and sets its projection.
             match project(session, target, mapping, self.tables.table(index)) {
                 Err(error @ Error::Mapping { .. }) => {
                     self.stop(&source, &source, &error.to_string())
@@ -82,6 +94,7 @@ impl MirrorState {
     /// source names before and after the commit that stops it.
     pub(crate) fn stop(&mut self, before: &str, after: &str, reason: &str) {
         let stopped_name = self.mapper.take_stopped(before);
+        // A table that was stopped already has its gap, which began when it first stopped.
         if stopped_name.is_none() {
             self.mapper.open_gap(after, self.version);
         }
@@ -95,6 +108,7 @@ impl MirrorState {
 
     /// Reserves the name that a mapping gives to its table, or fails if the name is in use.
     pub(crate) fn claim(&mut self, table: MirrorTable) -> Result<MirrorTable> {
+        // `claim` returns the name with a suffix if it is taken.
         if self.tables.names().claim(&table.name) == table.name {
             Ok(table)
         } else {
@@ -119,6 +133,7 @@ impl MirrorState {
             .collect()
     }
 
+    /// Lists the columns that were widened or have another name in the mirror, for the status.
     pub(crate) fn altered_columns(&self) -> Vec<AlteredColumn> {
         let mut altered = Vec::new();
         for table in self.tables.iter() {

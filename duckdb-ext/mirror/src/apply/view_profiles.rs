@@ -2,6 +2,12 @@
 //!
 //! For example, `paid <= '2026-12-31'` depends on whether the texts have a time of day. A column is
 //! scanned when a view first needs it, and each batch then adds its values.
+//!
+//! A column's *profile* says whether all its values have one form in SQLite, such as one timestamp
+//! format, so that they can be recovered from the mirror. *Rejects* are values that do not fit
+//! their column's type. The mirror has NULL in their place, and lists them in `_maniac_rejects`.
+//!
+//! The views are those of the SQLite database, which the mirror translates to DuckDB's dialect.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -45,6 +51,7 @@ impl ViewProfiles {
         let attempt = |scanned: &str| {
             let describe = |definition: &Table| {
                 let table = (inputs.find)(definition)?;
+                // `is_ambiguous` says that the column's types do not determine SQLite's values.
                 let column_facts = |index: usize, is_ambiguous: bool| {
                     let column = &table.columns[index];
                     if inputs.rejects.has(&table.name, &column.name) {
@@ -63,6 +70,8 @@ impl ViewProfiles {
             };
             translate(statement, inputs.schema, &describe, inputs.is_in_lake)
         };
+        // The first attempt scans nothing. The second may scan the columns that any view names,
+        // since this view may read them through another.
         if let Ok(query) = attempt("") {
             return Ok(query);
         }
@@ -76,7 +85,8 @@ impl ViewProfiles {
         attempt(&views.collect::<String>().to_ascii_lowercase())
     }
 
-    /// Returns the representation of all values that a column has at a version.
+    /// Returns the representation of all values that a column has at a version. Returns `None` if
+    /// they have none in common.
     fn representation_of(
         &mut self,
         source: &dyn Source,
@@ -84,12 +94,14 @@ impl ViewProfiles {
         table: &MirrorTable,
         index: usize,
     ) -> Result<Option<Representation>> {
+        // The profiles describe one version, so those of another are useless.
         if self.version != at {
             self.version = at;
             self.columns.clear();
         }
         let key = (table.source.clone(), index);
         let column_type = table.columns[index].column_type;
+        // A profile is valid for one type, and the column may have been widened since.
         let is_current = self
             .columns
             .get(&key)
@@ -115,6 +127,8 @@ impl ViewProfiles {
                 .iter()
                 .flatten()
                 .filter_map(|change| change.before.as_ref());
+            // The changed rows of an unfollowed table were not decoded, so its new values are
+            // unknown.
             if altered.any(|name| name == table) || commit.unfollowed().any(|name| name == table) {
                 return false;
             }
@@ -129,6 +143,7 @@ impl ViewProfiles {
             }
             profile.representation() == before
         });
+        // A profile never recovers by itself, so discard those that a new scan may improve.
         if self.rescan.take_due() {
             self.columns.retain(|_, profile| profile.is_lossless());
         }

@@ -1,4 +1,9 @@
 //! Compares one table with the source, or one view with its query, on the mirror's connection.
+//!
+//! Other clients can write to a mirror's tables, and this is how such writes are found. A table is
+//! compared by its row count and a checksum.
+//!
+//! The *applier* runs a mirror's transactions, and holds its state in memory.
 
 use std::sync::Arc;
 
@@ -52,6 +57,7 @@ impl Subject {
             }
             Subject::View(name) => {
                 applier.context().state.views.request_rebuild(name);
+                // The tables have kept their columns, so the view need not be planned again.
                 applier.recompute_stale_views(false)?;
                 Ok("recomputed")
             }
@@ -72,6 +78,8 @@ pub(crate) fn comparable_view(applier: &Applier, name: &str) -> Option<Materiali
         .materialized_views()
         .into_iter()
         .find(|view| view.name == name)?;
+    // Such a view is recomputed periodically, or stores no rows. One with a version of its own may
+    // be older than the mirror.
     let is_recomputed = matches!(view.class, Some(Class::Whole | Class::Query));
     if !view.is_live || is_recomputed || view.version.is_some() {
         return None;
@@ -84,6 +92,8 @@ fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
         session, target, ..
     } = applier.connection();
     let scan = applier.source().scan(applier.version(), &table.source)?;
+    // The job converts the source's rows as a load would, and `rows_of` applies the table's
+    // mapping.
     let job = Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch));
     let (_handle, from) = job.clone().register(session);
     let expected = session.query(&digest(table, &table.rows_of(&from)));
@@ -92,8 +102,10 @@ fn compare_table(applier: &Applier, table: &MirrorTable) -> Result<Comparison> {
     job.take_failure()?;
     let expected = expected?;
 
+    // A table whose columns a client has changed differs without being read.
     let is_equal = applier.sink().is_intact(table)
         && session.query(&digest(table, &target.table(&table.name)))? == expected;
+    // The first column of the digest is the number of rows.
     let rows = match expected.into_iter().next() {
         Some(row) => Row::from(row).optional()?,
         None => None,
@@ -130,6 +142,8 @@ fn compare_view(applier: &Applier, view: MaterializedView) -> Result<Comparison>
         Ok(_) => Some(view.compare(session, target)?),
         Err(_) => None,
     };
+    // The counts are the stored rows, the query's rows that they lack, and those that they have in
+    // excess.
     let rows = counts.map(|[stored, missing, extra]| stored + missing - extra);
     Ok(Comparison {
         name: view.name,

@@ -1,4 +1,7 @@
 //! Reads from a lake's snapshots which tables its other clients have written.
+//!
+//! A lake is a DuckLake. Its catalog records the author and the changed tables of each snapshot,
+//! and mirrors sign theirs as `AUTHOR`.
 
 use std::collections::HashSet;
 

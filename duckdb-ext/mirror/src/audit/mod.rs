@@ -6,6 +6,14 @@
 //!   native   small tables ─────────────────────────────────────┼─> compare ── repair
 //!            large tables, views ── Probe, in the background ──┘
 //! ```
+//!
+//! A *subject* is a table or a materialized view. A *probe* compares one subject on another
+//! connection, and needs the *slot*, of which a process has one.
+//!
+//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
 
 pub(crate) mod compare;
 mod lake_writes;
@@ -86,6 +94,7 @@ impl Audit {
             .iter()
             .filter(|table| is_suspect(&table.name))
         {
+            // A mapping may filter rows, but the comparison reads all source rows, so count those.
             let rows = match table.projection {
                 Some(_) => applier
                     .source()
@@ -93,6 +102,7 @@ impl Audit {
                     .ok(),
                 None => sizes.get(&*table.name).copied(),
             };
+            // A table of unknown size counts as too large for the attach.
             let values = rows.unwrap_or(ATTACH_VALUES) * table.columns.len() as u64;
             costs.push((TABLE_VALUES + values, Subject::Table(table.source.clone())));
         }
@@ -109,6 +119,8 @@ impl Audit {
         let mut total = 0_u64;
         for (cost, subject) in costs {
             total = total.saturating_add(cost);
+            // A lake's snapshots prove that a client has written the table, so it is compared at
+            // any cost.
             if written.is_some() || total <= ATTACH_VALUES {
                 check(applier, &subject, &mut audit.repairs)?;
                 continue;
@@ -145,13 +157,17 @@ impl Audit {
         if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
             is_suspect = Some(probe.has_failed());
         }
+        // A running probe holds the slot, so this starts none while one is running.
         if is_suspect.is_none()
             && let Some(slot) = Slot::take(&applier.connection().session)
         {
             self.wait = None;
             match Probe::start(slot, applier, subject) {
                 Ok(Some(probe)) => self.probe = Some(probe),
+                // The subject is gone, or cannot be compared.
                 Ok(None) => is_suspect = Some(false),
+                // The probe could not start, so the subject is compared on the mirror's own
+                // connection below.
                 Err(_) => is_suspect = Some(true),
             }
         }
@@ -196,6 +212,7 @@ fn check(applier: &mut Applier, subject: &Subject, repairs: &mut Repairs) -> Res
             Ok(true)
         }
         Ok(_) => Ok(false),
+        // An interrupt is a caller's request, and says nothing about the rows.
         Err(error) if error.is_interrupt() => Err(error),
         Err(error) => {
             tracing::error!(

@@ -1,4 +1,7 @@
 //! Compares a native table or a view on another connection, while batches continue.
+//!
+//! The comparison finds rows that other clients have written. Its statements raise an error if the
+//! rows differ, so a probe only succeeds or fails. A *digest* is a row count with a checksum.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +46,7 @@ impl Drop for Slot {
 /// A running comparison. Dropping it cancels it.
 pub(crate) struct Probe {
     statement: BackgroundStatement,
+    /// Keeps the source's rows available to the statement.
     _rows: Option<Handle>,
     _slot: Slot,
 }
@@ -66,6 +70,8 @@ impl Probe {
                 let scan = Arc::new(SerialScan(
                     applier.source().scan(applier.version(), source)?,
                 ));
+                // The job converts the source's rows as a load would, and `rows_of` applies the
+                // table's mapping.
                 let (rows, from) =
                     Arc::new(CopyJob::of_rows(scan, table, applier.options().on_mismatch))
                         .register(&session);
@@ -103,6 +109,7 @@ impl Probe {
             let _ = session.run("ROLLBACK");
             return Err(error);
         }
+        // The last argument cleans up after the statements.
         let statement =
             BackgroundStatement::start(session, statements, sql!("DROP TABLE IF EXISTS {DIGEST}"))?;
         Ok(Some(Probe {

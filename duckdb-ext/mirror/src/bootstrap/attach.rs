@@ -1,4 +1,27 @@
 //! Resolves a mirror's options, and then creates or resumes it.
+//!
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
+//! - The *state row* stores a mirror's applied version, its options and its owner. A new owner
+//!   *fences* the previous one, whose transactions then fail.
+//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//!   views.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *predecessor* is a mirror with the same name and branch in another database, whose mappings,
+//!   views and histories a new mirror inherits.
+//! - An *overlay* is a table that stores only the rows in which its branch differs, and reads the
+//!   others from the mirror of another branch, its *base mirror*.
+//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
+//!   of its catalog can lose. Native tables have none.
+//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
+//!   DuckLake is not safe against a query over all catalogs during a schema change.
+//!
+//! Both tiers are attached by a call of their own, and share a *link*. A call is that of the lake
+//! tier if the link's lake is its target.
 
 use std::collections::HashSet;
 
@@ -62,8 +85,10 @@ pub fn attach(
     } else {
         None
     };
+    // The `false` says that the mirror is not running yet.
     let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
     drop(lake);
+    // The lake has lost files, so the hot tier must check the snapshots that its views read.
     if let Some(link) = &options.link
         && !inspection.missing.is_empty()
     {
@@ -71,6 +96,7 @@ pub fn attach(
     }
     let schema_exists = inspection.schema_exists;
     let state = &inspection.state;
+    // Only a new mirror inherits, and one that overlays a base mirror (`over`) inherits from that.
     let predecessor = if !inspection.has_mirror() && options.over.is_none() {
         Predecessor::find(&session, &target, &source.identity())?
     } else {
@@ -86,6 +112,7 @@ pub fn attach(
         named_tables::check_options(&*source, &options, former.map(|state| &state.selection))?;
     }
     if let Some(Predecessor { state, .. }) = &predecessor {
+        // A selection of all tables means that the call has given none.
         if options.selection.is_all() {
             options.selection = state.selection.clone();
         }
@@ -95,6 +122,7 @@ pub fn attach(
         .on_mismatch
         .or(state.as_ref().map(|state| state.on_mismatch))
         .unwrap_or_default();
+    // Without a resync, the lake tier must not change its policy while it lags behind the hot tier.
     if let (Some(link), Some(state)) = (&options.link, state)
         && link.lake == target
         && state.on_mismatch != on_mismatch
@@ -125,6 +153,8 @@ pub fn attach(
         options.link.clone(),
     )?;
     drop(lake);
+    // Options that the call omits get their defaults here. A resumed mirror then takes its stored
+    // ones.
     let maintenance = options.maintenance.of(MaintenanceSettings::default());
     let mut applier = Applier::new(
         sink,
@@ -154,6 +184,7 @@ pub fn attach(
     } else {
         bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?
     };
+    // Make the sink read the tables as they are now.
     let cx = applier.context();
     cx.sink.reload(&cx.state.tables)?;
 
@@ -166,6 +197,7 @@ pub fn attach(
         Audit::default()
     };
     mirror.update(|report| report.repaired += audit.repairs.len() as u64);
+    // A repair has reloaded tables, so their row counts may have changed.
     let loaded = if audit.repairs.is_empty() {
         loaded
     } else {
@@ -246,6 +278,7 @@ pub(crate) fn reattach(
     } = applier.connection();
     let inspect = |continuity: &mut Continuity| {
         continuity.restart(session)?;
+        // The `true` says that the mirror is running, and so can do without its state row.
         let inspection = Inspection::run(session, target, Some(continuity), &options, true);
         if let Some(link) = link {
             let has_lost_files = inspection
@@ -267,12 +300,15 @@ pub(crate) fn reattach(
             Err(state::fenced(target))
         }
     };
+    // Only a mirror in a lake has a continuity, and no other can lose commits.
     let Some(inspection) = connection.with_continuity(inspect) else {
         return Ok(());
     };
     let inspection = inspection?;
 
-    // Discard the in-memory state, and resume or load as an attach does.
+    // Discard the in-memory state, and resume or load as an attach does. `Spliced` means that
+    // DuckLake has committed a batch on top of a catalog that had gone back. The stored version is
+    // then wrong, so all tables are reloaded.
     options.resync = reason == Discontinuity::Spliced;
     applier.reset()?;
     let bootstrap = Bootstrap {
@@ -346,11 +382,14 @@ impl Bootstrap<'_> {
             prepare_lake(cx.sink.connection())?;
         }
 
+        // Given mappings are normally applied below, as a change. A rebuild loads all tables at
+        // once, so it starts from them if none are stored.
         cx.state.mapper = match (Mapper::read(session, target)?, &options.mappings) {
             (Some(stored), _) => stored,
             (None, Some(given)) if inspection.needs_rebuild() => Mapper::new(given.clone()),
             (None, _) => Mapper::default(),
         };
+        // The stored mappings may be out of date if the mirror has since run in another database.
         if let Some(state) = &inspection.state
             && options.mappings.is_none()
             && options.link.is_none()
@@ -367,6 +406,8 @@ impl Bootstrap<'_> {
             options.resync,
             self.progress,
         )?;
+        // A lake that was a lake tier before may have a backup of its hot tier's views and
+        // histories.
         if !self.is_lake_tier {
             inherit::adopt_backup(applier, self.progress)?;
         }
@@ -393,6 +434,8 @@ impl Bootstrap<'_> {
             .is_some_and(|mappings| !mappings.is_empty());
         let has_mappings = options.mappings.is_some();
         applier.context().state.mapper = Mapper::new(options.mappings.unwrap_or_default());
+        // Fork the base mirror's tables. `begin` returns `None` if they cannot be shared, and all
+        // tables are then loaded in full.
         let over = match options.over {
             Some(fork_tables) => {
                 let forked = fork_tables(&applier.options().selection)?;
@@ -402,6 +445,8 @@ impl Bootstrap<'_> {
         };
 
         let cx = &mut applier.context();
+        // Only a lake creates the schema here, in a transaction of its own. Otherwise the load
+        // does.
         let has_created_schema = if schema_exists {
             false
         } else {
@@ -421,6 +466,8 @@ impl Bootstrap<'_> {
                 Some(at) => at,
                 None => cx.source.head()?,
             };
+            // The predecessor's mappings apply only if the call gives none. Its histories may need
+            // the load to start at another version.
             at = Some(inherit::definition(
                 cx.sink,
                 cx.state,
@@ -461,6 +508,7 @@ impl Bootstrap<'_> {
         let mut guard = None;
         let outcome = applier.transaction(|cx| {
             let loaded = load.run(cx, self.progress)?;
+            // The transaction may be repeated, and the lock must not be taken twice.
             if guard.is_none() {
                 guard = self.lake_lock.map(Mutex::lock);
             }
@@ -482,11 +530,14 @@ impl Bootstrap<'_> {
 
 impl InitialLoad<'_> {
     fn run(&self, cx: &mut Context, progress: LoadObserver) -> Result<Vec<LoadedTable>> {
+        // The load deletes nothing, so DuckLake may safely retry its commit after a conflict.
         cx.sink.mark_insert_only();
         let at = match self.at {
             Some(at) => at,
             None => cx.source.head()?,
         };
+        // Inherited mappings must move to the tables that migrations have put in the place of
+        // theirs.
         remap::follow_missed_migrations(cx, at)?;
         let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;
         if tables.is_empty() && cx.state.mapper.stopped().is_empty() {

@@ -1,4 +1,16 @@
 //! Passes a mirror's definition and histories on to the mirror that succeeds it.
+//!
+//! The *definition* is what cannot be derived from the source: the mappings, the materialized views
+//! and the lineage.
+//!
+//! - A *predecessor* is a mirror with the same name and branch in another database, whose mappings,
+//!   views and histories a new mirror inherits.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
 
 use std::sync::Arc;
 
@@ -35,6 +47,7 @@ pub(crate) fn definition(
         };
         state.mapper.set_lineage(definition.lineage.clone());
     }
+    // In a tiered mirror, the hot tier inherits the views and the histories.
     if is_lake_tier {
         return Ok(start);
     }
@@ -44,6 +57,8 @@ pub(crate) fn definition(
     let version = Version(definition.version);
     if state.mapper.has_histories() {
         state.mapper.gaps_mut().clone_from(&definition.gaps);
+        // The histories continue from the predecessor's version, whose commits a replica may have
+        // to download.
         if !source.is_cached(version) {
             source.fetch_history()?;
         }
@@ -63,6 +78,9 @@ pub(crate) fn definition(
             .mapper
             .set_history_start(definition.version, definition.resynced_ms);
     }
+    // If the predecessor is behind, starting at its version lets the histories record each commit
+    // since, provided that the mappings fit that version. If it is ahead, its definition may not
+    // fit an earlier schema.
     let needs_predecessors_version = if version < start {
         state.mapper.has_histories() && (takes_mappings || has_same_schema)
     } else {
@@ -93,6 +111,7 @@ pub(crate) fn check_not_superseded(
         return Ok(());
     };
     let definition = &other.definition;
+    // A mirror that is behind this one has not superseded it.
     if definition.version < version.0 {
         return Ok(());
     }
@@ -111,6 +130,8 @@ pub(crate) fn check_not_superseded(
 }
 
 fn inherit_views(sink: &dyn Sink, state: &mut MirrorState, views: &ViewDefinitions) -> Result<()> {
+    // The views are planned with DuckDB's functions, whose listing reads all catalogs and so must
+    // pause the mirrors.
     if !views.is_empty() {
         let functions = sink.session().with_writers_paused(Functions::read)?;
         state.views = MaterializedViews::inherited(views.clone(), Arc::new(functions));
@@ -142,17 +163,20 @@ pub(crate) fn histories(
 }
 
 /// In a lake that is no longer attached as a tier, continues the hot tier's histories and views.
+/// The lake has a backup of them. Without one, this does nothing.
 pub(crate) fn adopt_backup(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
     let Context { sink, state, .. } = applier.context();
     let Some(backup) = Definition::backup(sink.session(), sink.target())? else {
         return Ok(());
     };
+    // The backed-up histories already contain the changes up to the backup's version.
     state
         .mapper
         .set_history_start(backup.version, state.mapper.resynced_ms());
     resume::configure_ahead(applier, backup.mappings, progress)?;
 
     let cx = &mut applier.context();
+    // Replace the lake's own views with those of the hot tier, and drop the backup's record.
     let lake_views = std::mem::take(&mut cx.state.views);
     inherit_views(cx.sink, cx.state, &backup.views)?;
     cx.state.views.reserve_names(&mut cx.state.tables);

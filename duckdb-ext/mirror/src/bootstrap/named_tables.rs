@@ -1,4 +1,10 @@
 //! Refuses the tables that a user has named and that a mirror would not have.
+//!
+//! The *selection* is the choice of tables that the options `tables` and `exclude_tables` make. A
+//! *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows.
+//!
+//! A *base mirror* (`over`) is the mirror of another branch, whose tables a new mirror shares.
 
 use std::sync::Arc;
 
@@ -76,16 +82,21 @@ fn check_names(
 
     // Refuse a named table or view that cannot be mirrored.
     for name in selection.tables.iter().filter(is_name) {
+        // `statement` is the definition of the view with this name, if it is a view.
         let refusal = match views.statement(name) {
             _ if !selection.has(name) => {
                 Some(format!("exclude_tables leaves {name} out: remove it from one of the two"))
             }
+            // A view that the stored selection names is not checked again, so that it cannot
+            // prevent a restart.
             Some(_) if !is_new(name) => None,
             Some(statement) => views.check(statement, source, head).err().map(|Untranslatable(why)| {
                 format!(
                     "the view {name} cannot be mirrored, because {why}: name the tables that it reads, or leave it out"
                 )
             }),
+            // The source explains why it cannot supply a table, such as a virtual one of an unknown
+            // module.
             None => source.refusal(head, name)?,
         };
         if let Some(reason) = refusal {
@@ -120,6 +131,7 @@ fn check_names(
             Ok(())
         };
     }
+    // If nothing is selected at all, that is the more helpful error.
     if selected.is_empty() {
         reject_empty_selection(source, head)?;
     }
@@ -165,6 +177,7 @@ struct ViewChecker<'a> {
 }
 
 impl ViewChecker<'_> {
+    /// Returns the `CREATE VIEW` statement of the source's view with this name, if there is one.
     fn statement(&self, name: &str) -> Option<&str> {
         self.schema
             .rows
@@ -174,6 +187,7 @@ impl ViewChecker<'_> {
             .as_deref()
     }
 
+    /// Translates a view against the tables that the mirror would have, and discards the result.
     fn check(&self, statement: &str, source: &dyn Source, version: Version) -> Outcome<()> {
         let find = |Table { name, .. }: &Table| {
             let Some(table) = self.tables.iter().find(|table| table.name == *name) else {

@@ -1,5 +1,19 @@
 //! Starts the mirror of a branch as an overlay: it shares the current tables of a base mirror, and
 //! stores only the rows that differ.
+//!
+//! A *fork* is a table of the base mirror, frozen at one version: the base mirror saves a row for
+//! the fork before it changes it. An overlay is a view over a fork and the branch's own rows.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use std::sync::Arc;
 
@@ -47,11 +61,14 @@ pub struct ForkedMirror {
 /// Fails if the sink cannot fork, or if the transaction fails. The forks may exist nevertheless.
 pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Result<ForkedMirror> {
     applier.reconcile()?;
+    // A selection of all tables means that none was given, so the base mirror's applies.
     let selection = if selection.is_all() {
         applier.options().selection.clone()
     } else {
         selection.clone()
     };
+    // A table is shared only if no client has altered it and no value is missing from it. A history
+    // or an index needs a real table, and `delta::is_possible` rules out a reserved column name.
     let can_fork = |table: &MirrorTable| {
         let is_whole = applier.sink().is_intact(table) && !applier.rejects().may_have(&table.name);
         let needs_own_table = table.history().is_some() || table.has_indexes();
@@ -67,6 +84,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
 
     let pin = Arc::new(());
     let forked = applier.transaction(|cx| {
+        // Writing the unchanged version fails if another process has taken the mirror over.
         state::write_version(cx.sink.connection(), cx.state.version)?;
         let mut forks = Vec::new();
         for table in &tables {
@@ -106,7 +124,8 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     /// Adopts the base mirror's options, mappings and views, and compares the branches. Returns
-    /// `None` if the tables should be loaded in full.
+    /// `None` if the tables should be loaded in full. `asked` is the `on_mismatch` of the call,
+    /// which must equal the policy that produced the shared rows.
     pub(crate) fn begin(
         applier: &mut Applier,
         forked: ForkedMirror,
@@ -150,6 +169,7 @@ impl Overlay {
             cx.state.views.add_rename(&from, &to.name);
         }
 
+        // `None` means that too many pages differ, or that the base's version has been pruned.
         let differing =
             cx.source
                 .differing((&forked.of, forked.version), head, MAX_DIFFERING_BYTES)?;
@@ -178,6 +198,7 @@ impl Overlay {
         let Some((base, fork)) = base else {
             return Ok(None);
         };
+        // The rows that differ are unknown for this table, so it must be loaded in full.
         if differing.unfollowed().any(|name| *name == table.source) {
             return Ok(None);
         }
@@ -196,6 +217,8 @@ impl Overlay {
             .pop()
             .map(|(_, changes)| changes)
             .unwrap_or_default();
+        // An overlay accepts only whole rows (the `true`), so read the unchanged columns from the
+        // source.
         complete(
             &*sink.connection().source,
             table,
@@ -228,6 +251,8 @@ impl Overlay {
             forked.on_mismatch,
             self.at(),
         )?;
+        // If the rows cannot be written, drop the overlay, so that the caller loads the table in
+        // full.
         if sink.write(table, &changes)? != Outcome::Applied {
             sink.drop_table(&table.name, false)?;
             return Ok(None);

@@ -1,4 +1,18 @@
 //! Loads all tables of a mirror at one version.
+//!
+//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
+//! - An *overlay* is a table that stores only the rows in which its branch differs, and reads the
+//!   others from the mirror of another branch, its *base mirror*.
+//! - A *retired* table is about to be dropped. A lake reuses it if the transaction creates its name
+//!   again.
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
@@ -49,17 +63,20 @@ pub(crate) fn plan_tables(
     let mut mapped_tables = Vec::new();
     let mut unmapped_sources = Vec::new();
     for source in cx.selected_tables(at)? {
+        // This mapping has failed in an earlier attempt at the transaction.
         if let Some(reason) = failed_mappings.get(&source.name.to_ascii_lowercase()) {
             cx.state.stop(&source.name, &source.name, reason);
             continue;
         }
         let mapped = cx.state.mapper.map(cx.sink.connection(), &source, None);
+        // A table that can be mirrored again enters the lineage, and replaces its stopped copy.
         if mapped.is_ok() {
             cx.state.mapper.accept(&source);
             loader::drop_stopped(cx.sink, cx.state, cx.rejects, &source.name)?;
         }
         match mapped {
             Ok(Some(mapped)) => mapped_tables.push(mapped),
+            // The table has no mapping.
             Ok(None) => unmapped_sources.push(source),
             Err(error) if !is_strict && error.stopped_table().is_some() => {
                 cx.state
@@ -90,7 +107,8 @@ pub(crate) fn plan_tables(
     Ok(tables)
 }
 
-/// Creates and fills `tables`, which become the mirror's tables at the version `at`.
+/// Creates and fills `tables`, which become the mirror's tables at the version `at`. With `over`, a
+/// table becomes an overlay if the base mirror has a compatible one.
 pub(crate) fn load_tables(
     cx: &mut Context,
     tables: Tables,
@@ -120,6 +138,7 @@ pub(crate) fn load_tables(
     let Connection {
         session, target, ..
     } = cx.sink.connection();
+    // Rewrite the stored column metadata from scratch.
     session.run(&sql!("DELETE FROM {}", target.table(COLUMNS_TABLE)))?;
     state::write_tables(session, target, &Tables::default(), &cx.state.tables)?;
     cx.sink
@@ -148,7 +167,9 @@ pub(crate) fn replace_tables(
     } else {
         cx.state.views.clear(&mut *cx.sink)?;
     }
+    // Store the new version, which may be lower than the old one.
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
+    // The histories have rows of versions that the source no longer has.
     if let Some(common) = common {
         history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)?;
     }
@@ -160,6 +181,7 @@ pub(crate) fn replace_tables(
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
     let tables = plan_tables(cx, at, failed_mappings, false)?;
+    // The `true` says that the rows are right, so overlays that share them may keep them.
     for table in std::mem::take(&mut cx.state.tables).iter() {
         cx.sink.retire_table(&table.name, true)?;
     }
@@ -188,6 +210,7 @@ pub(crate) fn start_over(
     common: Option<Version>,
     progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
+    // No mapping is required to work, so one that fails only stops its table.
     let copied = applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
         replace_tables(cx, common, failed_mappings, progress)
     })?;
@@ -197,6 +220,7 @@ pub(crate) fn start_over(
 
 /// Reloads the tables and views of a running mirror at the source's head.
 pub(crate) fn catch_up(applier: &mut Applier) -> Result<()> {
+    // No common version is given, because the source has not diverged. Nobody watches the progress.
     if let Err(error) = start_over(applier, None, &|_, _| ()) {
         applier.mark_in_doubt();
         return Err(error);
@@ -206,6 +230,7 @@ pub(crate) fn catch_up(applier: &mut Applier) -> Result<()> {
     refresh_all_views(applier)
 }
 
+/// Recomputes the stale materialized views with new plans, and translates the source's views again.
 pub(crate) fn refresh_all_views(applier: &mut Applier) -> Result<()> {
     applier.recompute_stale_views(true)?;
     applier.context().source_views.invalidate();

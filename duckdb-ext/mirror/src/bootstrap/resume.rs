@@ -1,4 +1,22 @@
 //! Resumes an existing mirror at its applied version, or reloads it if that is impossible.
+//!
+//! - The *state row* stores a mirror's applied version, its options and its owner. A new owner
+//!   *fences* the previous one, whose transactions then fail.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//!   views.
+//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
+//!   might reveal a concealed column.
+//! - *Drift* is a difference from the source that another client has caused by writing to the
+//!   mirror's tables.
+//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
+//!   DuckLake is not safe against a query over all catalogs during a schema change.
+//!
+//! Older releases *inlined* rows, which means that they stored them in a lake's catalog instead of
+//! files. They also left the state row *open*: later versions were recorded only in the labels of
+//! the lake's snapshots.
 
 use std::sync::Arc;
 
@@ -35,6 +53,7 @@ pub(crate) fn resume(
     resync: bool,
     progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
+    // The mirror exists, but its state row is lost.
     let Some(state) = &inspection.state else {
         return salvage::rebuild(applier, inspection, progress);
     };
@@ -66,6 +85,7 @@ pub(crate) fn resume(
         Default::default()
     };
     if resync {
+        // If the source lacks the mirror's commit, `common` is the last version that both have.
         let common = match presence {
             Presence::Absent { common } => Some(common),
             _ => None,
@@ -75,6 +95,8 @@ pub(crate) fn resume(
     // In a lake, another process may have advanced the mirror until it was fenced, so read again.
     if applier.sink().target().has_lake {
         match applier.reread_state() {
+            // The snapshots that recorded the applied version are gone, so only a reload gives a
+            // known state.
             Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
             outcome => outcome?,
         }
@@ -128,6 +150,7 @@ pub(crate) fn resume(
     let lacks_table = selected
         .iter()
         .any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
+    // Applying the same mappings again loads the missing tables, and retries the stopped ones.
     if has_new_selection || lacks_table || !applier.state().mapper.stopped().is_empty() {
         applier.configure(applier.mappings().clone(), progress)?;
     }
@@ -145,11 +168,14 @@ fn check_source(applier: &Applier, state: &StateRow, resync: bool) -> Result<(Ve
         ..
     } = applier.connection();
     let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
+    // Another store or branch has no version in common with the mirror.
     let mut presence = Presence::Absent { common: Version(0) };
     if state.store == branch.store && state.branch_id == branch.branch_id {
+        // Histories need every commit since the applied one, which a replica may have to download.
         if applier.state().mapper.has_histories() && !source.is_cached(applied) {
             source.fetch_history()?;
         }
+        // A restored store reuses version numbers, so a commit is identified by its time too.
         let time_ms = applied_time(session, target, branch, state)?;
         presence = match source.find_commit(applied, time_ms)? {
             // The entry had already been pruned when the tables were loaded.
@@ -198,6 +224,7 @@ fn take_ownership(applier: &mut Applier, state: &StateRow) -> Result<()> {
     Ok(())
 }
 
+/// Writes this applier's token into the state row, which fences the previous owner.
 fn claim(applier: &mut Applier, state: &StateRow) -> Result<()> {
     applier.transaction(|cx| {
         let Connection {
@@ -207,6 +234,8 @@ fn claim(applier: &mut Applier, state: &StateRow) -> Result<()> {
             ..
         } = cx.sink.connection();
         state::claim(session, target, owner, state, cx.options)?;
+        // A batch of an older release may not write the state row, so touch every table to make it
+        // conflict.
         if state.open_since.is_some() {
             session.with_writers_paused(|session| fence_tables(session, target))?;
         }
@@ -224,6 +253,7 @@ fn validate_tables(
     let cx = applier.context();
     let stored = cx.state.tables.clone();
     let target = cx.sink.target();
+    // `renew` redefines the tables whose stored columns differ from the source's, and names them.
     let renewed = renew(&mut cx.state.tables, sources, &target.reserved_names());
     let tables_before = cx.state.tables.len();
     cx.state.apply_mappings(cx.sink.connection())?;
@@ -236,6 +266,8 @@ fn validate_tables(
         .with_lakes_paused(|session| upsert::drifted_tables(session, target, &cx.state.tables))?;
     drifted.extend(renewed);
     drifted.extend(drift);
+    // Fewer tables than before mean that a mapping has failed, and the stop must be stored. A
+    // mapping that fails during the repair only stops its table too.
     if !drifted.is_empty() || cx.state.tables.len() < tables_before {
         applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
             repair::on_attach(cx, &drifted, failed_mappings, &stored, progress)
@@ -245,7 +277,8 @@ fn validate_tables(
     Ok(())
 }
 
-/// Returns the indexes that remain. Views create theirs again in the next batch.
+/// Returns the indexes that remain. Views create theirs again in the next batch. Before that, it
+/// drops those that DuckDB may have damaged while the mirror was detached.
 fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
     let views = applier.state().views.tables();
     let may_have_any = !views.is_empty()
@@ -288,6 +321,7 @@ pub(crate) fn configure_ahead(
         let Connection {
             session, target, ..
         } = cx.sink.connection();
+        // Only the error matters. `form` resolves the mapping and lets DuckDB check it.
         form(session, target, &mappings, source, None)?;
     }
 
@@ -296,6 +330,7 @@ pub(crate) fn configure_ahead(
             .iter()
             .any(|table| table.name.eq_ignore_ascii_case(name))
     };
+    // A table that the newest schema lacks keeps its present mapping.
     for (name, mapping) in cx
         .state
         .mapper
@@ -308,6 +343,7 @@ pub(crate) fn configure_ahead(
     let (unchanged, changing): (Vec<_>, Vec<_>) = present
         .into_iter()
         .partition(|source| newest.contains(source));
+    // A table that will be altered must not show columns that it excludes now.
     for source in &changing {
         let Some(former) = cx.state.mapper.mappings().get(&source.name) else {
             continue;
@@ -321,6 +357,8 @@ pub(crate) fn configure_ahead(
         mappings.set(&source.name, mapping);
     }
 
+    // Only a changed mapping of a table that stays as it is must work now. Any other may stop its
+    // table.
     let is_required = |source: &str, before: &Mappings| {
         has(&unchanged, source) && mappings.get(source) != before.get(source)
     };
@@ -375,6 +413,7 @@ fn divergence(
 
 /// Fails if a running local process owns the mirror.
 fn check_other_owner(target: &Target, state: &StateRow, owner: &Owner) -> Result<()> {
+    // A token that cannot be parsed, such as that of a released mirror, names no process.
     let Some(other) = Owner::parse(&state.owner) else {
         return Ok(());
     };

@@ -2,6 +2,16 @@
 //!
 //! Tables and views are computed again. Rows of histories and definitions exist nowhere else, so
 //! only a resync gives them up.
+//!
+//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
+//! - The *state row* stores a mirror's applied version, its options and its owner.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//!   views.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
+//!   of its catalog can lose. Native tables have none.
+//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
+//!   DuckLake is not safe against a query over all catalogs during a schema change.
 
 use std::sync::Arc;
 
@@ -53,8 +63,10 @@ impl Inspection {
     ) -> Result<Inspection> {
         let mut inspection = Inspection::default();
         if let Some(files) = continuity.map(Continuity::files) {
+            // First restore the missing files of which the mirror has kept a spare copy.
             files.check_working_directory(session)?;
             inspection.missing = files.restore(session, is_running)?;
+            // If the whole data directory is absent, the files are probably elsewhere and not lost.
             if !inspection.missing.is_empty() && !options.resync {
                 files.check_data_path()?;
             }
@@ -72,6 +84,8 @@ impl Inspection {
                 if !options.resync {
                     return Err(lost(target, table, "resync := true"));
                 }
+                // `abandon` removes the files from the newest snapshot. Replacing the table then
+                // corrects its statistics.
                 files.abandon(session, &ids)?;
                 session.run(&sql!(
                     "CREATE OR REPLACE TABLE {0} AS FROM {0}",
@@ -116,6 +130,8 @@ impl Inspection {
                 inspection.schema_exists = schema_exists;
                 inspection.state = state;
             }
+            // Only a lake can lose the state row. If the row may exist, the error has another
+            // cause.
             Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => {
                 return Err(error);
             }
@@ -168,7 +184,8 @@ fn lost(target: &Target, table: &str, options: &str) -> Error {
     Error::with_kind(Kind::Corrupt, message)
 }
 
-/// Recreates the metadata tables and reloads all tables, in one transaction.
+/// Recreates the metadata tables and reloads all tables, in one transaction. It needs no readable
+/// state row.
 pub(crate) fn rebuild(
     applier: &mut Applier,
     inspection: &Inspection,
@@ -189,8 +206,11 @@ pub(crate) fn rebuild(
         None => cx.source.head()?,
     };
 
+    // No mapping is required to work, so one that fails only stops its table.
     let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
         repair::recreate_internal_tables(cx)?;
+        // Without the column metadata, assume the tables that the source has now, so that they are
+        // replaced.
         if !knows_tables {
             cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed_mappings, false)?;
         }
@@ -213,6 +233,7 @@ pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles)
     applier.change_views("tables with missing files dropped", "", |cx| {
         cx.state.views.clear(&mut *cx.sink)?;
         for table in &tables {
+            // `clear` has dropped the tables of views already.
             if !views.contains(table) {
                 cx.sink.drop_table(table, false)?;
             }

@@ -1,4 +1,9 @@
 //! Converts a mirror whose lake has inlined rows, as earlier releases wrote them.
+//!
+//! A lake is a DuckLake, and *inlined* rows are stored in its catalog database instead of Parquet
+//! files.
+//!
+//! A *history* is a table that keeps the earlier or deleted rows of a mapped table.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +31,7 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
         backup::table_names(applier.connection())?,
     ]
     .concat();
+    // These tables are copied within the lake, because they are not reloaded from the source.
     let needs_copy = |name: &String| {
         name.starts_with("_maniac_")
             || derived_tables
@@ -39,6 +45,7 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
         let connection @ Connection {
             session, target, ..
         } = cx.sink.connection();
+        // Have the lake protect the new files during the commit, as it does those of histories.
         connection
             .with_continuity(|continuity| continuity.files().histories.extend(copied.clone()));
         for table in &copied {

@@ -1,4 +1,7 @@
 //! Runs one query on the mirrors of all branches of a store.
+//!
+//! A table name without a schema stands for that table in each branch's mirror. The query is
+//! rewritten once for each branch, and the results are united by column name.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -38,6 +41,7 @@ impl BoundQuery for AllBranchesQuery {
         let is_table = tables_by_mirror
             .iter()
             .any(|(_, tables)| has(tables, &self.asked));
+        // A single word cannot be a query, so it was meant as a table.
         if !is_table && !self.asked.contains(char::is_whitespace) {
             return Err(Error::not_found(format!(
                 "no mirror has a table {}: give a table's name, or a query",
@@ -83,6 +87,7 @@ impl BoundQuery for AllBranchesQuery {
                 entry.insert(sql!("({query}\n)"));
             }
         }
+        // An answer that silently lacked a branch would be wrong, so refuse it.
         for (branch, (mirror, table)) in &incomplete {
             if !branches.contains_key(branch) {
                 return Err(Error::not_found(format!(
@@ -95,6 +100,7 @@ impl BoundQuery for AllBranchesQuery {
         }
 
         let mut names = column_names(&session, &branches)?;
+        // The added column gets a suffix if the query has a column `branch` itself.
         let name = ident(&names.claim("branch"));
         let rows = branches.iter().map(|(branch, query)| {
             let branch = literal(branch);
@@ -102,6 +108,7 @@ impl BoundQuery for AllBranchesQuery {
         });
         let rows = rows.joined(" UNION ALL BY NAME ");
         match fetch {
+            // DuckDB is only binding the call, and needs the columns without any rows.
             Fetch::Columns => session.query_result(&sql!("FROM ({rows}) LIMIT 0")),
             Fetch::Rows => session.query_result(&rows),
         }
@@ -121,6 +128,7 @@ fn column_names(session: &Session, branches: &BTreeMap<String, Sql>) -> Result<N
             let (first_branch, first_type) = types
                 .entry(column.to_ascii_lowercase())
                 .or_insert((branch, column_type.clone()));
+            // The union would turn the other branch's values into texts.
             if (column_type == "VARCHAR") != (first_type == "VARCHAR") {
                 return Err(Error::input(format!(
                     "the column {column} is {first_type} on the branch {first_branch}, and {column_type} on {branch}: cast it in the query"

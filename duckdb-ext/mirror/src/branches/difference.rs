@@ -1,5 +1,7 @@
 //! Compares a table between the mirrors of two branches. The store finds the keys that differ from
 //! the pages of the two versions; the rows are read from the mirrors.
+//!
+//! A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use std::sync::Arc;
 
@@ -37,6 +39,7 @@ impl BoundQuery for BranchDifference {
             sessions, from, to, ..
         } = self;
         let session = sessions.lease()?;
+        // DuckDB is only binding the call, and needs the columns without any rows.
         if fetch == Fetch::Columns {
             // Do not take the lake's lock: the worker may hold it while it binds a view that calls
             // this.
@@ -46,6 +49,7 @@ impl BoundQuery for BranchDifference {
 
         // Keep mirrors from changing the lakes' tables during the comparison.
         let _lake = from.lake_lock.as_deref().map(Mutex::lock);
+        // Both mirrors may be in one lake, whose lock must not be taken twice.
         let is_another = |lake_lock: &&Arc<Mutex<()>>| {
             from.lake_lock
                 .as_ref()
@@ -71,9 +75,12 @@ impl BranchDifference {
             from, to, table, ..
         } = self;
         let ((before, old), (after, new)) = self.sides(session)?;
+        // `u64::MAX` sets no limit on the pages that may differ.
         let differing = to
             .source
             .differing((&from.source.identity(), before), after, u64::MAX)?;
+        // `None` means that the old version has been pruned. An unfollowed table's changed rows are
+        // unknown.
         let Some(differing) =
             differing.filter(|commit| !commit.unfollowed().any(|name| *name == new.source))
         else {
@@ -84,6 +91,7 @@ impl BranchDifference {
                 to.target.table(&new.name)
             )));
         };
+        // Only the keys are needed. A table that is absent from the changes has none.
         let (_, changes) = net(&[differing])
             .into_iter()
             .find(|(name, _)| *name == new.source)
@@ -121,6 +129,7 @@ impl BranchDifference {
         Ok(((before, old), (after, new)))
     }
 
+    /// Returns a query with the columns of the result, and no rows.
     fn no_rows(&self, old: &MirrorTable, new: &MirrorTable) -> Sql {
         statement(
             (old, &no_row(&self.from, old)),
@@ -159,6 +168,7 @@ fn rows_of<T>(
     keys: &[&[Value]],
     read: impl FnOnce(&Sql) -> Result<T>,
 ) -> Result<T> {
+    // A key that does not fit the key's type cannot be in this mirror.
     let fits =
         |(value, index): (&Value, &usize)| fit(value, table.columns[*index].column_type).is_some();
     let keys: Vec<&[Value]> = keys
@@ -182,7 +192,8 @@ fn version_and_tables(session: &Session, mirror: &Mirror) -> Result<(Version, Ta
     Ok((state.version, state::read_tables(session, &mirror.target)?))
 }
 
-/// Returns the query that labels the old and the new rows with their kinds of change, by key.
+/// Returns the query that labels the old and the new rows with their kinds of change, by key. Each
+/// side is a table with the FROM clause of its rows.
 fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTable, &Sql)) -> Sql {
     let key_of = |table: &MirrorTable| -> Vec<Sql> {
         table
@@ -216,6 +227,7 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
         names.keep(name);
     }
     let change_type = ident(&names.claim("change_type"));
+    // A row is labelled `both` if the other side has its key, and `alone` otherwise.
     let part = |rows: &'static str,
                 other: &'static str,
                 alone: &'static str,
@@ -239,6 +251,7 @@ fn statement((old, old_rows): (&MirrorTable, &Sql), (new, new_rows): (&MirrorTab
             }
         },
     );
+    // The descending order of the labels puts the old row of an update before the new one.
     sql!(
         "WITH _maniac_old AS MATERIALIZED (SELECT t.* FROM {old_rows}), \
          _maniac_new AS MATERIALIZED (SELECT t.* FROM {new_rows}) FROM ({} UNION ALL BY NAME {}) \

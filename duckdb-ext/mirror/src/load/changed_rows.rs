@@ -1,5 +1,10 @@
 //! Supplies a batch's old and new rows to materialized views from the source's pages. A lookup
 //! there takes microseconds, whereas the mirror's table would need a scan.
+//!
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - A *patch* is an update that has only the changed columns.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
 
 use std::sync::Arc;
 
@@ -15,7 +20,7 @@ use crate::load::whole_rows::look_up;
 
 /// Returns FROM clauses for the old and the new rows, which are valid while their handles live. The
 /// table's columns must be unchanged since `before`. Returns `None` if the rows must be read from
-/// the mirror's table.
+/// the mirror's table. `before` is the mirror's version before the batch.
 pub(crate) fn register(
     session: &Session,
     source: &dyn Source,
@@ -31,11 +36,13 @@ pub(crate) fn register(
         .flat_map(|projection| &projection.outputs);
     let may_collate = outputs
         .any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
+    // A patch lacks the unchanged columns of its new row.
     if changes.changes.is_empty() || may_collate || changes.has_patches() {
         return None;
     }
 
     let new: Vec<Row> = changes.rows().cloned().collect();
+    // Only the keys that existed before the batch have old rows.
     let old = match look_up(source, table, &changes.keys(Net::was_there), before) {
         Ok(rows) => rows,
         Err(error) => {

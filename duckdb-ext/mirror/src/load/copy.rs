@@ -1,6 +1,18 @@
 //! Copies a whole table from the source at one version, for initial loads and reloads.
 //!
 //! DuckDB's threads read and convert the rows: `INSERT INTO t FROM _maniac_copy(job)`.
+//!
+//! A *mismatch* is a value that does not fit its column's type, and the option `on_mismatch` is the
+//! *policy* for it.
+//!
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
+//! - A *retired* table is about to be dropped. A lake reuses it if the transaction creates its name
+//!   again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -102,6 +114,7 @@ impl CopyJob {
         (handle, from)
     }
 
+    /// Returns the indexes of the columns in which this finding is set.
     fn columns_with(&self, flag: fn(&Findings) -> &AtomicBool) -> Vec<usize> {
         (0..self.findings.len())
             .filter(|index| flag(&self.findings[*index]).load(Ordering::Relaxed))
@@ -161,6 +174,8 @@ impl CopyJob {
             return Ok(rounded);
         }
 
+        // A column that must be widened gets NULL only for now, because the table will be copied
+        // again.
         if self.on_mismatch.of(&self.table.columns[column]) != OnMismatch::Error {
             let Findings {
                 has_rejects,
@@ -216,6 +231,8 @@ pub(crate) fn widen(
     on_mismatch: OnMismatch,
 ) -> Result<()> {
     let mut reader = source.scan(at, &table.source)?.reader(columns);
+    // A profile gathers the statistics of a column's values, as the policy would round or reject
+    // them.
     let profile = |index: &usize| {
         let column = &table.columns[*index];
         ValueProfile::of(
@@ -238,6 +255,7 @@ pub(crate) fn widen(
         // try the declared type before settling for VARCHAR.
         let may_narrow =
             wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);
+        // A history table may have old values that need the wide type.
         if may_narrow
             && table.history().is_none()
             && let Some(declared) = narrowed(source, at, table, *index)?
@@ -262,6 +280,7 @@ pub(crate) fn copy_table(
     progress: &dyn Fn(Arc<CopyProgress>),
 ) -> Result<WriteStats> {
     let mut copied = WriteStats::default();
+    // A lake will reuse this table, so avoid changing its types twice.
     if writer.is_retired(&table.name) {
         copied.widened = widen_before_reuse(writer.connection(), source, at, table, on_mismatch)?;
     }
@@ -280,6 +299,7 @@ pub(crate) fn copy_table(
         } = writer.connection();
         let (_handle, from) = job.clone().register(session);
         let rows = table.rows_of(&from);
+        // A lake sorts the rows itself, by the order that its table declares.
         let order = match &table.projection {
             Some(projection) if !target.has_layouts() => projection.order(),
             _ => None,
@@ -292,6 +312,8 @@ pub(crate) fn copy_table(
             target.table(&table.name)
         );
         let filled = writer.fill(table, &fill);
+        // A failure of the scan explains more than the error that DuckDB makes of it, so it comes
+        // first.
         job.take_failure()?;
         copied.rows = filled?;
 
@@ -302,6 +324,7 @@ pub(crate) fn copy_table(
                 column.has_numeric_times = findings.has_numeric_times.load(Ordering::Relaxed);
             }
             copied.rounded = job.rounded.load(Ordering::Relaxed);
+            // This lets the sink finish the table, for example by building its primary key.
             writer.filled(table, copied.rows)?;
 
             // The copy has written NULL for rejected values. Scan again to record them.
@@ -320,6 +343,7 @@ pub(crate) fn copy_table(
                 let (_handle, from) = rescan(CopyOutput::Mismatches(rejected))?;
                 copied.rejected = session.run(&rejects::fill(target, table, at, &from))?;
             }
+            // A mapping's expression that failed has given NULL too. Record those failures.
             let rows = || rescan(CopyOutput::Rows);
             copied.failed =
                 reject_failed_rows(writer.connection(), table, rejects, on_mismatch, at, &rows)?;
@@ -331,7 +355,8 @@ pub(crate) fn copy_table(
             session, target, ..
         } = writer.connection();
         widen(session, target, source, at, table, &widened, on_mismatch)?;
-        // Start again with the wider types.
+        // Start again with the wider types. The `true` lets the mirrors of other branches keep any
+        // rows that they share with this table.
         writer.retire_table(&table.name, true)?;
     }
 }
@@ -365,7 +390,9 @@ fn widen_before_reuse(
             on_mismatch,
         ));
         let (_handle, from) = job.clone().register(session);
+        // The scan may take minutes, and must not be reported as a stall meanwhile.
         let _bulk = session.activity().bulk_work();
+        // Reading every column makes the job meet all mismatches. The counts are not used.
         let scanned = session.run(&sql!("SELECT count(COLUMNS(*)) FROM {from}"));
         job.take_failure()?;
         scanned?;

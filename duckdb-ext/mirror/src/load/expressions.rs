@@ -2,6 +2,17 @@
 //!
 //! An expression must be a deterministic function of its row. DuckDB rejects most others inside
 //! TRY, and `check_deterministic` rejects the rest.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//!
+//! To *bind* an expression is to let DuckDB resolve its names and infer its type, without running
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -117,7 +128,7 @@ fn nondeterministic(session: &Lease, uses: &Uses) -> Result<Option<String>> {
 }
 
 /// Returns the mirror table for a mapped source table, without reserving its name. Columns that
-/// were widened in `former` stay widened.
+/// were widened in `former` stay widened. Returns `None` if the table has no mapping.
 pub(crate) fn form(
     session: &Session,
     target: &Target,
@@ -128,6 +139,7 @@ pub(crate) fn form(
     let Some(mapping) = mappings.get(&source.name) else {
         return Ok(None);
     };
+    // The names are set below and by the mapping, so none is reserved here.
     let mut table = MirrorTable::of_source(source, &mut Names::default(), &Names::default());
     if let Some(former) = former {
         keep_widened(former, &mut table);
@@ -156,6 +168,8 @@ pub(crate) fn project(
 ) -> Result<()> {
     let mut names = BTreeSet::new();
     for (key, expression) in mapping.expressions() {
+        // The outer error is DuckDB's failure, and the inner one the reason why the expression is
+        // refused.
         match read(session, expression)? {
             Ok(uses) => names.extend(uses.names),
             Err(message) => {
@@ -228,6 +242,7 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
             MappingError::new("partition_by", message),
         ));
     }
+    // `has_lake` is true for a lake, and for the native tables of a tiered mirror.
     if target.has_lake && !projection.layout.indexes.is_empty() {
         let message =
             "a lake has no indexes, so neither has a tiered mirror: use sort_by or partition_by";
@@ -245,6 +260,7 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
         .map_err(|problem| table_error(&table.source, problem))
 }
 
+/// Returns each computed column's expression and the filter, with the name of its option.
 fn expressions(projection: &Projection) -> impl Iterator<Item = (String, Sql)> {
     let computed = projection
         .outputs
@@ -299,6 +315,7 @@ fn reason(error: &Error, table: &MirrorTable) -> String {
 
 /// Returns the names that an expression uses, or why it is not a scalar expression over one row.
 fn read(session: &Session, expression: &str) -> Result<std::result::Result<Uses, String>> {
+    // The expression may end in a `--` comment, so the parenthesis closes on a new line.
     let parse = |expression: &str| parse_queries(session, &format!("SELECT ({expression}\n)"));
     let mut tree = match parse(expression)? {
         Ok(statements) => Json::from(statements),
@@ -344,6 +361,7 @@ impl Uses {
         };
 
         let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default();
+        // A type that DuckDB looks up by its name has that name in one of these two fields.
         if text("type").ends_with("TYPE_INFO") {
             let name = [text("name"), text("user_type_name")].concat();
             if !name.is_empty() {

@@ -1,4 +1,8 @@
 //! Restores the declared type of a column when the values that made it VARCHAR are gone.
+//!
+//! A mirror *widens* a column when a value does not fit its type, and `narrower` lists the earlier
+//! types. *Narrowing* undoes that, and needs a reload of the table. `Untyped` is the type of a
+//! column that declares none: it holds texts, and refuses numbers.
 
 use maniac_base::Version;
 use maniac_model::error::Result;
@@ -10,6 +14,7 @@ use maniac_model::source::{Commit, RowChange, Source, Value};
 /// With `of_any_type`, other widened columns count too.
 pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
     let is_candidate = |(index, column): &(usize, &MirrorColumn)| {
+        // A column without earlier types has never been widened.
         let Some(&declared) = column.narrower.first() else {
             return false;
         };
@@ -26,13 +31,17 @@ pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: b
             let new = row.new_value(*index).or(retained);
             let removes_bytes = old.is_some_and(has_bytes) && !new.is_some_and(has_bytes);
             match declared {
+                // Without its texts, the column may hold only numbers, and could get a numeric
+                // type.
                 ColumnType::Untyped => removes_bytes,
                 // Numbers may have replaced all blobs, or blobs all numbers.
                 ColumnType::Blob if is_text && removes_bytes => true,
                 ColumnType::Blob if !is_text && new.is_some_and(has_bytes) => true,
+                // The old value was one that the declared type cannot hold.
                 _ => is_wide && old.is_some_and(|old| fit(old, declared).is_none()),
             }
         };
+        // After a schema change, or if the changed rows were not decoded, any value may be gone.
         let may_remove = |commit: &Commit| {
             let mut rows = commit.rows_of(&table.source);
             commit.schema.is_some()
@@ -72,14 +81,20 @@ pub(crate) fn narrowed(
     let mut fits = !column.is_inferred();
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     reader.read_while(&mut |rows| {
+        // The reader has only this column, so its index is 0.
         for value in (0..rows.len()).map(|row| rows.value(row, 0)) {
+            // A value that goes to the rejects table, such as an empty text among numbers, need not
+            // fit.
             fits &= fit(&value, column_type).is_some()
                 || OnMismatch::Widen.rejects(table, index, &value);
             profile.count(&value);
         }
+        // Continue while the declared type, or for a VARCHAR some narrower type, is still possible.
         fits || (is_text && !profile.is_decided())
     })?;
 
+    // The reload widens the column again as far as necessary. The `false` leaves HUGEINT out, which
+    // a lake lacks.
     let can_narrow = fits || (is_text && profile.next_type(&column, false) != ColumnType::Varchar);
     Ok(can_narrow.then_some(column))
 }

@@ -3,6 +3,14 @@
 //! That table is written in the same transactions as the data. A value stays in it only as long as
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
 //! from an earlier policy are kept up to date too. The table is created when it is needed.
+//!
+//! Such a value is a *mismatch*, and the option `on_mismatch` is the *policy* for it. A *reject* is
+//! a mismatch that the mirror has replaced by NULL, or the failure of a mapping's expression.
+//!
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - A *patch* is an update that has only the changed columns.
 
 use std::collections::{HashMap, HashSet};
 
@@ -28,6 +36,7 @@ pub(crate) struct Rejects {
     tables: HashSet<String>,
     /// The columns of each table that had rejected values at the last refresh.
     columns: HashMap<String, HashSet<String>>,
+    /// True if `columns` may differ from the table, and must be read again.
     is_stale: std::cell::Cell<bool>,
     /// True if the table was created since the last call of `take_created`.
     is_created: bool,
@@ -100,6 +109,7 @@ impl Rejects {
         }
         let mut columns = HashMap::<String, HashSet<String>>::new();
         let rejects = target.table(REJECTS_TABLE);
+        // The failure of an expression has no value, and so no `value_type`.
         let query = sql!(
             "SELECT DISTINCT table_name, column_name FROM {rejects} WHERE value_type IS NOT NULL"
         );
@@ -212,7 +222,8 @@ impl Rejects {
             return Ok(Resolution::Widen(widened));
         }
 
-        // Delete the rejects that the changes make obsolete, and add the new ones.
+        // Delete the rejects that the changes make obsolete, and add the new ones. An inserted key
+        // has no earlier rejects.
         let replaces_values = || {
             changes
                 .changes
@@ -229,6 +240,7 @@ impl Rejects {
             self.create_table(session, target)?;
             add(session, target, table, changes, &mismatches, at)?;
         }
+        // Only the first reject of a column makes the cached list of columns stale.
         let has_new_column = mismatches
             .iter()
             .any(|mismatch| !self.has(&table.name, &table.columns[mismatch.column].name));
@@ -328,6 +340,7 @@ fn round(table: &MirrorTable, changes: &mut NetTable, on_mismatch: OnMismatch) -
             let value =
                 value_in(net, *index).filter(|value| fit(value, column.column_type).is_none());
             let Some(value) = value else { continue };
+            // The `false` says that the column is not in the key. Key columns were left out above.
             if let Some(rounded) = on_mismatch.rounded(column, false, value) {
                 *value = rounded;
                 count += 1;
@@ -381,6 +394,7 @@ fn remove(
         let key = || Cell::Bytes(key.as_bytes());
         match net {
             Net::Insert(_) => {}
+            // A NULL column name stands for all columns of the row.
             Net::Replace(_) | Net::Delete => writer.push([key(), Cell::Null])?,
             Net::Patch(values) => {
                 for (column, value) in table.columns.iter().zip(values) {
@@ -417,9 +431,11 @@ fn add(
         let Some(slot) = value_in(net, *column) else {
             continue;
         };
+        // Taking the value leaves NULL in the change.
         let value = std::mem::take(slot);
         let key = table.key_text(key.iter().cloned());
         let reason = reason(&value, shape.column_type);
+        // Every value has a form as text.
         let text = fit(&value, ColumnType::Varchar);
         writer.push([
             Cell::Integer(at.0 as i64),

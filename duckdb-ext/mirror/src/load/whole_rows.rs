@@ -1,4 +1,8 @@
 //! Completes the changes that contain only some columns of their row.
+//!
+//! A changeset has only the changed columns of an update, which makes it a `Net::Patch`. A mapped
+//! table needs whole rows to evaluate its expressions. So does a *composite* table, which is a view
+//! over several tables.
 
 use std::collections::HashMap;
 
@@ -34,6 +38,7 @@ pub(crate) fn complete(
             *net = Net::Replace(row);
         }
     }
+    // A lookup by rowid is never skipped, so only other keys can leave patches behind.
     if !table.key_is_rowid && (is_composite || table.projection.is_some()) {
         complete_by_scan(source, table, changes, at)
     } else {
@@ -74,6 +79,7 @@ pub(crate) fn look_up(
         let Ok(scan) = source.seek(at, &table.source, &key) else {
             break;
         };
+        // The scan has at most one row, which has the index 0.
         scan.reader(&all_columns).read(1, &mut |_, rows| {
             if !rows.is_empty() {
                 *row = Some(
@@ -126,6 +132,7 @@ fn complete_by_scan(
                 changes.changes[index].1 = Net::Replace(values.collect());
             }
         }
+        // Stop reading when all rows have been found.
         !incomplete.is_empty()
     })
 }

@@ -1,5 +1,19 @@
 //! Starts evolutions (online changes of a mapping or a view's query), and advances them one step at
 //! a time.
+//!
+//! An evolution builds a *shadow* with the new definition between batches, and then *swaps* it with
+//! the live table or view. The old one is *kept* for a while. A rollback treats it as the shadow,
+//! and swaps again. `Evolution::exchanged` is set once the first swap has happened.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *applier* runs a mirror's transactions, and holds its state in memory.
+//! - An *overlay* is a table that stores only the rows in which its branch differs, and reads the
+//!   others from the mirror of another branch, its *base mirror*.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
@@ -69,6 +83,8 @@ impl Migration {
             .state()
             .name_of(table)
             .is_some_and(|name| name.eq_ignore_ascii_case(&evolved.name));
+        // A mapping's name is never given a suffix, so refuse one that is taken now, and not at the
+        // swap.
         if evolved.projection.is_some()
             && !keeps_name
             && !applier
@@ -118,6 +134,7 @@ impl Migration {
                 "view {name} is deferred: maniac_view replaces its query in the background"
             )));
         }
+        // The view keeps its partitions unless the call gives others.
         let partition_by = if asked.partition_by.is_empty() {
             &view.partition_by
         } else {
@@ -216,6 +233,7 @@ impl Migration {
                         _ => "Checking",
                     }
                 }
+                // Evolutions run one at a time, so one without a shadow is waiting for its turn.
                 Stage::Building => shadow.map_or("Waiting", Shadow::phase_name),
                 Stage::Kept | Stage::Done => "Done",
                 Stage::RolledBack => "RolledBack",
@@ -260,6 +278,7 @@ impl Migration {
             records::is_overlay(applier.sink(), &applier.state().tables, &evolution.table)
                 && applier.state().mapper.mapping_of(&evolution.table) == evolution.mapping
         };
+        // A kept table is due only when its time has expired.
         if evolution.stage == Stage::Kept || (evolution.is_copy && !is_wanted()) {
             self.end(applier, evolution, Stage::Done)?;
             return Ok(false);
@@ -285,7 +304,9 @@ impl Migration {
         }
         self.failures += 1;
         tracing::warn!(kind = ?error.kind(), table = evolution.table, failures = self.failures, "evolution step failed");
+        // A value on which the mapping fails would fail again, so it gets no retry.
         if error.is_value_error() || self.failures >= MAX_FAILURES {
+            // The user knows the table by its own name, and not by that of its shadow.
             let reason = error
                 .to_string()
                 .replace(&evolution.shadow_name(), &evolution.table);
@@ -302,6 +323,7 @@ impl Migration {
             .filter(|shadow| shadow.table.name == evolution.shadow_name())
         {
             Some(shadow) => shadow,
+            // After a failure, the kept table is not trusted, and is filled again.
             None => begin_shadow(&applier.context(), evolution, self.failures == 0)?,
         };
 
@@ -316,6 +338,7 @@ impl Migration {
                 self.swap(applier, evolution, &shadow.table)?;
                 return Ok(true);
             }
+            // The shadow cannot follow the source's changes, so a new one is filled from scratch.
             StepOutcome::Outdated => shadow = begin_shadow(&applier.context(), evolution, false)?,
             StepOutcome::Created => applier.committed_schema_change(),
             StepOutcome::Advanced => {}
@@ -333,10 +356,13 @@ impl Migration {
         } = applier.connection();
         let check = match applier.state().views.readiness(target, &shadow) {
             Readiness::Stopped(reason) => return Err(Error::input(reason)),
+            // The query compares the shadow's rows with its definition, and returns `true` if they
+            // agree.
             Readiness::Filled(query) => match check {
                 Some(running) => running,
                 None => session.query_in_background(query)?,
             },
+            // Each step adds the rows of one more range of keys.
             Readiness::Filling(_) => {
                 let message = format!("{} evolves", evolution.table);
                 applier.change_views(&message, &shadow, |cx| {
@@ -364,6 +390,7 @@ impl Migration {
         }
 
         let next = evolution.exchanged_at(applier.version());
+        // The first swap keeps the old view under this name. A rollback keeps none.
         let kept_as = evolution.exchanged.is_none().then(|| next.shadow_name());
         self.commit(applier, &next, &|cx| {
             cx.state
@@ -385,6 +412,8 @@ impl Migration {
         let source = &shadow.source;
         let at = applier.version();
         let rolls_back = evolution.exchanged.is_some();
+        // The record holds the mapping of the table that is not live, which is the old one from now
+        // on.
         let mapping = applier.state().mapper.mapping_of(source);
         let next = Evolution {
             mapping,
@@ -400,6 +429,7 @@ impl Migration {
                     if !rolls_back && cx.sink.can_alter(&old.name) && cx.sink.is_intact(&old) =>
                 {
                     cx.state.tables.names().release(&old.name);
+                    // DuckDB cannot rename a table that has indexes.
                     indexes::remove(cx.sink.connection(), &old)?;
                     loader::rename(cx, &old, &next.shadow_name())?;
                 }
@@ -409,6 +439,7 @@ impl Migration {
 
             // Give the shadow its final name.
             let name = evolution.mapping.target.as_ref().unwrap_or(source).clone();
+            // A mapping's name must be free, whereas an unmapped table may get a suffix.
             let table = match shadow.projection {
                 Some(_) => cx.state.claim(MirrorTable {
                     name,
@@ -424,6 +455,8 @@ impl Migration {
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);
             if let Some(index) = cx.state.tables.position(source) {
+                // The mapping may change any row, so `None` makes the table's history compare all
+                // rows.
                 history::record(cx.sink, cx.state, index, at, None)?;
             }
 
@@ -462,11 +495,14 @@ impl Migration {
         evolution: &Evolution,
         work: &dyn Fn(&mut Context) -> Result<()>,
     ) -> Result<()> {
+        // Every mapping is required to work, so a failure is returned instead of stopping its
+        // table.
         applier.reconfigure(&|_, _| true, |cx, _| {
             work(cx)?;
             cx.state
                 .mapper
                 .write_evolution(cx.sink.connection(), evolution)?;
+            // Writing the unchanged version fails if another process has taken the mirror over.
             state::write_version(cx.sink.connection(), cx.state.version)?;
             cx.state.mapper.write(cx.sink)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))
@@ -482,6 +518,7 @@ impl Migration {
     }
 }
 
+/// Returns a new record for a table or view, unless it is evolving already.
 fn begin_evolution(applier: &mut Applier, table: &str, keep: Duration) -> Result<Evolution> {
     applier.reconcile()?;
     Migration::check_not_evolving(applier, table)?;
@@ -551,6 +588,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
         .tables
         .position(&source.name)
         .map(|index| &*cx.state.tables[index]);
+    // `form` returns `None` for an empty mapping, which turns the table back into a plain copy.
     if let Some(mapped) = form(session, target, &mappings, &source, former)? {
         return Ok(mapped);
     }

@@ -3,6 +3,16 @@
 //!
 //! Its phases are: fill from a snapshot, catch up with the mirror, verify against the source, and
 //! catch up again.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -115,6 +125,7 @@ impl Shadow {
         match std::mem::replace(&mut self.phase, Phase::Empty) {
             Phase::Empty => {
                 rejects.delete(sink.connection(), &self.table.name)?;
+                // An earlier attempt may have left a table with this name.
                 sink.drop_table(&self.table.name, true)?;
                 sink.create_table(
                     &self.table,
@@ -199,6 +210,8 @@ impl Shadow {
         Ok(false)
     }
 
+    /// Copies the next rows into the shadow, and ends the phase after the last. If a column had to
+    /// be widened, it sets no phase, so that the shadow starts over.
     fn fill(
         &mut self,
         sink: &mut dyn Sink,
@@ -244,6 +257,7 @@ impl Shadow {
         let Connection {
             session, target, ..
         } = connection;
+        // The clause is `None` if the mapping has no `sort_by`.
         let order = self
             .table
             .projection
@@ -256,6 +270,7 @@ impl Shadow {
             return Ok(());
         }
         let name = target.table(&self.table.name);
+        // DuckDB must keep the order of the inserted rows.
         prefer_order(session, true)?;
         session.run(&sql!(
             "CREATE OR REPLACE TABLE {name} AS FROM {name}{order}"
@@ -289,6 +304,7 @@ impl Shadow {
         if schema_changes.any(alters_table) {
             return Ok(StepOutcome::Outdated);
         }
+        // A commit beyond the mirror's version stands for several, and cannot be applied in part.
         let is_unclear = |commit: &Commit| commit.unreadable.is_some() || commit.version > applied;
         if commits
             .iter()
@@ -305,6 +321,7 @@ impl Shadow {
             _ => applied,
         };
         if let Some((_, mut changes)) = changes {
+            // An update has only its changed columns, so read the others from the source.
             complete(
                 &*self.source,
                 &self.table,
@@ -312,9 +329,11 @@ impl Shadow {
                 &mut changes,
                 self.version,
             )?;
+            // A column was widened. The phase stays `Empty`, so the shadow starts over.
             if !self.resolve_mismatches(sink, rejects, &mut changes)? {
                 return Ok(StepOutcome::Advanced);
             }
+            // The handle keeps the mapped rows available until they are written.
             let _handle = transform(
                 sink.connection(),
                 &self.table,
@@ -351,6 +370,8 @@ impl Shadow {
         let began = Instant::now();
         let mut commits = Vec::new();
         let mut stream = self.source.commits(self.version, is_source_table.clone())?;
+        // The changes of other tables are not decoded. The filter ignores its second argument,
+        // which says whether a table is virtual.
         let mut needs_rows = |_, table: &str, extent: Extent| {
             is_source_table(table, false) && extent.bytes <= MAX_FOLLOWED_BYTES
         };
@@ -379,6 +400,7 @@ impl Shadow {
         } = connection;
         let mut rows = self.read(&mut *reader)?;
         if !rows.changes.is_empty() {
+            // Round or remove the values that do not fit their columns, as the fill has done.
             make_fit(&self.table, &mut rows, self.on_mismatch);
             let (_handle, from) = RowsJob::take(&self.table, &mut rows).register(session);
             let more = self.checksum(session, &self.table.rows_of(&from))?;
@@ -403,6 +425,7 @@ impl Shadow {
         Ok(())
     }
 
+    /// Computes the checksum of the rows of a FROM item.
     fn checksum(&self, session: &Session, rows: &Sql) -> Result<Checksum> {
         let mut row = host::Row::from(session.query(&digest(&self.table, rows))?.concat());
         Ok(Checksum {

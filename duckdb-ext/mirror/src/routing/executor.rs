@@ -1,4 +1,10 @@
 //! Runs one routed query at the version that its connection needs.
+//!
+//! A *router* is the part of the SQLite extension that sends a connection's expensive queries to a
+//! mirror. A column's *profile* says whether all its values have one form in SQLite, such as one
+//! timestamp format, so that they can be recovered from the mirror.
+//!
+//! A `Refusal` makes the router run the query in SQLite instead.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};
@@ -42,6 +48,7 @@ impl Executor {
         let mut profiles = Profiles::default();
         let schema = mirror.source.schema(version)?;
         profiles.advance(&*mirror.source, version);
+        // Queries on mapped tables are never routed, so those need no profiles.
         for table in tables.iter().filter(|table| table.projection.is_none()) {
             if let Some(definition) = schema.table(&table.source) {
                 profiles.of(&*mirror.source, table, definition)?;
@@ -57,6 +64,7 @@ impl Executor {
     /// Brings the profiles up to the mirror's version, unless a query is using them.
     pub(crate) fn advance_profiles(&self) {
         if let Some(mut profiles) = self.profiles.try_lock() {
+            // A query may have advanced the profiles beyond the reported version.
             let version = self.mirror.report().applied.max(profiles.version());
             profiles.advance(&*self.mirror.source, version);
         }
@@ -99,6 +107,8 @@ impl Executor {
         );
         let snapshot = MirrorSnapshot::begin(mirror, &sessions, deadline).map_err(to_refusal)?;
         let schema = source.schema(snapshot.version).map_err(to_refusal)?;
+        // A newer version may answer, unless the connection is in a read transaction (`is_pinned`)
+        // or the schema has changed since.
         if snapshot.version > version
             && (request.is_pinned
                 || schema.rows != source.schema(version).map_err(to_refusal)?.rows)
@@ -125,6 +135,8 @@ impl Executor {
             let columns = profiles
                 .of(source, table, definition)
                 .map_err(|error| Untranslatable(error.summary()))?;
+            // Describe the table to the translator, with what each column's profile says about its
+            // values.
             relation_of(
                 &mirror.target.table(&table.name),
                 table,
@@ -161,6 +173,7 @@ impl PreparedQuery {
                 return Err(Refusal::Unsupported(first_line.into()));
             }
         };
+        // Convert DuckDB's values to those that SQLite would return.
         let cells = self
             .query
             .convert(values)

@@ -2,6 +2,12 @@
 //!
 //! A table is scanned once, and its changes are added afterwards. This reads only the source, so
 //! the mirror's batches do no work for it.
+//!
+//! A column's *profile* says whether all its values have one form in SQLite, such as one timestamp
+//! format, so that they can be recovered from the mirror.
+//!
+//! A routed query may read only such columns. A column is *repaired* if the values that broke its
+//! form are gone, which only a new scan can show.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -49,6 +55,7 @@ impl TableProfile {
 
     fn apply(&mut self, change: &RowChange) {
         for (index, column) in self.columns.iter_mut().enumerate() {
+            // A vector never has a recoverable form, so a new scan would not help it.
             self.may_be_repaired |= change.removes(index)
                 && !column.is_lossless()
                 && !matches!(column.column_type(), ColumnType::Vector(_));
@@ -58,6 +65,8 @@ impl TableProfile {
         }
     }
 
+    /// Returns false if the table must be scanned again, because a column has another type or may
+    /// be repaired.
     fn is_current(&self, table: &MirrorTable) -> bool {
         let has_same_types = self
             .columns
@@ -92,10 +101,14 @@ impl Profiles {
         let mut tables = std::mem::take(&mut self.tables);
         let schema = source.schema(to);
         let difference = source.differing((&source.identity(), from), to, MAX_DIFFERENCE_BYTES);
+        // The difference is `None` if too many pages have changed, or the old version has been
+        // pruned.
         let (Ok(schema), Ok(Some(commit))) = (schema, difference) else {
             return;
         };
 
+        // Keep the profiles of the tables that have the same definition, and whose changed rows are
+        // known.
         tables.retain(|name, profile| {
             schema
                 .table(name)

@@ -1,4 +1,11 @@
 //! Accepts the connections of routers, and gives each request a thread.
+//!
+//! A *router* is the part of the SQLite extension that sends a connection's expensive queries to a
+//! mirror. A column's *profile* says whether all its values have one form in SQLite, such as one
+//! timestamp format, so that they can be recovered from the mirror.
+//!
+//! A *tier* is the kind of a mirror's tables: native, in a lake, or both. Each has its own socket.
+//! A router runs its query in SQLite if it gets a refusal.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -88,6 +95,7 @@ impl RouteServer {
             running: RwLock::default(),
         });
 
+        // `accept` gives up after `TICK`, so that the listening thread can do its periodic work.
         let listener = match LocalListener::bind(&name, TICK) {
             Ok(bound) => OnceLock::from(bound),
             // Another mirror is serving, so stand by.
@@ -104,6 +112,7 @@ impl RouteServer {
             listener: listener.clone(),
             thread: None,
         };
+        // The loop starts again if it panics.
         let listen = threads::restarting(move || shared.listen(&name, &listener));
         server.thread = Some(spawn(listen).map_err(Error::source)?);
         Ok(server)
@@ -129,6 +138,7 @@ impl ServerState {
         self.is_stopping.load(Ordering::Acquire)
     }
 
+    /// Accepts connections and updates the profiles, until the server stops.
     fn listen(self: &Arc<Self>, name: &str, listener: &OnceLock<LocalListener>) {
         let mut last_tick = Instant::now();
         while !self.is_stopping() {
@@ -140,7 +150,9 @@ impl ServerState {
             match listener.get().map(LocalListener::accept) {
                 // If a thread or a reply fails, the connection closes, and the router uses SQLite.
                 Some(Ok(stream)) => drop(spawn(move || drop(shared.respond(&stream)))),
+                // No connection has arrived within a tick.
                 Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // Pause briefly, so that a persistent error does not make the loop spin.
                 Some(Err(_)) => thread::sleep(TICK / 100),
                 None => {
                     // Stand by, and try to take over the socket from the serving mirror.
@@ -153,6 +165,7 @@ impl ServerState {
         }
     }
 
+    /// Reads one request and answers it, or refuses it if too many queries are running.
     fn respond(&self, stream: &LocalStream) -> io::Result<()> {
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
@@ -171,8 +184,10 @@ impl ServerState {
     /// Runs the query on a second thread. Meanwhile this one sends heartbeats, and cancels the
     /// query when the router has left.
     fn supervise(&self, stream: &LocalStream, request: &Request) -> io::Result<()> {
+        // The deadline limits only the preparation. The request's time limit also covers the query.
         let deadline = Instant::now() + request.max_wait.min(IO_TIMEOUT) + HEARTBEAT_INTERVAL;
         let start = Instant::now();
+        // Queries that differ only in their literals and comments have the same shape.
         let shape = StatementText::new(&request.query.sql).shape();
         let limit = request.time_limit.unwrap_or(Duration::MAX);
         if self.slow_queries.lock().would_exceed(shape, limit, start) {
@@ -190,6 +205,7 @@ impl ServerState {
             let prepared = self.executor.prepare(request, deadline);
             prepared_at.get_or_init(Instant::now);
             let outcome = match prepared {
+                // A dry run only asks whether the query can be routed.
                 Ok(query) if request.is_dry_run => Ok(query.describe()),
                 Ok(query) => query.run(activity.clone()),
                 Err(refusal) => Err(refusal),
@@ -206,11 +222,13 @@ impl ServerState {
                     Err(RecvTimeoutError::Disconnected) => {
                         Reply::Done(Err(Refusal::Unsupported("the mirror has panicked".into())))
                     }
+                    // The remaining cases are timeouts, in which the query is still running.
                     Err(_) if self.is_stopping() => unavailable("the mirror is down"),
                     Err(_) if Instant::now() > deadline && prepared_at.get().is_none() => {
                         unavailable(PROFILING)
                     }
                     Err(_) if start.elapsed() >= limit => {
+                        // Only the time since the preparation is the query's own.
                         let wasted = prepared_at.get().map(Instant::elapsed).unwrap_or_default();
                         self.slow_queries
                             .lock()

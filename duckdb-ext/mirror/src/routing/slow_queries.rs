@@ -1,4 +1,8 @@
 //! Remembers the queries that have exceeded their time limit, for all clients of a mirror.
+//!
+//! These are queries that SQLite connections route to the mirror, and that run in SQLite if the
+//! mirror refuses them. Queries that differ only in their literals and comments have the same
+//! *shape*.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -25,6 +29,7 @@ impl SlowQueries {
 
     /// Returns true if the query would probably exceed `limit`.
     pub(crate) fn would_exceed(&mut self, shape: u64, limit: Duration, now: Instant) -> bool {
+        // Forget the cancellations whose queries may be tried again.
         self.0
             .retain(|_, cancellation| now < cancellation.at + cancellation.wasted * RETRY_FACTOR);
         self.0

@@ -1,4 +1,7 @@
 //! Opens a read transaction on a mirror whose version and tables are known.
+//!
+//! Only the mirror's worker knows when no batch is in progress, so it begins the transaction, on a
+//! connection that the caller supplies.
 
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
@@ -36,6 +39,7 @@ impl MirrorSnapshot {
         let lease = Arc::new(parking_lot::Mutex::new(sessions.lease()?));
         let weak = Arc::downgrade(&lease);
         mirror.submit(Box::new(move |pipeline: &mut Pipeline| {
+            // The caller has given up meanwhile.
             let Some(lease) = weak.upgrade() else {
                 return;
             };
@@ -59,10 +63,12 @@ impl MirrorSnapshot {
 
     /// Runs a query that `activity` can interrupt, and returns its values row by row.
     pub(crate) fn query(&mut self, sql: &Sql, activity: Arc<Activity>) -> Result<Vec<Value>> {
+        // The guard delays the exit of the process while this thread calls DuckDB.
         let _busy = busy().ok_or_else(|| {
             Error::with_kind(Kind::Unavailable, "the mirror's process is exiting")
         })?;
         self.session.set_activity(activity);
+        // Only an announced statement can be interrupted.
         let _running = self.session.announce("routed query");
         query_values(&self.session, sql, MAX_MESSAGE_BYTES)
     }

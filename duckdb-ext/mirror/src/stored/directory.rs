@@ -4,6 +4,14 @@
 //! any of those catalogs. `maniac_status` can afford neither. That function therefore runs only
 //! once for each database file, which no other process can change while it is attached. A lake is
 //! listed from its own catalog, with a timeout.
+//!
+//! A mirror is *stored* if its schema exists, whether or not it is running. An *oid* is DuckDB's
+//! number for an attached database, which differs if its name is attached again.
+//!
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
+//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, mpsc};
@@ -68,6 +76,7 @@ type Skip = Arc<dyn Fn(&str, &str) -> bool + Send + Sync>;
 impl Directory {
     /// Records a schema in which this process creates a mirror or a set of tenants.
     pub fn add(&self, target: &Target) {
+        // A lake's schemas are read from its catalog each time, so they need no record.
         if !target.lake {
             self.native.lock().add(&target.catalog, &target.schema);
         }
@@ -80,6 +89,7 @@ impl Directory {
     /// Fails if the catalog of any attached database cannot be read.
     pub fn scan_new_files(&self, session: &Lease) -> Result<()> {
         let mut files = databases(session)?;
+        // A database in memory starts empty, so `add` has recorded all its mirrors.
         files.retain(|database| !database.is_lake && !database.is_in_memory);
         let is_listed = |file: &Database| self.native.lock().listed.contains(&file.oid);
         if files.iter().all(is_listed) {
@@ -151,6 +161,7 @@ impl Directory {
         skip: &Skip,
     ) -> Result<Listing> {
         let no_answer = || Error::with_kind(Kind::Busy, "its catalog does not answer");
+        // An earlier listing still hangs, and another one would only take a further connection.
         if self.overdue.lock().contains(&lake.oid) {
             return Err(no_answer());
         }
@@ -187,6 +198,7 @@ impl Directory {
         Err(no_answer())
     }
 
+    /// Reads the mirrors and sets of one lake. Fails with `Busy` if its lock is not free in time.
     fn list_lake(&self, session: &Lease, lake: &Database, skip: &Skip) -> Result<Listing> {
         let deadline = Instant::now() + LAKE_TIMEOUT;
         let located = self.lakes.lock().get(&lake.oid).cloned();
@@ -206,6 +218,8 @@ impl Directory {
 
         let target = match located {
             Some(target) => target,
+            // Locate the lake's catalog. The target names no schema, because all of them are
+            // listed.
             None => {
                 Target::of_database_type(session, "ducklake", lake.name.clone(), String::new())?
             }
@@ -237,6 +251,7 @@ impl NativeSchemas {
 }
 
 impl Listing {
+    /// Adds the mirrors and sets that these schemas of a database really have.
     fn read(
         &mut self,
         session: &Session,

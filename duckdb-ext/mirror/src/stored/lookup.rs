@@ -1,4 +1,10 @@
 //! Looks for a mirror by its name in every attached database and lake.
+//!
+//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
+//! - The *state row* stores a mirror's applied version, its options and its owner.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session, table_exists};
@@ -35,6 +41,7 @@ impl Database {
     /// Runs `read` while no mirror of this process changes the database, if it is a lake.
     pub(super) fn between_batches<T>(&self, session: &Lease, read: impl FnOnce() -> T) -> T {
         let pool = session.pool().upgrade();
+        // A lake has no lock until this instance has written to it.
         let lake_lock = pool.and_then(|sessions| sessions.existing_lake(&self.name));
         let _lake = lake_lock.as_deref().map(Mutex::lock);
         read()
@@ -46,6 +53,8 @@ impl Database {
 /// # Errors
 /// Fails if DuckDB rejects the query.
 pub fn databases(session: &Session) -> Result<Vec<Database>> {
+    // DuckLake attaches its catalog as a database named `__ducklake_metadata_...`, which holds no
+    // mirrors.
     let rows = session.query(
         "SELECT database_name, database_oid::VARCHAR, type, readonly::VARCHAR, path FROM duckdb_databases() \
          WHERE NOT internal AND type IN ('duckdb', 'ducklake') \

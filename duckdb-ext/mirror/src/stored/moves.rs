@@ -1,5 +1,14 @@
 //! Marks the schemas that a move leaves behind, so that a later process does not resume them if it
 //! has not attached their successor.
+//!
+//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
+//!   DuckLake is not safe against a query over all catalogs during a schema change.
+//!
+//! The *generation* counts a mirror's moves, and the *mark* is `moved_to` in the options that the
+//! old schema stores.
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::config::Attachment;
@@ -70,6 +79,7 @@ fn commit_mark(session: &Lease, old: &Target, write: impl Fn() -> Result<()>) ->
     let marked = repeat_aborted(write);
     session.run("RESET SESSION ducklake_max_retry_count")?;
     match marked {
+        // `SnapshotTaken` means that another writer has committed first, in the last attempt too.
         Err(error) if error.database_cause() == Some(&DatabaseCause::SnapshotTaken) => {
             tracing::warn!(
                 lake = old.catalog,
@@ -81,6 +91,7 @@ fn commit_mark(session: &Lease, old: &Target, write: impl Fn() -> Result<()>) ->
     }
 }
 
+/// Returns true for a writable schema from before the latest move that has no mark yet.
 fn needs_mark(database: &Database, attachment: &Attachment, generation: u32) -> bool {
     !database.is_read_only && attachment.generation < generation && attachment.moved_to.is_none()
 }

@@ -1,4 +1,11 @@
 //! Maintains a view for each table name, which has the rows of all tenants and a column `tenant`.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call.
+//!
+//! A *member* is a tenant whose tables are in the views. A *blank* column has neither a declared
+//! type nor a value. A member is *watched* if a view casts one of its blank columns, because its
+//! first value then changes the view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -120,6 +127,7 @@ impl CombinedViews {
     /// Makes the views match the members' tables. It does not call DuckDB if nothing has changed.
     /// After a failure, the other views are still updated, and the first error is returned.
     pub(super) fn refresh(&mut self, members: &[Member]) -> Result<()> {
+        // New rows matter only for a watched member.
         let is_unchanged = |member: &Member| {
             self.members.get(&member.tenant).is_some_and(|cached| {
                 cached.revision == member.revision
@@ -133,12 +141,15 @@ impl CombinedViews {
         if !self.is_stale && changed.is_empty() && members.len() == self.members.len() {
             return Ok(());
         }
+        // The views count as stale until this call has succeeded.
         self.is_stale = true;
 
+        // The database has closed.
         let Some(sessions) = self.sessions.upgrade() else {
             return Ok(());
         };
         let session = sessions.lease()?;
+        // All tenants of a set are in the same database.
         let lake = members
             .first()
             .filter(|member| member.target.lake)
@@ -147,6 +158,7 @@ impl CombinedViews {
         // (docs/design/lakes.md#schema-pins), so all work below takes the lake's lock.
         let with_duckdb = |work: &mut dyn FnMut() -> Result<()>| {
             let _lake = lake.as_deref().map(Mutex::lock);
+            // There is no guard if the process is exiting, and DuckDB must then not be called.
             let Some(_work) = sessions.work() else {
                 return Ok(());
             };
@@ -211,6 +223,7 @@ impl CombinedViews {
         outcomes.into_iter().collect()
     }
 
+    /// Creates or replaces one view. `key` is its name in lower case.
     fn replace(&mut self, session: &Lease, key: &str, name: &str, query: &Sql) -> Result<()> {
         let view = self.target.table(name);
         // Replace only a view of our own. If a user has one with this name, CREATE fails.
@@ -220,6 +233,7 @@ impl CombinedViews {
             ""
         };
         let created = session.in_transaction(|| {
+            // In a lake, the pin keeps the cached schema alive while the DDL statements use it.
             SchemaPin::install(session, &self.target);
             session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
             session.run(&sql!("COMMENT ON VIEW {view} IS '{MARK}'"))
@@ -247,6 +261,7 @@ impl CombinedViews {
     ) -> BTreeMap<String, (String, Sql)> {
         let mut inputs: BTreeMap<String, Vec<(&Member, &TenantTable)>> = BTreeMap::new();
         for member in members {
+            // The member's tables could not be read.
             let Some(cached) = self.members.get(&member.tenant) else {
                 continue;
             };
@@ -290,9 +305,12 @@ impl CombinedViews {
             .map(|(name, counts)| (name, combined_type(counts)))
             .collect();
 
-        // Select each tenant's rows in those types.
+        // Select each tenant's rows in those types. A tenant's own column `tenant` gets a suffix,
+        // because the view adds one with that name.
         let renamed = ident(&names.claim(TENANT_COLUMN));
         let select = |(member, table): &(&Member, &TenantTable)| {
+            // Within one database, omit its name, since the file may later be attached under
+            // another.
             let mut rows = if member.target.catalog == self.target.catalog {
                 member.target.table_in_view(&table.name)
             } else {
@@ -300,6 +318,7 @@ impl CombinedViews {
             };
             let mut casts = Vec::new();
             for (name, data_type) in &table.columns {
+                // The column is blank for all tenants, so it needs no cast.
                 let Some(common) = &types[&name.to_ascii_lowercase()] else {
                     continue;
                 };
@@ -379,6 +398,7 @@ fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
     if columns.is_empty() {
         return union;
     }
+    // `\Q` and `\E` quote a name in a regular expression.
     let quoted = Vec::from_iter(
         columns
             .iter()
@@ -394,7 +414,8 @@ fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
 }
 
 /// Returns the type of the most tenants, widened for those whose types are compatible with it.
-/// VARCHAR comes last, because one stray value can give a column that type.
+/// VARCHAR comes last, because one stray value can give a column that type. `counts` has the number
+/// of tenants for each type. Returns `None` if it is empty.
 fn combined_type(counts: BTreeMap<&str, usize>) -> Option<String> {
     let (first, _) = counts
         .iter()
@@ -431,9 +452,11 @@ fn cast(tenant: &str, name: &str, tenant_type: &str, common: &str) -> Sql {
          repair the value, cast the column in the tenants' mapping, or attach with on_mismatch := 'null' and call \
          maniac_resync on the tenant's mirror"
     ));
+    // Between unrelated types, such as a text and a number, only NULL is converted.
     if common_type(tenant_type, common).is_none() {
         return sql!("CAST(CASE WHEN {column} IS NOT NULL THEN error({message}) END AS {to})");
     }
+    // A value is rounded if casting it to the common type and back changes it.
     let is_rounded =
         sql!("TRY_CAST({column}::{to} AS {from}) IS DISTINCT FROM TRY_CAST({column} AS {from})");
     sql!("CASE WHEN {is_rounded} THEN error({message}) ELSE {column}::{to} END")
@@ -463,6 +486,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<TenantTable>> {
             .filter(|table| table.name == name)
             .flat_map(|table| &table.columns)
         {
+            // Check the stored type too, because a mapping may have omitted or replaced the column.
             if column.column_type == ColumnType::Untyped
                 && columns.contains(&(column.name.clone(), "VARCHAR".into()))
             {
@@ -482,6 +506,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<TenantTable>> {
             blank,
         })
     };
+    // `exists` finds only tables, so a view is tested by binding a query.
     let is_readable =
         |name: &String| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
     names

@@ -29,7 +29,10 @@ pub(crate) fn common_type(one: &str, other: &str) -> Option<String> {
         (T::Date | T::Timestamp, T::Date | T::Timestamp) => T::Timestamp,
         (T::Boolean | T::BigInt, T::Boolean | T::BigInt) => T::BigInt,
         (T::Double, number) | (number, T::Double) if number.is_number() => T::Double,
+        // The other type is no number.
         (T::Double, _) | (_, T::Double) => return None,
+        // Two exact numbers give a DECIMAL with enough digits on both sides. Any other type has no
+        // `digits`.
         (one, other) => {
             let (one_whole, one_scale) = digits(one)?;
             let (other_whole, other_scale) = digits(other)?;

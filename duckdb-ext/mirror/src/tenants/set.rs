@@ -1,4 +1,11 @@
 //! Attaches the tenants that appear, detaches those that disappear, and retries those that fail.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *resync* reloads all tables
+//! from the source, and keeps the mirror's mappings, histories and views.
+//!
+//! A *scan* lists the tenants, and attaches or detaches the ones that differ. The *combined views*
+//! show each table of all tenants together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -194,6 +201,7 @@ impl TenantSet {
         let run = move || {
             let mut pause = interval;
             while set.sleep(pause) {
+                // There is no guard if the process is exiting, and DuckDB must then not be called.
                 let Some(_busy) = busy() else {
                     return;
                 };
@@ -251,6 +259,7 @@ impl TenantSet {
             Scan::Until(deadline) => self.scanning.try_lock_until(deadline).ok_or_else(busy)?,
             Scan::Background | Scan::Complete | Scan::Current => self.scanning.lock(),
         };
+        // A scan for a caller that needs the current tenants first lets a replica catch up.
         let listed = self
             .host
             .list(matches!(scan, Scan::Until(_) | Scan::Current));
@@ -262,6 +271,7 @@ impl TenantSet {
 
         // Forget the tenants that are gone or have another source, and add the new ones.
         let mut inner = self.inner.lock();
+        // This also removes the known tenants from `listed`, so that only new ones remain.
         let is_gone = |name: &String, tenant: &mut Tenant| {
             listed.remove(name).is_none_or(|now| now != tenant.address)
         };
@@ -278,6 +288,7 @@ impl TenantSet {
             };
             inner.tenants.insert(name, tenant);
         }
+        // A pending tenant is always due. A failed one is retried as the kind of scan says.
         let is_due = |tenant: &&Tenant| match (&tenant.mirror, scan) {
             (TenantMirror::Attached(_), _) | (TenantMirror::Failed(..), Scan::Current) => false,
             (TenantMirror::Failed(..), Scan::Background) => {
@@ -296,6 +307,8 @@ impl TenantSet {
         let has_failed = |tenant: &Tenant| matches!(tenant.mirror, TenantMirror::Failed(..));
         due.sort_by_key(|tenant| (has_failed(tenant), tenant.attempt));
         let start = Instant::now();
+        // The attaches share the results of their catalog queries, which are slow beside many
+        // tenants.
         let cache = CatalogCache::default();
         let is_in_time = |tenant: &Tenant| match scan {
             Scan::Background => !has_failed(tenant) || start.elapsed() < SCAN_INTERVAL,
@@ -306,7 +319,7 @@ impl TenantSet {
             if !is_in_time(tenant) {
                 break;
             }
-            // `attach` records a failure in the tenant's entry.
+            // `attach` records a failure in the tenant's entry. The `false` asks for no resync.
             let _ = self.attach(tenant, false, &cache);
         }
         Ok(())
@@ -387,6 +400,7 @@ impl TenantSet {
             // A resync can fail before it has stopped the mirror, which then stays attached.
             Err(_) if tenant.has_running_mirror() => {}
             Err(error) => {
+                // Log only the first of consecutive failures.
                 if !matches!(tenant.mirror, TenantMirror::Failed(..)) {
                     tracing::error!(
                         reason = error.without_values(),
@@ -396,6 +410,7 @@ impl TenantSet {
                 }
                 tenant.mirror = TenantMirror::Failed(error.kind(), error.to_string());
                 tenant.attempt = inner.changes;
+                // Taking the due attempt doubles the delay of the next one.
                 tenant.retry.take_due();
                 tenant.retry.schedule();
             }
@@ -433,6 +448,8 @@ impl TenantSet {
         let Some(mut views) = self.views.as_ref().map(Mutex::lock) else {
             return Ok(());
         };
+        // `TABLE_CHANGES` increases whenever the tables of any mirror in the process may have
+        // changed.
         let changes = Some((
             self.inner.lock().changes,
             TABLE_CHANGES.load(Ordering::SeqCst),
@@ -446,6 +463,7 @@ impl TenantSet {
         let outcome = views.refresh(&self.members());
         let mut inner = self.inner.lock();
         inner.views_error = describe(&outcome);
+        // After a failure, the next call must not take the views for current.
         inner.combined = if outcome.is_ok() { changes } else { None };
         outcome
     }

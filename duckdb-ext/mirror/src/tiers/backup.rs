@@ -1,5 +1,14 @@
 //! Keeps a backup of the hot tier's definition and histories in the lake, and gives the lake the
 //! hot tier's partitioned views.
+//!
+//! The *definition* is what cannot be derived from the source: the mappings, the materialized views
+//! and the lineage of tables. With the backup, the lake alone can replace a lost native database.
+//!
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
 
 use std::sync::Arc;
 
@@ -35,6 +44,7 @@ fn adopt_partitioned_views(applier: &mut Applier, hot: &Target) -> Result<()> {
     }
     let functions = Arc::new(Functions::read(applier.sink().session())?);
     applier.context().state.views.set_functions(functions);
+    // The empty name means that no view is required to succeed: one that fails is stopped.
     applier.change_views("partitioned views defined", "", |cx| {
         definitions.adopt_in(&mut cx.state.views, &mut *cx.sink)
     })?;
@@ -53,11 +63,13 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
     let saved = Definition::read(session, target, state.version)?;
     let histories = current.histories(session, hot);
     let since = saved.version;
+    // Compare the definitions apart from their versions.
     let saved = Definition {
         version: current.version,
         ..saved
     };
     let is_same = saved == current;
+    // An unchanged definition needs a new backup only if histories have advanced, or have none yet.
     if is_same
         && (histories.is_empty()
             || (since == current.version && Definition::backup(session, target)?.is_some()))
@@ -68,6 +80,7 @@ fn write_backup(sink: &mut dyn Sink, state: &MirrorState, hot: &Target) -> Resul
     let tables = state::read_tables(session, hot)?;
     sink.check_owner()?;
     for (table, history) in histories {
+        // Do not overwrite a table that the lake tier maintains itself.
         let is_lakes_own = state.tables.iter().any(|lake_table| {
             lake_table.name.eq_ignore_ascii_case(&history.name)
                 || lake_table.history() == Some(&history)

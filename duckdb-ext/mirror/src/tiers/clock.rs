@@ -1,4 +1,7 @@
 //! Rewrites a condition so that it is evaluated at another time.
+//!
+//! A rule that keeps rows in the hot tier may take effect ahead of its season. Its condition is
+//! then evaluated as of the season's start, with constants in place of `now()` and the like.
 
 use maniac_duckdb_host::{Session, parse_queries, print_query};
 use maniac_model::error::Result;
@@ -33,6 +36,7 @@ pub(crate) fn condition_at(session: &Session, condition: &str, time_ms: i64) -> 
     let Some(Json::Array(list)) = tree.pointer_mut("/node/select_list") else {
         return Ok(Sql::unchecked(condition));
     };
+    // Take the replacements out of the select list, which leaves only the condition.
     let times: Vec<Json> = list.drain(..CLOCKS.len()).collect();
     replace_clocks(&mut tree, &times);
     Ok(Sql::unchecked(
@@ -65,6 +69,7 @@ fn replace_clocks(node: &mut Json, times: &[Json]) {
 fn clock_of(node: &Json) -> Option<usize> {
     let name = match node.get("function_name") {
         Some(function) => function.as_str()?.to_ascii_lowercase(),
+        // DuckDB parses a keyword such as `current_date` as a column reference.
         None => {
             let column = node
                 .pointer("/column_names/0")?

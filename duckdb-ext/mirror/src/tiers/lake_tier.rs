@@ -1,4 +1,13 @@
 //! Runs the lake tier's work between batches.
+//!
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *flush* is a batch of the lake tier.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
+//!
+//! The *link* is the state that both tiers share. A table's *old ranges* are the rows that may
+//! leave the hot tier.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,6 +43,7 @@ impl LakeTier {
     pub(crate) fn new(link: Arc<TierLink>) -> LakeTier {
         LakeTier {
             link,
+            // The files that exist at the start do not count as newly written.
             next_file: i64::MAX,
             planner: TierPlanner::default(),
         }
@@ -56,6 +66,7 @@ impl LakeTier {
         } = connection;
         let link = &self.link;
         let snapshot = snapshot_at_version(connection, applier.version())?;
+        // `written` has the bytes of the files since `next_file`, by table.
         let CatalogFiles {
             mut files,
             written,
@@ -119,6 +130,8 @@ impl LakeTier {
             .inventory()
             .is_none_or(|inventory| inventory.version != applier.version());
         let mut mapped = Ok(());
+        // The hot tier has mappings that the lake has yet to adopt, and the lake has reached their
+        // version.
         let attempt = link.pending_mappings(applier.version()).map(|mappings| {
             let source_tables = applier
                 .source()
@@ -132,12 +145,15 @@ impl LakeTier {
         {
             let mappings = &attempt.0;
             if mappings != applier.mappings() {
+                // No caller watches the progress of the reloads.
                 mapped = applier.configure(mappings.clone(), &|_, _| ()).map(drop);
                 has_changed = true;
             }
             match &mapped {
                 // Tables that the lake cannot map stay hot until the source's schema changes.
                 Err(Error::Mapping { .. }) => link.reject_mappings(attempt),
+                // After a transient failure, the mappings stay pending, and the next call tries
+                // again.
                 Err(error) if !error.is_final() => {}
                 _ => link.accept_mappings(mappings),
             }

@@ -1,5 +1,9 @@
 //! Coordinates the two tiers of a tiered mirror, each of which has its own applier. The lake tier
 //! publishes an inventory of its contents, and the hot tier moves rows accordingly.
+//!
+//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//! *hot tier* has the recent rows and changes in native DuckDB tables. The *applier* runs a
+//! mirror's transactions, and holds its state in memory.
 
 pub(crate) mod backup;
 mod clock;
@@ -22,6 +26,7 @@ pub fn has_move(applier: &Applier) -> bool {
 
 /// Makes one move of rows between the tiers, if the applier is that of a hot tier.
 pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
+    // The lake has lost commits or files, so the hot tables that read them must be repaired first.
     if applier
         .sink()
         .tier()
@@ -47,7 +52,8 @@ pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
 }
 
 /// Returns the hot tier's tables. A table that also reads the lake comes with the names of its hot
-/// part and its delta.
+/// part and its delta. The hot part has the rows that stay in native tables, and the delta the
+/// changes to the rows in the lake.
 pub fn native_parts(applier: &Applier) -> Vec<(MirrorTable, Option<[String; 2]>)> {
     let parts = |table: &MirrorTable| applier.sink().tier()?.native_parts(&table.name);
     applier

@@ -1,5 +1,13 @@
 //! Decides which rows may leave the hot tier: those that are old, match no active warm-up rule, and
 //! are rarely read.
+//!
+//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//! *hot tier* has the recent rows and changes in native DuckDB tables.
+//!
+//! A table's *tiering key* gives each row an integer position: its rowid, the time in one of its
+//! columns, or 0 for all rows of a table that moves as a whole. *Ranges* are sets of such
+//! positions, and a *slice* is a range of fixed width. A *warm-up rule* (the option `keep_hot`)
+//! keeps the rows that match a condition hot, always or during a season.
 
 use std::collections::HashMap;
 
@@ -57,6 +65,7 @@ impl TierPlanner {
                     .iter()
                     .filter_map(|(name, lake)| Some((name.clone(), slices(lake)?))),
             );
+            // Only a slice with some old rows can be kept hot by its reads.
             let has_some = |old: &Ranges, keys| old.without(&Ranges::from_iter([keys])) != *old;
             tracker.evaluate(
                 |name, keys| {
@@ -85,6 +94,7 @@ impl TierPlanner {
         let rules = &link.rules;
         let name = &lake.table.name;
         let now = now_ms();
+        // Rows from after this time are young.
         let young_ms = now - rules.hot.as_millis() as i64;
         let time = match rules.age_column.get(name) {
             Some(column) => {
@@ -92,6 +102,7 @@ impl TierPlanner {
             }
             None => None,
         };
+        // A table without a tiering key stays in the hot tier.
         let Some(tiering_key) = TieringKey::of(rules, &lake.table) else {
             return Ok(Ranges::default());
         };
@@ -99,9 +110,12 @@ impl TierPlanner {
         // Rows above the lake's maximum key stay hot until they are flushed.
         let max = lake.span().map(|(_, max)| max);
         let old = match (tiering_key, time) {
+            // Without an age column, the old rows are those up to the last rowid that the table had
+            // at that time.
             (TieringKey::Rowid, None) => {
                 Ranges::up_to(max.min(source.last_rowid(young_ms, &lake.table.source)?))
             }
+            // With an age column, all ranges are old except those that contain a young row.
             (TieringKey::Rowid, Some(time)) => {
                 let is_young = sql!(
                     "{} > make_timestamp({})",
@@ -110,6 +124,8 @@ impl TierPlanner {
                 );
                 Ranges::up_to(max).without(&ranges_where(connection, lake, tiering_key, &is_young)?)
             }
+            // The positions are times. The old range ends at the newest old time that a file may
+            // have.
             (TieringKey::Time(_), _) => {
                 let last_old = |file: &DataFile| match file.times {
                     Some((oldest, newest)) => (oldest <= young_ms).then_some(newest.min(young_ms)),
@@ -117,6 +133,7 @@ impl TierPlanner {
                 };
                 Ranges::up_to(lake.files.iter().filter_map(last_old).max())
             }
+            // The whole table is old as soon as the lake has any of its rows.
             (TieringKey::Whole, _) => Ranges::up_to(max.map(|_| i64::MAX)),
         };
 
@@ -131,6 +148,7 @@ impl TierPlanner {
         let warm_up_ranges = self
             .warm_up_ranges(connection, lake, tiering_key, rule, now)
             .map_err(|error| match error {
+                // DuckDB has rejected the user's condition, so say how to replace it.
                 Error::Database { .. } => {
                     let reason = error.summary();
                     Error::input(format!(
@@ -144,6 +162,7 @@ impl TierPlanner {
         Ok(old.without(&warm_up_ranges))
     }
 
+    /// Returns the ranges that a warm-up rule keeps hot now, which are none outside its season.
     fn warm_up_ranges(
         &mut self,
         connection: &Connection,
@@ -167,6 +186,7 @@ impl TierPlanner {
         {
             return Ok(keys.clone());
         }
+        // During the lead time, the condition is evaluated as of the season's start.
         let condition = if time == now {
             Sql::unchecked(&rule.condition)
         } else {
@@ -196,6 +216,7 @@ fn ranges_where(
     condition: &Sql,
 ) -> Result<Ranges> {
     let table = &lake.table;
+    // Shifting a position by `bits` gives the number of its slice.
     let bits = lake.slice_bits();
     let key = tiering_key.position(table);
     let rows = session.query(&sql!(
@@ -211,6 +232,7 @@ fn ranges_where(
             spans.push((min, max));
         }
     }
+    // Also cover the space between the spans of two adjacent slices.
     let between = spans
         .windows(2)
         .map(|pair| (pair[0].1, pair[1].0))

@@ -1,5 +1,8 @@
 //! Reads a history table as of a version: later rows are omitted, and rows that ended later are
 //! current.
+//!
+//! A history table has each version of a mapped table's rows, valid from `from_version` until
+//! `to_version`. A soft-delete table has only the last one, and so cannot be read in this way.
 
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
@@ -50,6 +53,7 @@ pub(crate) fn refuse_ended(session: &Session, target: &Target, name: &str) -> Re
             .iter()
             .all(|name| columns.iter().any(|(column, _)| column == name))
     };
+    // A history table or a soft-delete table is recognized by its extra columns.
     if has(["to_version", "is_last"]) || has(["deleted_at", "deleted_version"]) {
         return Err(Error::input(format!(
             "{name} is no longer kept by a mapping: query it as it is, by its versions"

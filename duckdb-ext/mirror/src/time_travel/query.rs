@@ -1,4 +1,12 @@
 //! Rewrites and runs a time-travel query.
+//!
+//! Each reference to a table of the mirror becomes a scan of the source at the requested version,
+//! with the mirror's names, types and mappings.
+//!
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use std::sync::Arc;
 
@@ -27,6 +35,8 @@ pub struct PastQuery {
 }
 
 impl BoundQuery for PastQuery {
+    // The query runs even if only its columns are requested, because their types can depend on the
+    // values.
     fn execute(&self, _: Fetch) -> Result<QueryResult> {
         let mirror = &self.mirror;
         let session = self.sessions.lease()?;
@@ -41,6 +51,7 @@ impl BoundQuery for PastQuery {
             let mut handles = Vec::new();
             let mut sources = Vec::new();
             for reference in &references {
+                // A table in another schema is read as it is now.
                 let Some(name) = self.name_of(reference) else {
                     continue;
                 };
@@ -79,6 +90,8 @@ impl BoundQuery for PastQuery {
             }
 
             if let Ok(answer) = &mut answer {
+                // DuckDB names a computed column after its expression, so put the table's name back
+                // in place of the call.
                 for (_, call, name) in &handles {
                     answer.rename(call, name);
                 }
@@ -146,6 +159,7 @@ impl PastQuery {
         let is_short = reference.catalog.is_empty()
             && target.schema == "main"
             && may_be(&reference.schema, &target.catalog);
+        // A mapping can also expose its table in another schema.
         let is_alias = |(source, mapping): (&str, &Mapping)| {
             let name = mapping.target.as_deref().unwrap_or(source);
             let is_in_schema = mapping

@@ -1,4 +1,12 @@
 //! Derives the tables that a mirror would have at an earlier version.
+//!
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - The *lineage* records the columns and former names of the source's tables, so that mappings
+//!   follow migrations and concealed columns stay concealed.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -91,6 +99,8 @@ impl PastTables {
             let Some(name) = report.lineage.current_name(&table.name) else {
                 continue;
             };
+            // If both names existed then, they were two tables, and the mapping belongs to the
+            // other one.
             if chosen
                 .iter()
                 .any(|other| other.name.eq_ignore_ascii_case(name))
@@ -114,6 +124,7 @@ impl PastTables {
             .iter()
             .filter(|(_, mapping)| !mapping.indexes.is_empty())
         {
+            // An empty mapping would be removed, so set the target to keep the table mapped.
             let target = mapping.target.clone().or(Some(table.into()));
             mappings.set(
                 table,
@@ -135,6 +146,7 @@ impl PastTables {
                 .map(|index| &*current_tables[index]);
             let past = match form(session, target, &mappings, table, former) {
                 Ok(Some(mapped)) => mapped,
+                // The table has no mapping.
                 Ok(None) => {
                     let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
                     if let Some(former) = former {
@@ -142,9 +154,11 @@ impl PastTables {
                     }
                     past
                 }
+                // Without its mapping, the table might show concealed columns, so it is omitted.
                 Err(Error::Mapping { .. }) => continue,
                 Err(error) => return Err(error),
             };
+            // A table that still exists has the name that it has now.
             let name = tables
                 .names()
                 .claim(former.map_or(&past.name, |former| &former.name));
@@ -259,6 +273,7 @@ impl PastTables {
         // Another reference to the table may have widened it already.
         columns.retain(|column| self.tables[index].columns[*column] == read.table.columns[*column]);
         if columns.is_empty() {
+            // The query must still run again if it has read the narrower types.
             return Ok(self.tables[index].columns != read.table.columns);
         }
         let table = self.tables.table(index);

@@ -1,6 +1,16 @@
 //! Reads the next batch from the source. For each table it chooses the cheaper of decoding the
 //! changes and reloading the table, by the sink's cost model. Changes that are too large to decode
 //! at once are left to the applier, which reads them in pieces.
+//!
+//! To *follow* a table is to decode and apply its changed rows, and to *copy* it is to reload it. A
+//! commit *leaves out* the tables that it has not decoded. To *squash* a backlog is to read it as
+//! one difference between two versions. An `Extent` estimates the size of a table's changes.
+//!
+//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
+//!   *lake*).
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -32,7 +42,8 @@ pub(crate) struct BatchReader {
 
 impl BatchReader {
     /// Returns the next batch, and whether more commits follow it. Unreadable commits are skipped
-    /// if a readable one follows, because that one includes their changes.
+    /// if a readable one follows, because that one includes their changes. `is_behind` says that
+    /// the mirror has a backlog.
     pub(crate) fn read(
         &mut self,
         applier: &Applier,
@@ -55,6 +66,8 @@ impl BatchReader {
         // During a backlog, a reload or one squashed commit may cost less than each transaction.
         let source = applier.source();
         let applied = applier.version();
+        // The worker answers `HistoryPruned` with a reload. A mirror with histories needs each
+        // commit instead.
         if is_behind
             && !applier.state().mapper.has_histories()
             && !source.is_cached(applied)
@@ -85,9 +98,12 @@ impl BatchReader {
             let commit_memory = commit.memory();
             let is_full = !batch.is_empty()
                 && (batch.len() >= limit || memory + commit_memory > MAX_BATCH_BYTES);
+            // A commit that alters or reloads a table with a history needs a batch of its own.
             let is_alone = needs_own_batch(applier.state(), &commit);
             let must_start_batch = is_full
                 || (!batch.is_empty() && (is_alone || mixes_pieces_and_schemas(&batch, &commit)));
+            // `takes` refuses a commit that alters a table whose rows the batch has changed
+            // already.
             if must_start_batch || !coalesce.takes(&commit) {
                 return Ok((batch, true));
             }
@@ -153,6 +169,7 @@ impl BatchReader {
     /// the mirror stops exactly before the transaction that introduced a bad value.
     pub(crate) fn should_reread(&mut self, commits: &[Commit], error: &Error) -> bool {
         let squashed = commits.iter().find(|commit| commit.transactions > 1);
+        // Up to this version, commits are now read one by one, and not squashed again.
         if let Some(commit) = squashed {
             self.copy_costs.each = commit.version;
         }
@@ -162,13 +179,17 @@ impl BatchReader {
             left_out.any(|table| commits.len() > 1 || commit.reloads(table))
         };
         let is_coarse = squashed.is_some() || commits.iter().any(hides_transactions);
+        // A value error is one at which the policy `on_mismatch := 'error'` stops the mirror.
         let rereads = is_coarse && error.is_value_error();
+        // The next batch then follows all tables, whatever that costs.
         self.copy_costs.follow_next |= rereads;
         rereads
     }
 
     /// Returns the whole backlog as one commit, if that is cheaper than reading each transaction.
     fn squash_backlog(&mut self, applier: &Applier) -> Result<Option<Commit>> {
+        // No squash is allowed while a bad value is being located, before the version up to which
+        // commits are read one by one, or if a history needs each commit.
         if self.copy_costs.follow_all
             || applier.version() < self.copy_costs.each
             || applier.state().mapper.has_histories()
@@ -186,6 +207,7 @@ impl BatchReader {
         };
         match &squashed {
             Some(commit) => self.count(commit),
+            // Do not try again for this backlog, and forget the choices that the attempt has made.
             None => {
                 self.copy_costs.each = head;
                 for table in self.copy_costs.tables.values_mut() {
@@ -197,6 +219,7 @@ impl BatchReader {
         Ok(squashed)
     }
 
+    /// Returns `None` if there are not several commits, or if reading them separately is better.
     fn try_squash(&mut self, applier: &Applier) -> Result<Option<Commit>> {
         let filter = table_filter(applier.options());
         let Some(backlog) = applier.source().backlog(applier.version(), filter)? else {
@@ -205,6 +228,8 @@ impl BatchReader {
         if !is_worth_joining(backlog.bytes(), backlog.page_bytes()) {
             return Ok(None);
         }
+        // `Continue` says whether to decode the table. Changes that are too large for that cancel
+        // the squash.
         backlog.squash(
             &mut |at, table, extent| match self.strategy(applier, at, table, extent) {
                 Strategy::Follow if !is_large(extent) => ControlFlow::Continue(true),
@@ -243,6 +268,7 @@ impl BatchReader {
             .tables
             .entry(table.to_ascii_lowercase())
             .or_default();
+        // Once a table is to be copied, that holds for the rest of the batch.
         estimate.copied |= mirrored.is_none()
             && extent.bytes > MAX_IGNORED_BYTES
             && !applier.options().selection.has(table);
@@ -283,6 +309,7 @@ impl BatchReader {
         // A hot tier would keep all of these rows in native tables. It reloads from its lake
         // instead.
         let exceeds_hot_tier = applier.sink().tier().is_some_and(|tier| {
+            // A merged table is one that reads both native tables and the lake.
             let is_merged =
                 mirrored.is_some_and(|mirrored| tier.native_parts(&mirrored.name).is_some());
             is_merged && is_large(extent) && rows > tier.link().rules.flush_rows
@@ -292,6 +319,7 @@ impl BatchReader {
         if estimate.copied {
             Strategy::Copy
         } else if is_large(extent) {
+            // `count` sees only decoded rows, so record the estimate for these.
             estimate.rows = rows;
             Strategy::InPieces
         } else {

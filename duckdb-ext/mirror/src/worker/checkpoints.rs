@@ -35,12 +35,15 @@ pub(crate) fn run_if_overdue(
     session: &Session,
     wal: &Wal,
 ) -> Result<()> {
+    // The mirrors of a database share one record of attempts. Without sessions, the database has
+    // closed.
     let Some(shared) = sessions
         .upgrade()
         .map(|sessions| sessions.checkpoints(&mirror.target.catalog))
     else {
         return Ok(());
     };
+    // Waiting for this lock is how the other mirrors pause. A command, pause or stop ends the wait.
     let mut attempts = loop {
         match shared.try_lock_for(RETRY_INTERVAL) {
             Some(attempts) => break attempts,
@@ -49,6 +52,7 @@ pub(crate) fn run_if_overdue(
         }
     };
 
+    // Some mirror has looked at the log's size a moment ago.
     if attempts
         .looked
         .is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL)
@@ -56,6 +60,7 @@ pub(crate) fn run_if_overdue(
         return Ok(());
     }
     attempts.looked = Some(Instant::now());
+    // `Break` means that the database is closing.
     let ControlFlow::Continue(threshold) =
         mirror.with_duckdb(sessions, || Wal::threshold(session))?
     else {
@@ -68,6 +73,7 @@ pub(crate) fn run_if_overdue(
         attempts.size = 0;
         attempts.failures = 0;
     }
+    // `attempts.size` is the log's size at the last failed attempt, or 0.
     let overdue = threshold
         .saturating_mul(OVERDUE_FACTOR)
         .max(2 * attempts.size);
@@ -100,7 +106,8 @@ pub(crate) fn run_if_overdue(
 }
 
 /// Protects the secondary indexes of an idle or stopping mirror
-/// (docs/design/mappings.md#secondary-indexes).
+/// (docs/design/mappings.md#secondary-indexes). A recovery from the write-ahead log can lose index
+/// entries, so this requests a checkpoint.
 pub(crate) fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {
     let state = applier.state();
     let has_indexes =

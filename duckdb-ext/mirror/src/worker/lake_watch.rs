@@ -1,4 +1,8 @@
 //! Checks a mirror's lake between batches, and resumes from the lake's state after a loss.
+//!
+//! A lake is a DuckLake, whose catalog can lose commits in a failover, and whose files can go
+//! missing. A `Discontinuity` is such a loss, or a state in which the mirror cannot rule one out.
+//! The connection's *continuity* keeps the evidence.
 
 use std::time::{Duration, Instant};
 
@@ -44,6 +48,7 @@ impl LakeWatch {
 
     /// Checks the lake. Returns the reason for a repair, if one is needed.
     pub(crate) fn check(&mut self, pipeline: &mut Pipeline) -> Result<Option<Discontinuity>> {
+        // The check counts as due until it has succeeded.
         self.expire();
         let connection = pipeline.applier.connection();
         let now = Instant::now();
@@ -90,16 +95,20 @@ impl LakeWatch {
         reason: Discontinuity,
     ) -> Result<()> {
         tracing::warn!(?reason, "resuming from the state of the lake");
+        // The lake may lack versions that the report shows, so no waiting caller may rely on them.
+        // `Unproven` is no known loss, and is not reported as an error.
         mirror.update(|report| {
             report.complete = Version(0);
             if self.former.is_none() && reason != Discontinuity::Unproven {
                 report.record_error(&reason.error(&mirror.target));
             }
         });
+        // A failed attempt discards the applier's state, so keep the first copy for all attempts.
         let former = self
             .former
             .get_or_insert_with(|| pipeline.applier.state().clone());
         if let Err(error) = reattach(pipeline, mirror, former, reason) {
+            // Make all commits fail until a repair has succeeded.
             pipeline
                 .applier
                 .connection()

@@ -15,10 +15,12 @@ use crate::worker::thread::Worker;
 /// # Errors
 /// Fails if DuckDB cannot be queried for the database's file, or if the thread cannot be spawned.
 pub fn start(sessions: &Arc<Sessions>, mirror: &Arc<Mirror>, pipeline: Pipeline) -> Result<()> {
+    // Other threads watch and interrupt the worker's statements through this activity.
     mirror
         .activity
         .get_or_init(|| pipeline.applier.connection().session.activity().clone());
     let mut worker = Worker::new(sessions, mirror, pipeline)?;
+    // A worker outside a pool has no turns, and no connection to return.
     let run = move || {
         worker.run(None);
         worker.finish(None);

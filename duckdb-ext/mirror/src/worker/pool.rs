@@ -7,6 +7,10 @@
 //!
 //! Ready workers run in order of arrival. One more thread, the watcher, polls the commits and
 //! timers of the parked ones.
+//!
+//! A worker applies one mirror's commits. It is *parked* while it has no thread, and its *turn* is
+//! the time for which it has one. The pool is *contended* if more workers are ready than threads
+//! are idle.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -117,6 +121,7 @@ impl WorkerPool {
             mirror,
             pipeline,
         )?);
+        // From now on, the worker uses the connection of the thread that runs it.
         drop(worker.take_session());
 
         let mut state = self.queue.state.lock();
@@ -182,6 +187,7 @@ impl QueueState {
         self.is_closed && self.members.is_empty()
     }
 
+    /// Queues a parked worker. A running one is marked, so that it is queued again after its turn.
     fn wake(&mut self, id: u64) {
         let Some(Member { phase, .. }) = self.members.get_mut(&id) else {
             return;
@@ -211,6 +217,8 @@ impl Queue {
             .members
             .values()
             .filter(|member| matches!(member.phase, Phase::Running { .. }));
+        // Running workers may be waiting for a commit. Interrupt that wait once, when the
+        // contention begins.
         let preempted: Vec<Arc<Mirror>> = if is_contended && !was_contended {
             running.map(|member| member.mirror.clone()).collect()
         } else {
@@ -233,6 +241,7 @@ impl Queue {
         });
         state.idle_threads -= 1;
         let Some((id, worker)) = state.ready.pop_front() else {
+            // The pool has ended, so wake the other threads to let them end too.
             self.changed.notify_all();
             return None;
         };
@@ -248,6 +257,7 @@ impl Queue {
         let mut state = self.state.lock();
         while let Some((id, mut worker)) = self.next(state) {
             worker.give_session(&mut session);
+            // `None` means that the mirror has stopped.
             let Some(wakeup) = worker.run(Some(Turn::new(self.is_contended.clone()))) else {
                 worker.finish(Some(&mut session));
                 // The mirror's source is closed before the queue is locked again.
@@ -284,6 +294,7 @@ impl Queue {
                 return;
             }
             let is_full_round = now >= next_full_round;
+            // A full round polls all workers, and any other only those that were active recently.
             let polled = state
                 .members
                 .iter()

@@ -3,6 +3,11 @@
 //! A batch costs DuckDB milliseconds however few rows it has, and a busy machine takes that time
 //! from writers and queries. Unless the user has set an interval, the scheduler therefore waits as
 //! long as the promised age of the rows allows (docs/design/mirrors.md#the-pace-of-batches).
+//!
+//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *flush* is a batch of the lake tier.
 
 use std::time::{Duration, Instant};
 
@@ -101,6 +106,8 @@ impl Scheduler {
         }
     }
 
+    /// Chooses the next action: maintenance if it is due, then a compaction, and otherwise new
+    /// commits.
     pub(crate) fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
         if !self.maintenance_interval.is_zero()
             && now - self.last_maintenance >= self.maintenance_interval
@@ -112,6 +119,8 @@ impl Scheduler {
             return Action::Compact;
         }
 
+        // A lake tier that has caught up ignores commits until its flush is due, unless a caller is
+        // waiting.
         let may_sleep = !health.is_urgent && health.state == MirrorState::Streaming;
         if let Some(left) = work.flush_in
             && may_sleep
@@ -120,6 +129,7 @@ impl Scheduler {
             return Action::Sleep(left.min(LAKE_POLL_INTERVAL));
         }
 
+        // Do not wait for a new commit if a flush, a retry or a step of an evolution is due.
         let flushes = work.flush_in.is_some() && !health.is_stuck;
         let timeout = if flushes || health.failures > 0 || work.has_migration_step {
             Duration::ZERO
@@ -144,6 +154,7 @@ impl Scheduler {
         if state == MirrorState::CatchingUp {
             return None;
         }
+        // The first batch never waits.
         let (start, cpu_time) = self.last_batch?;
         let deadline = start + batch_interval(interval, cpu_time);
         (deadline > now).then_some(deadline)
@@ -152,6 +163,7 @@ impl Scheduler {
     /// Chooses the reaction to an error. `failures` counts consecutive failures including this one.
     pub(crate) fn on_error(&mut self, error: &Error, failures: u32, has_request: bool) -> Reaction {
         match error {
+            // A later commit may make the changes readable again, so a retry before it is useless.
             Error::Unreadable { .. } => Reaction::AwaitCommit(self.seen),
             // A caller's request has interrupted the batch. The worker retries the batch right
             // after it.

@@ -1,4 +1,22 @@
 //! Carries out the scheduler's actions and the callers' commands, and publishes the results.
+//!
+//! A worker applies one mirror's commits in batches. In a pool, it has a thread only for a *turn*,
+//! and is *parked* in between. The report's `complete` is the store version up to which the mirror
+//! has all commits of its branch.
+//!
+//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *flush* is a batch of the lake tier.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
+//!   of its catalog can lose. Native tables have none.
+//! - The source's *timeline* increases when it switches to a replica that may have another history.
+//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
+//!   with the new definition, and then swaps it with the live table.
+//! - *Drift* is a difference from the source that another client has caused by writing to the
+//!   mirror's tables.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -96,7 +114,10 @@ impl Worker {
     ) -> Result<Worker> {
         let applier = &pipeline.applier;
         let connection = applier.connection();
+        // This is DuckDB's write-ahead log. The mirror forces checkpoints if it grows too large.
         let wal = Wal::find(connection)?;
+        // The guard keeps DuckDB from opening the database file a second time while the mirror
+        // writes it.
         let reopen_guard = connection
             .target
             .file(&connection.session)?
@@ -116,6 +137,7 @@ impl Worker {
             report.copying = None;
         });
 
+        // An interval of zero disables maintenance, which native tables do not need.
         let interval = applier
             .maintenance_settings()
             .map_or(Duration::ZERO, |settings| settings.every);
@@ -160,16 +182,20 @@ impl Worker {
         outcome.ok().flatten()
     }
 
+    /// Runs commands and steps. Returns the events that end the parking, or `None` if the worker
+    /// must end.
     fn run_until_parked(&mut self) -> Option<Wakeup> {
         if self.mirror.lake_tier_link().is_some() {
             lower_thread_priority();
         }
         loop {
+            // A command reports its own errors to its caller, so an error here is a shutdown.
             if self.run_command().is_err() {
                 return None;
             }
             let outcome = match self.mirror.desired_state() {
                 DesiredState::Running if !self.is_paused => self.step(),
+                // `pause` also ends a pause, once the mirror is to run again.
                 DesiredState::Running | DesiredState::Paused => self.pause(),
                 DesiredState::Stopped => return None,
             };
@@ -185,6 +211,8 @@ impl Worker {
         }
     }
 
+    /// Runs `work` under the lake's lock, or returns `Shutdown` if DuckDB must not be called any
+    /// more.
     fn with_duckdb<T>(&mut self, work: impl FnOnce(&mut Pipeline) -> Result<T>) -> ActionResult<T> {
         self.mirror
             .with_duckdb(&self.sessions, || work(&mut self.pipeline))?
@@ -240,6 +268,8 @@ impl Worker {
         let mirror = &self.mirror;
         self.is_paused = true;
         self.pipeline.audit.suspend();
+        // A worker in a pool gives up its thread instead of sleeping. Only a caller's request wakes
+        // it.
         if !mirror.sleep_while_paused() {
             return Err(Abort::Parked(Wakeup::default()));
         }
@@ -283,12 +313,15 @@ impl Worker {
             .migration
             .discard_obsolete_shadow(&self.pipeline.applier);
         match outcome {
+            // The commits that the mirror needs are gone, or cost more to download than a reload.
             Err(Abort::Failed(Error::HistoryPruned(_))) => self.reload()?,
+            // An evolution advances by one step between two batches.
             Ok(()) if Migration::is_due(&self.pipeline.applier) => self.migrate()?,
             outcome => outcome?,
         }
 
         let applier = &self.pipeline.applier;
+        // Only a batch can have made a checkpoint overdue.
         if let Some(wal) = &self.wal
             && applier.version() != version_before
             && let Err(error) = checkpoints::run_if_overdue(
@@ -340,6 +373,7 @@ impl Worker {
             return Ok(false);
         }
         let reason = mirror.with_duckdb(sessions, || lake_watch.check(pipeline))?;
+        // The check returns the reason for a repair, or `None` if the lake is sound.
         let Some(reason) = reason.continue_value().ok_or(Abort::Shutdown)? else {
             return Ok(false);
         };
@@ -352,6 +386,8 @@ impl Worker {
             lake_watch.repair(pipeline, mirror, reason)?;
         }
 
+        // The mirror may have gone back to an earlier version, so forget the estimates and the
+        // version seen.
         self.reader = BatchReader::default();
         self.scheduler.poll_at_once();
         self.report_reload();
@@ -365,6 +401,7 @@ impl Worker {
     /// Reports an error, and then waits, retries or gives up as the scheduler decides.
     fn handle_error(&mut self, error: &Error) -> ActionResult {
         self.pipeline.audit.suspend();
+        // The error may have been that of the connection to a lake's catalog, during a commit.
         if matches!(error, Error::Database { .. }) {
             self.pipeline
                 .applier
@@ -392,6 +429,7 @@ impl Worker {
             .scheduler
             .on_error(error, failures, mirror.has_request());
         tracing::warn!(kind = ?error.kind(), failures, ?reaction, "the mirror could not advance");
+        // Log the stop only once, and not for each retry.
         let has_stopped = match reaction {
             Reaction::AwaitCommit(_) => !mirror.health().is_stuck,
             Reaction::RetryAfter(_) => failures == crate::report::TOLERATED_FAILURES,
@@ -413,6 +451,7 @@ impl Worker {
                 self.has_idle_work = false;
                 mirror.update(|report| {
                     report.retry = None;
+                    // The same unreadable commit counts as one error, however often it is read.
                     if report.stuck.replace(seen).is_none() {
                         report.errors += 1;
                     }
@@ -455,6 +494,7 @@ impl Worker {
             after: Some(after),
         };
         let linger = self.scheduler.linger(now);
+        // `next_poll` returns the events to wait for if the turn should end.
         if let Some(turn) = &mut self.turn
             && let Some(wakeup) = turn.next_poll(&self.mirror, wakeup, linger)?
         {
@@ -467,6 +507,8 @@ impl Worker {
     fn poll(&mut self, after: Version, timeout: Duration) -> ActionResult {
         let mirror = &self.mirror.clone();
         let applier = &self.pipeline.applier;
+        // `head` is the store's newest version. A request, or rows to move between tiers, end the
+        // wait early.
         let head = mirror.source.wait(after, timeout, &|| {
             mirror.has_request() || tiers::has_move(applier)
         })?;
@@ -508,6 +550,7 @@ impl Worker {
         if mirror.source.timeline() != self.timeline {
             return self.reload();
         }
+        // Nothing up to `head` can be read, so the next poll waits for a later commit.
         if matches!(batch, Err(Error::Unreadable { .. })) {
             self.scheduler.record_seen(head);
         }
@@ -524,6 +567,8 @@ impl Worker {
     fn accumulate_commits(&self, deadline: Instant) -> ActionResult<bool> {
         let mirror = &self.mirror.clone();
         let mut seen = self.pipeline.applier.version();
+        // This counts the versions of the whole store, so commits of other branches fill the batch
+        // too.
         let full = Version(seen.0.saturating_add(mirror.settings().batch_size as u64));
         let has_waiter = || mirror.has_request() || mirror.is_urgent();
         let must_yield = || self.turn.as_ref().is_some_and(Turn::is_contended);
@@ -532,6 +577,7 @@ impl Worker {
             seen = mirror
                 .source
                 .wait(seen, timeout, &|| has_waiter() || must_yield())?;
+            // Another worker needs the thread, so spend the rest of the interval parked.
             if seen < full && !has_waiter() && must_yield() {
                 return Err(Abort::Parked(Wakeup::at(deadline)));
             }
@@ -581,6 +627,7 @@ impl Worker {
         });
         if self.scheduler.is_idle(Instant::now()) {
             self.has_idle_work = false;
+            // A request or a new commit cancels the building of an index.
             let has_work =
                 || mirror.has_request() || !mirror.source.head().is_ok_and(|newest| newest <= head);
             let wal = self.wal.clone();
@@ -659,6 +706,8 @@ impl Worker {
                 report.views = views;
             }
             report.applied = last;
+            // With nothing left to read, the mirror is complete up to the head, which may be
+            // another branch's commit.
             report.complete = if has_more { last } else { head.max(last) };
             report.record_batch(
                 commits.iter().map(|commit| commit.transactions).sum(),
@@ -680,6 +729,7 @@ impl Worker {
         match &mirror.tier_role {
             None => return Ok(()),
             Some(TierRole::Hot(link, lake)) => {
+                // The lake tier must reach this version before it can adopt new mappings.
                 let lake_must_follow = link.set_mappings(applier.mappings(), applier.version());
                 if lake_must_follow {
                     lake.expedite(applier.version());
@@ -696,6 +746,7 @@ impl Worker {
             Err(error) => {
                 tracing::warn!(kind = ?error.kind(), "tier synchronization failed");
                 mirror.update(|report| report.record_error(&error));
+                // A lake tier pauses, so that a persistent failure does not make it spin.
                 if is_lake_tier {
                     mirror.sleep_until(Instant::now() + LAKE_POLL_INTERVAL);
                 }
@@ -706,6 +757,7 @@ impl Worker {
 
     /// Runs one step of an evolution, and reports the new tables and views after a swap.
     fn migrate(&mut self) -> ActionResult {
+        // The outer `None` means that nothing was swapped.
         let swapped = self.with_duckdb(|pipeline| {
             let has_swapped = pipeline.migration.step(&mut pipeline.applier)?;
             if !has_swapped {
@@ -752,6 +804,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Publishes the tables, the views and the version after they have been replaced.
     fn report_reload(&self) {
         let applier = &self.pipeline.applier;
         report_views(&self.mirror, applier);
@@ -784,6 +837,7 @@ impl Worker {
                 report.record_maintenance(&request);
                 report.maintenance_retry_ms = None;
             }),
+            // An error that needs the user, such as a takeover, stops the batches too.
             Err(error) if error.is_final() => return Err(error.into()),
             Err(error) => {
                 tracing::error!(kind = ?error.kind(), "scheduled maintenance failed");
@@ -830,6 +884,8 @@ impl Worker {
         let _span = span(&mirror).entered();
         let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
         let sessions = sessions.upgrade();
+        // Both guards are `None` if the process is exiting, and `work` also if the database has
+        // closed.
         let may_call = busy();
         let work = sessions.as_ref().and_then(|sessions| sessions.work());
 

@@ -1,4 +1,9 @@
 //! Lets a hot tier wait for its lake before it loads a large table (docs/design/lakes.md#tiers).
+//!
+//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//! *hot tier* has the recent rows and changes in native DuckDB tables. An *inventory* is the lake
+//! tier's list of its tables and files at one snapshot, from which the hot tier learns which rows
+//! it may give up.
 
 use std::time::Duration;
 
@@ -35,6 +40,7 @@ pub(crate) fn with_load_source<T>(
 pub(crate) fn await_lake(hot: &Mirror, lake: &Mirror, version: Version) -> Result<()> {
     const CHECK_INTERVAL: Duration = Duration::from_secs(5);
     while let Err(error) = lake.wait(version, CHECK_INTERVAL) {
+        // `Busy` means that the wait has timed out, which is harmless unless a statement hangs.
         let is_working = error.kind() == Kind::Busy && lake.stall().is_none();
         if !is_working || hot.desired_state() == DesiredState::Stopped {
             return Err(error);

@@ -1,4 +1,7 @@
 //! Defines what a worker and the pool that runs it tell each other.
+//!
+//! A worker applies one mirror's commits. A pool runs many workers on a few threads, and gives each
+//! a thread for a *turn*.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,6 +79,7 @@ impl Turn {
             return Ok(Some(wakeup));
         }
         let has_polled = std::mem::replace(&mut self.has_polled, true);
+        // Work remains, but another worker is waiting, so go to the end of the queue.
         if has_polled && self.is_contended() {
             return Ok(Some(Wakeup::at(Instant::now())));
         }
