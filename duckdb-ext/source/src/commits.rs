@@ -1,4 +1,12 @@
 //! Decodes a branch's log entries into commits.
+//!
+//! An entry is *unreadable* if SQLite's pages are malformed at its version, and a *gap* is a run of
+//! such entries. `wanted` selects the tables that the mirror has. `follows` decides for each commit
+//! whether a table's rows are decoded. The others are *left out*, and the mirror reloads them or
+//! reads them in pieces.
+//!
+//! A virtual table keeps its data in ordinary *shadow tables*, whose changes are converted to its
+//! own.
 
 use std::collections::HashSet;
 use std::ops::{ControlFlow, Range};
@@ -54,17 +62,21 @@ impl LocalCommits {
         &self,
         entry: &mut Entry,
     ) -> std::result::Result<Option<String>, HistoryError> {
+        // `was` is the table's name when it was last readable, if it has been renamed since.
         let names = |table: &Unreadable| {
             [table.table.clone(), table.was.clone()]
                 .into_iter()
                 .flatten()
         };
+        // A shadow table is needed for its virtual table, which may exist before or after the
+        // entry.
         let is_needed = |name: String| {
             let schema = |at| self.source.stream().schema(at).unwrap_or_default();
             [self.gap.unwrap_or(entry.base), entry.version]
                 .into_iter()
                 .any(|at| is_needed(&schema(at), &name, &self.wanted))
         };
+        // An item without a name means that no table is readable.
         let is_wanted = |table: &&Unreadable| table.table.is_none() || names(table).any(is_needed);
         if let Some(table) = entry.unreadable.iter().find(is_wanted) {
             return Ok(Some(table.reason.clone()));
@@ -72,6 +84,8 @@ impl LocalCommits {
 
         let Some(gap) = self.gap else { return Ok(None) };
         let stream = self.source.stream();
+        // Compare the tables that are readable at both ends of the gap, with a changeset's usual
+        // columns.
         match sound_difference(
             &stream.snapshot(gap)?,
             &stream.snapshot(entry.version)?,
@@ -84,6 +98,7 @@ impl LocalCommits {
                 entry.left_out = Vec::new();
                 Ok(None)
             }
+            // Malformed pages prevent the comparison, so the gap continues.
             Err(HistoryError::Diff { source, .. }) if source.is_invalid_content() => {
                 Ok(Some(source.reason()))
             }
@@ -96,6 +111,7 @@ impl Commits for LocalCommits {
     fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>> {
         let source = self.source.clone();
         let to_error = |error| source.of_history(error);
+        // The reader asks this if it must derive the entry's changes from its pages.
         let mut wanted = |version, table: &Table, extent| {
             filtered_name(table, extent, &*self.wanted)
                 .is_some_and(|name| follows(version, name, extent))
@@ -105,6 +121,7 @@ impl Commits for LocalCommits {
         };
         let mut entry = entry.map_err(to_error)?;
         if let Some(reason) = self.unreadable_reason(&mut entry).map_err(to_error)? {
+            // The gap begins at the version before the first unreadable entry.
             self.gap.get_or_insert(entry.base);
             let commit =
                 commit_of(&entry, None, follows).map_err(corrupt_changeset(entry.version))?;
@@ -158,6 +175,7 @@ impl Backlog for LocalBacklog {
                 Some(name) => filter(version, name, extent),
                 None => ControlFlow::Continue(false),
             };
+        // There is no entry if the filter has cancelled the squash.
         let Some(entry) = backlog
             .coalesce(&mut decodes)
             .map_err(|error| source.of_history(error))?
@@ -180,10 +198,12 @@ impl Backlog for LocalBacklog {
     }
 }
 
-/// Returns the changes between two snapshots of any branches, with all stored columns.
+/// Returns the changes between two snapshots of any branches, with all stored columns. It omits the
+/// tables that are unreadable in either.
 pub(crate) fn difference(source: &LocalSource, from: &Snapshot, to: &Snapshot) -> Result<Commit> {
     let (_, changeset) =
         sound_difference(from, to, Selection::Stored).map_err(|error| source.of_history(error))?;
+    // A difference is no transaction, so its commit time is 0.
     let mut commit = Commit::empty(to.version(), 0);
     decode(&changeset, &mut commit).map_err(corrupt_changeset(to.version()))?;
     Ok(commit)
@@ -235,6 +255,7 @@ fn read(
         .schema_change(&entry)
         .map_err(|error| source.of_history(error))?;
     let newer = schema.as_ref().map(|schema| &*schema.after);
+    // If a table has stored generated columns, the changeset is replaced by one that has them.
     if let Some(changeset) = source
         .records
         .changeset(&entry, newer, |at| source.snapshot(at))?
@@ -246,6 +267,7 @@ fn read(
         .stream()
         .schema(entry.version)
         .map_err(|error| source.of_history(error))?;
+    // A schema that is unchanged is the same object, so the definitions are rarely parsed again.
     if !Arc::ptr_eq(&virtual_tables.schema, &current) {
         *virtual_tables = VirtualTables::of(&current, &**wanted);
     }
@@ -261,6 +283,7 @@ fn read(
     let mut commit = commit_of(&entry, schema.as_ref().map(table_changes), &mut follows)
         .map_err(corrupt_changeset(entry.version))?;
 
+    // Without a schema change, the virtual tables before the commit are the present ones.
     let former = schema.map(|schema| VirtualTables::of(&schema.before, &**wanted));
     let snapshots = || {
         Ok([
@@ -291,6 +314,7 @@ fn commit_of(
     // Decode a small changeset first, and filter its tables afterwards.
     if entry.changeset.len() < LARGE_CHANGESET_BYTES {
         decode(&entry.changeset, &mut commit)?;
+        // Go backwards, so that a removal does not shift the tables that are yet to come.
         for index in (0..commit.tables.len()).rev() {
             let table = &commit.tables[index];
             let extent = Extent {
@@ -317,6 +341,8 @@ fn commit_of(
         }
     }
     for section in &sections {
+        // A section of rows with NULL in their key is always passed on, because `decode` only names
+        // its table.
         if section.target.null_key || !left_out.contains(section.target.table) {
             decode(&entry.changeset[section.range.clone()], &mut commit)?;
         }
@@ -360,6 +386,7 @@ struct Section<'c> {
     range: Range<usize>,
 }
 
+/// Splits a changeset at its table headers, and counts the changes without decoding their values.
 fn sections(changeset: &[u8]) -> std::result::Result<Vec<Section<'_>>, ChangesetError> {
     let mut sections: Vec<Section<'_>> = Vec::new();
     let mut reader = Reader::new(changeset);
@@ -414,6 +441,7 @@ fn table_index(tables: &mut Vec<TableChanges>, name: &str, header: &TableHeader<
     tables.len() - 1
 }
 
+/// Converts a change of a changeset to a row change. `key` has the indexes of the key columns.
 fn row_change(change: &Change<'_>, key: &[usize]) -> RowChange {
     let values_of = |record: Option<Record<'_>>| -> Vec<Option<Value>> {
         let Some(record) = record else {

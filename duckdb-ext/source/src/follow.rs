@@ -1,4 +1,6 @@
 //! Maps a plain SQLite file to its store, and starts following it.
+//!
+//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,10 +31,12 @@ pub fn store_of(location: String) -> String {
 /// # Errors
 /// Fails if the file or the store is unsuitable or cannot be read.
 pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileCapture>> {
+    // An empty key file means that the store has no key.
     let key = KeyChoice::of_parameter(keyfile);
     let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key)
         .map_err(of_capture)?;
     let capture = start_following(&store, file)?;
+    // The callback is told the progress, and never cancels the wait.
     capture
         .catch_up(TIMEOUT, &mut |_, _| true)
         .map_err(of_capture)?;
@@ -41,6 +45,7 @@ pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<
 
 /// Starts a capture, and returns at once.
 pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Arc<FileCapture>> {
+    // The `false` refuses a store whose main branch has other content, instead of replacing that.
     FileCapture::start(store, Path::new(file), false)
         .map(Arc::new)
         .map_err(of_capture)

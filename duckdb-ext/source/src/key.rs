@@ -11,6 +11,7 @@ use maniac_model::source::Key;
 pub(crate) fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Value<'static>>> {
     let columns = table.key_columns();
     let names: Vec<&str> = match columns.as_slice() {
+        // A table without a primary key is looked up by its rowid.
         [] => vec![ROWID_COLUMN],
         columns => columns
             .iter()
@@ -31,6 +32,7 @@ pub(crate) fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Valu
         ))
     };
 
+    // A b-tree can be searched only if its order is known.
     if let Some(part) = table
         .key
         .iter()

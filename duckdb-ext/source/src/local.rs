@@ -1,4 +1,13 @@
 //! Implements `Source` for a local store, which may be a replica of a cluster or a bucket.
+//!
+//! `wanted` selects the tables that a mirror has. `Database::open` returns `None` for an empty
+//! database, which has no tables.
+//!
+//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store. A
+//! virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its *module*,
+//! such as FTS5.
+//!
+//! A virtual table's *directory* is the shadow table that has one row for each of its rows.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -77,24 +86,30 @@ impl Source for LocalSource {
         // The capture of a plain file writes only to `main`.
         if self.branch == BranchId::MAIN {
             let followed = match &self.capture {
+                // The callback is told the progress, and never cancels the wait.
                 Some(capture) => capture.catch_up(timeout, &mut |_, _| true),
+                // Another process may be capturing a file into this store.
                 None => maniac_follow::catch_up(&self.store(), timeout),
             };
             followed.map_err(of_capture)?;
         }
 
+        // Allowing no staleness makes the replica wait for a new poll of the bucket.
         if self.identity.kind() == SourceKind::Bucket {
             let polled =
                 Freshness::new(Some(Duration::ZERO)).wait(&self.store(), &self.identity.location);
             polled.map_err(|error| Error::with_kind(error.kind(), error.to_string()))?;
         }
 
+        // A local store may belong to a node of a cluster, which must be up to date.
         if self.identity.kind() == SourceKind::Path {
             self.store()
                 .cluster_node()
                 .check_current(timeout.min(MAX_NODE_WAIT))
                 .map_err(of_store)?;
         }
+        // Wait for the commits that were acknowledged on this machine, and then for those that a
+        // cluster has committed anywhere.
         self.store()
             .cluster_node()
             .wait_for_pending()
@@ -120,6 +135,8 @@ impl Source for LocalSource {
                 format!("{location} is currently not being replicated: {failure}"),
             ));
         }
+        // A node's own store is checked without waiting, and a replica by its connection to the
+        // cluster.
         if self.identity.kind() == SourceKind::Path {
             store
                 .cluster_node()
@@ -150,6 +167,7 @@ impl Source for LocalSource {
             .stream()
             .catch_up(after)
             .map_err(|error| self.of_history(error))?;
+        // The caller has read its tables at `after`, so skip the search for unreadable ones there.
         Ok(Box::new(LocalCommits::new(
             self.clone(),
             reader.assume_readable(),
@@ -174,7 +192,7 @@ impl Source for LocalSource {
         let mut commit = difference(self, &before, &after)?;
 
         // If a table was replaced by one with another key, the changeset lacks its deleted rows.
-        // Report such a table as left out.
+        // Report such a table as left out. This schema omits the objects that cannot be parsed.
         let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
         for pair in match_tables(&old, &*self.schema(to)?) {
             if pair.old.is_none()
@@ -186,6 +204,7 @@ impl Source for LocalSource {
         }
 
         let new = self.schema(to)?;
+        // The caller has no selection of tables, so all virtual tables are wanted.
         let old = VirtualTables::of(&old, &|_, _| true);
         let new = VirtualTables::of(&new, &|_, _| true);
         new.rewrite(&old, &mut commit, || Ok([before.clone(), after.clone()]))?;
@@ -202,6 +221,7 @@ impl Source for LocalSource {
             Err(Error::HistoryPruned(_)) => return Ok(None),
             before => before?,
         };
+        // The table must be an ordinary one with this name on both sides of one pair.
         let pairs = match_tables(&*self.schema(from)?, &*self.schema(to)?);
         let is_table = |side: &Option<Arc<Table>>| {
             side.as_ref()
@@ -253,6 +273,8 @@ impl Source for LocalSource {
             if is_mirrored(table) {
                 Some(source_table(table))
             } else {
+                // Internal tables, shadow tables, and virtual tables that cannot be read are
+                // omitted.
                 Some(virtual_table(&schema, table)?.source.clone())
             }
         });
@@ -270,6 +292,8 @@ impl Source for LocalSource {
     }
 
     fn check_readable(&self, at: Version, wanted: TableFilter) -> Result<()> {
+        // Read the schema and the interior pages of all tables and indexes. The empty list excludes
+        // no table beforehand.
         let reason =
             match Readable::read(&self.snapshot(at)?, Selection::Changeset, Trees::All, &[]) {
                 Ok(readable) => {
@@ -322,6 +346,8 @@ impl Source for LocalSource {
         let schema = self.schema(at)?;
         let definition = schema.table(table).ok_or_else(missing)?;
         let assembled = virtual_table(&schema, definition);
+        // `keyed` declares the key that is searched, and `stored` the columns of the row that is
+        // found.
         let (keyed, stored) = match &assembled {
             Some(table) => (&table.keyed, &table.directory),
             None => (&**definition, definition),
@@ -371,6 +397,7 @@ impl Source for LocalSource {
         if rowids.len() <= ROWS_PER_THREAD {
             return read(rowids);
         }
+        // The calling thread reads the first share itself.
         let threads = thread::available_parallelism().map_or(1, NonZero::get);
         let share = rowids.len().div_ceil(threads).max(ROWS_PER_THREAD);
         let mut shares = rowids.chunks(share);
@@ -391,11 +418,13 @@ impl Source for LocalSource {
         if self.schema(at)?.table(table).is_none() {
             return Ok(0);
         }
+        // Count the rows in a sample of the pages, and scale that to the whole table.
         let scan = self.scan(at, table)?;
         let sample = scan.sample();
         let all_parts = scan.parts() as u64;
         let sampled_parts = sample.parts().max(1) as u64;
         let mut count = 0;
+        // Counting needs no columns.
         sample.reader(&[]).read_while(&mut |rows| {
             count += rows.len() as u64;
             true
@@ -473,6 +502,7 @@ impl Source for LocalSource {
         self.current_timeline()
     }
 
+    /// Returns true for a local store, and in case of an error.
     fn is_cached(&self, version: Version) -> bool {
         !self.identity.kind().is_remote()
             || self
@@ -485,6 +515,7 @@ impl Source for LocalSource {
     fn fetch_history(&self) -> Result<()> {
         // The replica of a bucket downloads what it lacks on demand, so it needs nothing here.
         if self.identity.kind() == SourceKind::Cluster {
+            // The `true` asks for a replica that starts at the oldest version.
             self.reopen(true)
         } else {
             Ok(())
@@ -524,6 +555,7 @@ impl LocalSource {
         }
         match resolved {
             Ok(version) => Ok(Some(version)),
+            // The branch's history begins after that time.
             Err(StoreError::BeforeHistory { .. }) => Ok(None),
             // No replica gets the versions from before its cluster, so the rows that it began with
             // may be new. They count as written when its history begins.
@@ -532,6 +564,8 @@ impl LocalSource {
                 let start_ms = *self.history_start_ms.get_or_init(|| oldest_ms);
                 Ok((start_ms <= time_ms).then_some(oldest))
             }
+            // The exact version is unknown, so use the oldest one that remains, or the one near a
+            // wrong clock.
             Err(
                 StoreError::HistoryPruned { oldest, .. }
                 | StoreError::WrongClock { near: oldest, .. },
@@ -562,6 +596,7 @@ impl LocalSource {
             fields
                 .parse(&payload)
                 .map_err(|what| self.unreadable(at, Kind::Corrupt, &what))?;
+            // The layout supplies the rowid, and the defaults of columns that the record lacks.
             let value = |index| layout.value(index, *rowid, &payload, &fields).into_owned();
             rows.push(Some((0..layout.sources.len()).map(value).collect()));
         }

@@ -2,6 +2,10 @@
 //!
 //! Changesets omit generated columns, as SQLite's do, but a mirror includes the stored ones. While
 //! any table of the branch has such a column, each commit's changeset is recomputed from its pages.
+//!
+//! A `Tracker` derives a changeset from the pages that differ between two versions. An entry's
+//! changes lead from its version `since`, which is its predecessor `base` unless that is
+//! unreadable.
 
 use maniac_base::{Kind, Version};
 use maniac_diff::{DiffError, Tracker};
@@ -54,6 +58,8 @@ impl Records {
             .is_some_and(|(at, _)| *at == entry.since);
         let has_stored_generated = match newer {
             Some(newer) => has_stored_generated(newer),
+            // The schema is unchanged, so what was true at `since` still holds. A tracker is kept
+            // only while such a column exists.
             None if without.is_some() => false,
             None if has_tracker => true,
             None => {
@@ -77,6 +83,7 @@ impl Records {
         // Compare the pages, with the previous commit's tracker if it is cached.
         let before = snapshot(entry.since)?;
         let after = snapshot(entry.version)?;
+        // The entry lists the pages that differ from its predecessor.
         let pages = if entry.since == entry.base {
             entry.pages.clone()
         } else {
@@ -90,8 +97,10 @@ impl Records {
         let compare = || {
             let mut tracker = match cached_tracker {
                 Some((_, tracker)) => tracker,
+                // `Stored` selects all columns of a record, including the stored generated ones.
                 None => Tracker::with_selection(&before, Selection::Stored)?,
             };
+            // Tables that the entry has left out stay out.
             let captured = if entry.left_out.is_empty() {
                 tracker.capture(&before, &after, &pages)?
             } else {

@@ -2,6 +2,8 @@
 //!
 //! The interior pages of the b-tree yield the list of all pages, from which readers take runs.
 //! Between calls a reader keeps only a page index and a cell index, so it borrows nothing.
+//!
+//! A *run* is a range of consecutive pages in that list. A *cell* is one row's entry in a page.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -87,7 +89,8 @@ impl PageScan {
 }
 
 impl PageScan {
-    /// Claims the next run, as a range of indexes into `pages`.
+    /// Claims the next run, as a range of indexes into `pages`. Returns `None` if all pages have
+    /// been claimed.
     fn take(&self) -> Option<Range<usize>> {
         let end_of = |start: usize| start + run_of(self.pages.len() - start);
         let claimed = self
@@ -130,6 +133,7 @@ fn sample_ranges(pages: usize) -> impl Iterator<Item = Range<usize>> {
 /// Returns the layout that yields the columns of the table's `SourceTable`.
 pub(crate) fn layout_of(database: &Database<'_>, table: &Table) -> RowLayout {
     let mut layout = RowLayout::new(table, database.header().encoding, Selection::Stored);
+    // A table without a primary key has its rowid as an extra first column.
     if matches!(table.key_form(), KeyForm::Rowid) {
         layout.sources.insert(0, FieldSource::Rowid);
     }
@@ -163,6 +167,7 @@ impl TableScan for PageScan {
             encoding: self.layout.encoding,
             sources,
         };
+        // A record is parsed only up to the last field that is requested.
         let needed = layout.sources.iter().map(|source| match source {
             FieldSource::Field { index, .. } => index + 1,
             FieldSource::Rowid | FieldSource::Constant(_) => 0,
@@ -212,6 +217,9 @@ impl PageReader {
             let cell = page
                 .cell(self.cell)
                 .map_err(|error| unreadable(error.kind(), &error))?;
+            // A block's rows share one buffer, but a record with overflow pages must be assembled
+            // in another. So end the block first, or pass the row alone. If no field is needed,
+            // those pages are not read.
             if cell.overflow.is_some() && self.needed > 0 {
                 if self.block.is_empty() {
                     let payload = full_payload(database, &cell)
@@ -246,6 +254,7 @@ impl Reader for PageReader {
         let unreadable = |kind, error: &dyn std::fmt::Display| {
             Error::with_kind(kind, format!("{}: {error}", scan.description))
         };
+        // An empty database has no rows.
         let Some(database) =
             Database::open(&scan.snapshot).map_err(|error| unreadable(error.kind(), &error))?
         else {
@@ -260,6 +269,7 @@ impl Reader for PageReader {
                 self.cell = scan.only.unwrap_or(0);
             }
             let no = scan.pages[self.page];
+            // The last two arguments locate the reference to the page, for error messages only.
             let page = database
                 .tree_page(no, no, 0)
                 .map_err(|error| unreadable(error.kind(), &error))?;
@@ -269,6 +279,7 @@ impl Reader for PageReader {
             } else {
                 page.cell_count()
             };
+            // A single-row scan ends after its cell.
             let cells = scan.only.map_or(cells, |only| cells.min(only + 1));
             while self.cell < cells && rows < limit {
                 rows += self.read_page(&database, (&page, cells), limit - rows, &mut |block| {

@@ -1,4 +1,9 @@
 //! Opens stores by their location, and converts their errors to the extension's.
+//!
+//! A cluster or a bucket is read through a *replica*, which is a local store in a cache directory.
+//! A `Bookmark` identifies a commit by its version and its time, since a restored store reuses
+//! version numbers. The *timeline* increases when a new replica cannot confirm that it continues
+//! the old one, which makes mirrors reload their tables.
 
 use std::any::Any;
 use std::path::Path;
@@ -54,6 +59,7 @@ impl LocalSource {
     /// # Errors
     /// Fails if the store or the branch does not exist, is unreachable, or cannot be decrypted.
     pub fn open(location: &str, branch: &str, keyfile: Option<&str>) -> Result<LocalSource> {
+        // The `false` lets a cluster's replica start without the older history.
         let store = open_store(location, keyfile, false)?;
         let branch = store.refs().branch(branch).map_err(of_store)?;
         let identity = Identity {
@@ -115,6 +121,7 @@ impl LocalSource {
     /// Returns true if the location still leads to the store that is open.
     pub(super) fn is_in_place(&self) -> bool {
         let store = self.store();
+        // A directory's identity is its device and its inode.
         let identity = |path: &Path| Os.stat(path).ok().map(|directory| directory.identity);
         store.is_in_place()
             && self
@@ -129,6 +136,7 @@ impl LocalSource {
         if self.is_in_place() {
             return Ok(());
         }
+        // A replica may simply have been removed from the cache, so open a new one.
         if self.identity.kind().is_remote() {
             return self.reopen(false);
         }
@@ -142,7 +150,8 @@ impl LocalSource {
         ))
     }
 
-    /// Switches to a new replica, unless that lacks the head of the old one.
+    /// Switches to a new replica, unless that lacks the head of the old one. With `with_history`, a
+    /// cluster's replica starts at the oldest version.
     pub(super) fn reopen(&self, with_history: bool) -> Result<()> {
         let store = self.store();
         let location = &self.identity.location;
@@ -168,6 +177,7 @@ impl LocalSource {
             // The name of a cluster's replica has the cluster's id, so both have one history.
             let is_same_cluster = self.identity.kind() == SourceKind::Cluster
                 && store.path().file_prefix() == new_store.path().file_prefix();
+            // `Unknown` means that the entries which would show the old head have been pruned.
             if presence == Presence::Unknown && !is_same_cluster {
                 opened.timeline += 1;
             }
@@ -187,6 +197,7 @@ impl LocalSource {
         self,
         read: impl FnOnce(&Arc<Store>, BranchId) -> std::result::Result<relations::Rows, HistoryError>,
     ) -> Result<Rows> {
+        // The relation may cover versions from before a cluster's replica began.
         self.fetch_history()?;
         let rows = read(&self.store(), self.branch).map_err(|error| self.of_history(error))?;
         Ok(Box::new(rows.map(move |row| {
@@ -219,6 +230,8 @@ impl LocalSource {
             .map_err(|error| self.of_history(error))
     }
 
+    /// Converts an error of reading the history, and adds the source's location or advice where it
+    /// helps.
     pub(super) fn of_history(&self, error: HistoryError) -> Error {
         match error {
             HistoryError::Store(error) => of_store(error),
@@ -250,7 +263,8 @@ impl LocalSource {
     }
 }
 
-/// Returns the store from which a source reads, if it has one open.
+/// Returns the store from which a source reads, if it has one open. Only a `LocalSource` does, so a
+/// tenant's closable source gives `None`.
 pub fn open_store_of(source: &dyn Source) -> Option<Arc<Store>> {
     (source as &dyn Any).downcast_ref().map(LocalSource::store)
 }
@@ -313,6 +327,7 @@ pub fn branch_of(location: &str, asked: Option<String>) -> Result<String> {
 pub fn store_name(location: &str) -> Option<&str> {
     let last = SourceName::parse(location).ok()?.file_name()?;
     match last.rsplit_once('.') {
+        // A name that begins with its only dot, such as `.maniac`, has no extension.
         Some((stem, _)) if !stem.is_empty() => Some(stem),
         _ => Some(last),
     }
@@ -334,6 +349,7 @@ fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Resu
     if SourceKind::of(location) == SourceKind::Bucket {
         let replica = maniac_remote::replica(location, &key)
             .map_err(|error| Error::with_kind(error.kind(), error))?;
+        // This lets readers reach the retained versions that only the bucket has.
         maniac_remote::use_archive(&replica);
         return Ok(replica);
     }
@@ -346,6 +362,8 @@ fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Resu
             format!("{location} is still joining its cluster: see `maniac status`"),
         ));
     }
+    // The store may belong to a node of a cluster. Refuse a copy of one that may hide acknowledged
+    // commits, and wait for those that are not visible yet.
     store.cluster_node().check_confirmed().map_err(not_opened)?;
     store
         .cluster_node()

@@ -1,4 +1,7 @@
 //! Converts SQLite's table definitions to source tables.
+//!
+//! A virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its
+//! *module*, such as FTS5.
 
 use std::sync::Arc;
 
@@ -25,13 +28,15 @@ pub(crate) fn virtual_table(schema: &Schema, table: &Table) -> Option<Arc<Virtua
     define(schema, table).ok().map(Arc::new)
 }
 
-/// Returns true if the table is wanted, or stores a wanted virtual table.
+/// Returns true if the table is wanted, or stores a wanted virtual table. The filter's second
+/// argument says whether the name is that of a virtual table.
 pub(crate) fn is_needed(schema: &Schema, name: &str, wanted: &TableFilter) -> bool {
     let kind = schema.table(name).map(|table| &table.kind);
     wanted(name, false) || matches!(kind, Some(TableKind::Shadow { of }) if wanted(of, true))
 }
 
-/// See `Source::refusal`.
+/// See `Source::refusal`. It returns why a table or view cannot be mirrored, or `None` if it can be
+/// or does not exist.
 pub(crate) fn refusal(schema: &Schema, name: &str) -> Option<String> {
     let Some(table) = schema.table(name) else {
         let is_view = schema
@@ -70,9 +75,12 @@ pub(crate) fn source_table(table: &Table) -> SourceTable {
         });
     }
     let mut key_is_rowid = by_rowid;
+    // Virtual generated columns are left out, because no record has their values.
     for (index, column) in table.selected_columns(Selection::Stored) {
+        // The position in the key counts from 1, and is 0 for other columns.
         if !by_rowid && table.key_position(index) > 0 {
             key.push(columns.len());
+            // An INTEGER PRIMARY KEY is another name for the rowid.
             key_is_rowid |= table.rowid_alias == Some(index);
         }
         columns.push(SourceColumn {
@@ -123,6 +131,7 @@ pub(crate) fn table_changes(schema: &SchemaChange) -> Vec<TableChange> {
     for pair in match_changed(&schema.before, &schema.after) {
         let before = pair.old.filter(mirrored).map(|table| table.name.clone());
         let after = pair.new.filter(mirrored).map(|table| source_table(&table));
+        // A pair without an ordinary table on either side is left out.
         if before.is_some() || after.is_some() {
             changes.push(TableChange { before, after });
         }

@@ -1,4 +1,11 @@
 //! Limits the number of open sources, and looks for commits to the closed ones.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *plain file* is an ordinary
+//! SQLite file, whose commits a *capture* records in a store.
+//!
+//! A closed source has a *fingerprint*, which shows without opening it whether it may have a new
+//! commit.
 
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -79,6 +86,7 @@ impl SourceCache {
 
     /// Closes the least recently used sources, so that another one can be opened.
     fn evict(&self) {
+        // A closed source has no time of last use, and is left out.
         let mut open: Vec<_> = self
             .sources()
             .into_iter()
@@ -90,6 +98,8 @@ impl SourceCache {
             if excess == 0 {
                 break;
             }
+            // The `true` closes even a source whose file is being written. One that is in use stays
+            // open.
             if source.close(true) {
                 excess -= 1;
             }
@@ -110,6 +120,7 @@ impl SourceCache {
         });
         let cpu_time = thread_cpu_time().saturating_sub(start);
         for source in sources {
+            // The `false` leaves a source open if its file is being written.
             source.close(false);
         }
         cpu_time

@@ -1,4 +1,10 @@
 //! A source that holds no descriptor, thread or index while it is closed, and reopens on demand.
+//!
+//! The tenants of `maniac_attach_all` use it, since they may be thousands. Its *heads* are the
+//! newest versions of its branch and of its store. A `Bookmark` identifies a commit by its version
+//! and its time.
+//!
+//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -72,6 +78,7 @@ pub(crate) struct ClosableSource {
 
 impl ClosableSource {
     pub(crate) fn open(opener: Opener, branch: &str) -> Result<ClosableSource> {
+        // This closes other sources if too many are open.
         (opener.before_open)();
         let location = &opener.location;
         let keyfile = opener.keyfile.as_deref();
@@ -105,6 +112,7 @@ impl ClosableSource {
     /// Closes the source unless it is in use, and returns true if it did. A file that is being
     /// written or cannot be followed is closed only if `is_forced`, and then counts as changed.
     pub(crate) fn close(&self, is_forced: bool) -> bool {
+        // Another thread is opening or closing the source.
         let Some(_transition) = self.transition.try_lock() else {
             return false;
         };
@@ -141,12 +149,14 @@ impl ClosableSource {
             source.catch_up(CLOSE_TIMEOUT).ok()?;
         }
         let store = HeadFingerprint::read(&Os, Path::new(&self.opener.location))?;
+        // A store that has been moved, or has lost its branch, gets no fingerprint.
         source.head().ok()?;
         Some(Fingerprint { store, file })
     }
 
     /// Finds out whether a closed source has changed. It costs a few system calls.
     pub(crate) fn check_fingerprint(&self) {
+        // There is nothing to check if the source is open, or is already known to have changed.
         let Some(Some(recorded)) = self.if_closed(|closed| closed.fingerprint.clone()) else {
             return;
         };
@@ -199,6 +209,7 @@ impl ClosableSource {
             return Ok(source);
         }
         let _transition = self.transition.lock();
+        // Another thread may have opened the source while this one waited for the lock.
         let bookmark = match &*self.state.lock() {
             SourceState::Open { source, .. } => return Ok(source.clone()),
             SourceState::Closed(closed) => closed.bookmark,
@@ -220,6 +231,8 @@ impl ClosableSource {
             before_open,
         } = &self.opener;
         before_open();
+        // The branch may have been renamed, so open `main`, and switch to the branch by its id
+        // below.
         let main = LocalSource::open(location, "main", keyfile.as_deref())?;
         let store = main.store();
         let is_moved = main.identity.directory != self.identity.directory;
@@ -228,6 +241,7 @@ impl ClosableSource {
             .map_err(|error| main.of_history(error))?
         {
             Presence::Present => {}
+            // The commit has been pruned. Trust the store only if it is still the same directory.
             Presence::Unknown if !is_moved => {}
             _ => return Err(replaced(location)),
         }
@@ -288,6 +302,7 @@ impl Source for ClosableSource {
     fn catch_up(&self, timeout: Duration) -> Result<()> {
         // This notices a store that has been moved or has changed.
         self.head()?;
+        // A closed source whose fingerprint is unchanged has all commits.
         if self.closed_heads().is_some() {
             Ok(())
         } else {
@@ -401,6 +416,7 @@ impl Source for ClosableSource {
 
     fn pending(&self, after: Version, limit: usize) -> Result<(usize, Option<i64>)> {
         match self.closed_heads() {
+            // A closed source without a newer commit answers without being opened.
             Some(heads) if heads.branch <= after => Ok((0, None)),
             _ => self.peek()?.pending(after, limit),
         }

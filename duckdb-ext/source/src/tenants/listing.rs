@@ -1,4 +1,8 @@
 //! Lists the stores, files or branches that match a pattern, and derives the tenants' names.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *plain file* is an ordinary
+//! SQLite file, whose commits a *capture* records in a store.
 
 use std::path::{Path, PathBuf};
 
@@ -106,7 +110,8 @@ impl TenantListing {
         }
     }
 
-    /// Waits until the replica of a bucket or a cluster has the branches that exist now.
+    /// Waits until the replica of a bucket or a cluster has the branches that exist now. Local
+    /// tenants need no wait.
     ///
     /// # Errors
     /// Fails if the source is unreachable.
@@ -115,6 +120,7 @@ impl TenantListing {
             return Ok(());
         };
         let source = source.lock().clone();
+        // A replica that has been removed is opened again by `list`.
         if source.identity.kind().is_remote() && source.is_in_place() {
             source.catch_up(std::time::Duration::ZERO)
         } else {
@@ -155,6 +161,7 @@ impl TenantListing {
         }
     }
 
+    /// Lists the stores and plain files that match the pattern in a directory.
     fn paths(&self, directory: &Path) -> Result<Vec<TenantAddress>> {
         let pattern =
             Path::new(&Pattern::escape(&directory.to_string_lossy())).join(self.pattern.as_str());
@@ -169,12 +176,15 @@ impl TenantListing {
         // The directory may have been moved meanwhile, so check it again.
         check_listable(directory)?;
 
+        // A path that is not valid UTF-8 is no tenant.
         let address = |path: &PathBuf| {
             let location = path.to_str()?;
             let relative = path.strip_prefix(directory).ok()?.to_str()?;
             let is_hidden = relative.split('/').any(|part| part.starts_with('.'));
             let is_sibling =
                 SIBLINGS.iter().any(|suffix| location.ends_with(suffix)) && !path.is_dir();
+            // The store `app.db.maniac` of a matching file `app.db` belongs to that tenant, and is
+            // no second one.
             let file = relative
                 .strip_suffix(".maniac")
                 .filter(|file| self.pattern.matches(file));

@@ -2,6 +2,14 @@
 //!
 //! The changes of shadow tables only tell which rows may differ. These rows are read at both
 //! versions and compared, so it does not matter how a module has moved them.
+//!
+//! A virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its
+//! *module*, such as FTS5.
+//!
+//! The *directory* is the shadow table that has one row for each row of the virtual table.
+//! sqlite-vec stores values in *chunks*, which are blobs with one *slot* for each row, and an
+//! R-tree stores coordinates in *nodes*. A table is *left out* of a commit if its changed rows are
+//! unknown, which makes the mirror reload it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -35,7 +43,8 @@ const MAX_SHADOW_BYTES: u64 = 128 << 20;
 /// Returns true if a table is mirrored, given its name and whether it is virtual.
 type Wanted<'w> = &'w dyn Fn(&str, bool) -> bool;
 
-/// Returns the name under which a filter decides on a table's changes, or `None` to skip them.
+/// Returns the name under which a filter decides on a table's changes, or `None` to skip them. A
+/// shadow table goes by the name of its virtual table.
 pub(crate) fn filtered_name<'t>(
     table: &'t Table,
     extent: Extent,
@@ -49,7 +58,8 @@ pub(crate) fn filtered_name<'t>(
     }
 }
 
-/// Returns the virtual table of which this table stores a column.
+/// Returns the virtual table of which this table stores a column. Returns `None` for any other
+/// table, including a shadow table that is only an index.
 fn owner_of_rows(table: &Table) -> Option<&str> {
     let TableKind::Shadow { of } = &table.kind else {
         return None;
@@ -67,6 +77,7 @@ pub(crate) struct VirtualTables {
 }
 
 impl VirtualTables {
+    /// Reads a schema, and omits the virtual tables whose rows cannot be read.
     pub(crate) fn of(schema: &Arc<Schema>, wanted: Wanted<'_>) -> VirtualTables {
         let mut tables = Vec::new();
         let mut shadows = HashMap::new();
@@ -146,7 +157,9 @@ impl VirtualTables {
                     .is_some_and(|of| of.eq_ignore_ascii_case(name))
             };
             let rows = match old.same(table) {
+                // The changes of one of its shadow tables were not decoded.
                 Some(_) if skipped.iter().any(stores_table) => None,
+                // None of its shadow tables has changed.
                 Some(_) if !decoded.iter().any(|changes| stores_table(&changes.table)) => continue,
                 Some(former) => {
                     let readers = [
@@ -157,6 +170,7 @@ impl VirtualTables {
                     // the error.
                     changed_rows(table, &decoded, readers, &snapshots()?).ok()
                 }
+                // The table is new or has another definition, so it must be loaded.
                 None => None,
             };
             match rows {
@@ -173,12 +187,14 @@ impl VirtualTables {
     }
 }
 
+/// Compares the rows that may have changed between two snapshots, and returns those that differ.
 fn changed_rows(
     table: &VirtualTable,
     shadows: &[TableChanges],
     [mut old, mut new]: [RowReader; 2],
     [before, after]: &[Snapshot; 2],
 ) -> std::result::Result<Vec<RowChange>, FormatError> {
+    // An empty database has no tables.
     let (Some(before), Some(after)) = (Database::open(before)?, Database::open(after)?) else {
         return Ok(Vec::new());
     };
@@ -188,6 +204,7 @@ fn changed_rows(
         let old_row = old.row(&before, rowid)?;
         let new_row = new.row(&after, rowid)?;
         for (side, row) in [old_row, new_row].into_iter().enumerate() {
+            // The map's key is a text key with the placeholder 0, or a rowid with no text.
             let key = match row.as_deref() {
                 None => continue,
                 Some([Value::Text(text), ..]) => (0, text.to_vec()),
@@ -231,6 +248,8 @@ fn candidates(
     for location in &table.locations {
         match location {
             ColumnStorage::Auxiliary { table, .. } => rowids.extend(keys(table)),
+            // A chunk's rows share this value, so all of them may change with it. `None` in an
+            // update marks an unchanged column.
             ColumnStorage::Partition { chunks, column } => {
                 for (chunk, change) in changes_of(shadows, chunks) {
                     let keeps_column = matches!(change, RowChange::Update { new, .. } if new.get(*column) == Some(&None));
@@ -251,6 +270,7 @@ fn candidates(
                         }
                     }
                 }
+                // A text that is longer than its slot is in a table of its own, by rowid.
                 if let Slot::Text(texts) = slot {
                     rowids.extend(keys(texts));
                 }
@@ -269,6 +289,8 @@ fn candidates(
                     );
                 }
             }
+            // The directory's changes were added above, and the first coordinate has covered the
+            // others.
             ColumnStorage::Directory(_) | ColumnStorage::Coordinate { .. } => {}
         }
     }
@@ -295,6 +317,7 @@ fn may_differ(chunk: &RowChange, slot: &Slot, index: usize) -> bool {
     let RowChange::Update { old, new } = chunk else {
         return true;
     };
+    // A chunk's row is its id and its blob. Any other form counts as a change.
     let ([_, Some(Value::Blob(old))], [_, Some(Value::Blob(new))]) = (&old[..], &new[..]) else {
         return true;
     };

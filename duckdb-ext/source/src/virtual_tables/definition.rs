@@ -1,4 +1,9 @@
 //! Describes where the columns of a virtual table are stored.
+//!
+//! A virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its
+//! *module*, such as FTS5.
+//!
+//! The module sqlite-vec stores a column in *chunks*, which are blobs with one *slot* for each row.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -78,6 +83,7 @@ pub(crate) fn node_entries(
     node: &[u8],
     coordinates: usize,
 ) -> impl Iterator<Item = (i64, &[[u8; COORDINATE_BYTES]])> {
+    // A node that is too short for its header has no entries.
     let (&[_, _, high, low], entries) = node.split_first_chunk().unwrap_or((&[0; 4], &[]));
     let entries = entries
         .chunks_exact(ROWID_BYTES + COORDINATE_BYTES * coordinates)

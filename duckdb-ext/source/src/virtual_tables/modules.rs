@@ -1,4 +1,9 @@
 //! Interprets the arguments of the modules FTS3, FTS4, FTS5, R*Tree and vec0 (sqlite-vec 0.1.9).
+//!
+//! A virtual table keeps its data in ordinary *shadow tables*. The *directory* is the one that has
+//! a row for each of its rows. sqlite-vec stores values in *chunks*, which are blobs with one
+//! *slot* for each row. It numbers the shadow tables and columns of each kind in the order of their
+//! declaration.
 
 use std::sync::Arc;
 
@@ -23,6 +28,8 @@ pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, Str
         call: &call,
         columns: Vec::new(),
     };
+    // The first column is the key. It is the directory's rowid, unless the module replaces it
+    // below.
     builder.add(ROWID_COLUMN, "INTEGER", ColumnStorage::Directory(0));
     let directory = match call.module.as_str() {
         "fts3" | "fts4" => builder.fts4()?,
@@ -92,6 +99,7 @@ impl DefinitionBuilder<'_> {
         ));
     }
 
+    /// Counts the columns so far whose storage passes a test.
     fn count(&self, test: fn(&ColumnStorage) -> bool) -> usize {
         self.columns
             .iter()
@@ -137,6 +145,7 @@ impl DefinitionBuilder<'_> {
             (_, Some(function)) => Err(format!(
                 "the application's {function}() compresses its documents: {COPY_IT}"
             )),
+            // The content table has the rowid and one column for each of the virtual table's.
             _ => self.shadow("content", self.columns.len()),
         }
     }
@@ -167,12 +176,14 @@ impl DefinitionBuilder<'_> {
         let content = self.content()?;
         let language = self.option("languageid").unwrap_or("langid").to_string();
         for (index, column) in content.columns.iter().skip(1).enumerate() {
+            // A column without the prefix `c0`, `c1` and so on is the language id.
             let (name, declared) = match column.name.strip_prefix(&format!("c{index}")) {
                 Some(name) => (name, "TEXT"),
                 None => (language.as_str(), "INTEGER"),
             };
             self.add(name, declared, ColumnStorage::Directory(index + 1));
         }
+        // Check the content table again, now that the number of columns is known.
         self.content()
     }
 
@@ -183,6 +194,8 @@ impl DefinitionBuilder<'_> {
             .arguments
             .iter()
             .filter(|argument| !argument.text.is_empty());
+        // An auxiliary column is declared with a leading `+`. The first of the others names the
+        // rowid.
         let (auxiliary, indexed): (Vec<_>, Vec<_>) =
             arguments.partition(|argument| argument.text.starts_with('+'));
         let (key, coordinates) = indexed
@@ -192,6 +205,7 @@ impl DefinitionBuilder<'_> {
         let count = coordinates.len();
         let is_integer = self.call.module == "rtree_i32";
         for (index, column) in coordinates.iter().enumerate() {
+            // A node is `(nodeno, data)`.
             let location = ColumnStorage::Coordinate {
                 nodes: self.shadow("node", 2)?,
                 index,
@@ -212,6 +226,8 @@ impl DefinitionBuilder<'_> {
                     .map(|word| word.unquoted())
                     .unwrap_or_default()
             };
+            // Word 0 is the `+`, followed by the name and the type. The directory has two columns
+            // before these.
             self.add(&word(1), &word(2), ColumnStorage::Directory(index + 2));
         }
         self.shadow("rowid", auxiliary.len() + 2)
@@ -225,6 +241,7 @@ impl DefinitionBuilder<'_> {
         self.shadow("rowids", 4)
     }
 
+    /// Adds the column that an argument of `vec0` declares, such as `embedding float[768]`.
     fn vec0_column(&mut self, text: &str) -> Result<(), String> {
         let unknown = || format!("the storage of its column \"{text}\" is unknown: {COPY_IT}");
         let mut words = text
@@ -259,6 +276,7 @@ impl DefinitionBuilder<'_> {
             .and_then(|word| scalar_type(word))
             .ok_or_else(unknown)?;
         match words[1..] {
+            // The auxiliary columns are in a table of their own, after its rowid.
             _ if text.starts_with('+') => {
                 let column =
                     1 + self.count(|location| matches!(location, ColumnStorage::Auxiliary { .. }));
@@ -272,7 +290,8 @@ impl DefinitionBuilder<'_> {
                 );
             }
             ["primary", "key", ..] => {
-                // The declared key replaces the rowid as the first column.
+                // The declared key replaces the rowid as the first column. A text key is the
+                // directory's column 1, and an integer key is its rowid in column 0.
                 self.add(
                     name,
                     declared,
@@ -309,6 +328,7 @@ impl DefinitionBuilder<'_> {
         Ok(())
     }
 
+    /// Adds a column whose values are slots in the shadow table with this suffix.
     fn add_slot(
         &mut self,
         name: &str,
@@ -316,6 +336,8 @@ impl DefinitionBuilder<'_> {
         suffix: &str,
         slot: Slot,
     ) -> Result<(), String> {
+        // The table of chunks has at least `(chunk_id, size, validity, rowids)`, and the other
+        // `(rowid, blob)`.
         let chunks = self.shadow("chunks", 4)?;
         let table = self.shadow(suffix, 2)?;
         self.add(
@@ -339,7 +361,7 @@ fn column_arguments(call: &ModuleCall) -> impl Iterator<Item = &ModuleArgument> 
 }
 
 /// Returns the declared type and the size in bytes. Other options, such as the indexes of later
-/// releases, may change the storage.
+/// releases, may change the storage. `words` follow the column's name, as in `float 768`.
 fn vector_type(words: &[&str]) -> Option<(String, usize)> {
     let ([element, dimensions] | [element, dimensions, "distance_metric", _]) = words else {
         return None;

@@ -1,4 +1,8 @@
 //! Assembles the rows of a virtual table from its shadow tables.
+//!
+//! The *directory* is the shadow table that has one *entry* for each row, whose first value is the
+//! rowid. sqlite-vec stores a column in *chunks*, which are blobs with one *slot* for each row. A
+//! record's *payload* begins in its page, and may continue in a *chain* of overflow pages.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -74,6 +78,8 @@ impl RowReader {
             ),
         };
         let integer = |index: usize| entry[index].as_integer().ok_or_else(corrupt);
+        // `None` means that the shadow tables lack the value, which is reported as corruption
+        // below.
         let value = match &definition.locations[column] {
             ColumnStorage::Directory(column) => Some(entry[*column].clone()),
             ColumnStorage::Auxiliary { table, column } => Some(
@@ -102,6 +108,7 @@ impl RowReader {
                     }
                 })
             }
+            // A chunk may have megabytes, so read only the bytes of this row's slot.
             ColumnStorage::Slot { table, slot, .. } => {
                 let index = usize::try_from(integer(OFFSET)?).map_err(|_| corrupt())?;
                 let (page, at) = db.seek(table.root, integer(CHUNK)?)?.ok_or_else(corrupt)?;
@@ -143,6 +150,7 @@ impl RowReader {
         cell: &Cell<'_>,
         range: Range<usize>,
     ) -> Result<Vec<u8>> {
+        // Take the part of the range that is in the page itself, and then the rest from the chain.
         let local = cell.local.len();
         let mut bytes = cell.local[range.start.min(local)..range.end.min(local)].to_vec();
         let first = match cell.overflow {
@@ -159,7 +167,9 @@ impl RowReader {
         };
         let capacity = db.header().usable - NEXT_PAGE_BYTES;
         while bytes.len() < range.len() {
+            // This is the next byte's offset within the overflow pages.
             let at = range.start + bytes.len() - local;
+            // The chain is cached by its first page, so one that is too short was another row's.
             let shared = || FormatError::malformed(first, 0, "two rows share an overflow page");
             let page = db.page(
                 *pages.get(at / capacity).ok_or_else(shared)?,
@@ -182,7 +192,8 @@ fn real(number: f64) -> Value {
     }
 }
 
-/// Converts a range of the blob in a record `(integer, blob)` to a range of the payload.
+/// Converts a range of the blob in a record `(integer, blob)` to a range of the payload. Returns
+/// `None` if the record has another form, or the range is empty or exceeds the blob.
 fn within_last_field(cell: &Cell<'_>, range: Range<usize>) -> Option<Range<usize>> {
     // The header has its own size, the integer's serial type, and then the blob's as a varint.
     let varint = cell.local.get(2..usize::from(*cell.local.first()?))?;
@@ -202,10 +213,12 @@ pub(crate) fn last_blob(db: &Database<'_>, table: &Table, rowid: i64) -> Result<
     }
 }
 
+/// Returns the row of a shadow table with this rowid, if it exists.
 fn stored_row(db: &Database<'_>, table: &Table, rowid: i64) -> Result<Option<Row>> {
     decode(db, table, db.seek(table.root, rowid)?)
 }
 
+/// Decodes the row at a page and a cell index. A search that has found nothing gives `None`.
 fn decode(
     db: &Database<'_>,
     table: &Table,

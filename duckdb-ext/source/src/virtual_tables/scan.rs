@@ -1,4 +1,7 @@
 //! Scans a virtual table by scanning its directory.
+//!
+//! The *directory* is the ordinary table in which the virtual table's module keeps one *entry* for
+//! each row. The other columns are looked up from that entry.
 
 use std::sync::Arc;
 
@@ -106,10 +109,13 @@ impl Reader for VirtualReader {
                 ),
             )
         };
+        // A scan of large vectors reads few entries but many bytes, so it releases the mapped pages
+        // itself.
         if self.mapped >= crate::scan::RELEASED_BYTES {
             snapshot.release();
             self.mapped = 0;
         }
+        // An empty database has no rows.
         let Some(db) = Database::open(snapshot).map_err(unreadable)? else {
             return Ok(0);
         };
