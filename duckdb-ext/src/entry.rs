@@ -22,7 +22,8 @@ pub(crate) unsafe extern "C" fn maniac_init_c_api(
     info: ffi::duckdb_extension_info,
     access: *const ffi::duckdb_extension_access,
 ) -> bool {
-    // SAFETY: guaranteed by the caller.
+    // SAFETY: guaranteed by the caller. The extension can open connections only while it loads, so
+    // it opens all that it will need.
     unsafe { maniac_duckdb_host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
 }
 
@@ -46,6 +47,8 @@ const FIXED_SETTINGS: [&str; 9] = [
 /// DuckDB 1.5 serializes lambdas in a syntax that it deprecates. DuckDB 2.0 deprecates the setting.
 const LAMBDA_SETTING: &str = "lambda_syntax = 'ENABLE_SINGLE_ARROW'";
 
+/// Sets up the instance with the connections that were opened for it, and registers the SQL
+/// functions.
 fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
     maniac_logging::init();
     apply_fixed_settings(&sessions)?;
@@ -53,6 +56,7 @@ fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()>
     let registrar = sessions
         .pop()
         .ok_or_else(|| Error::input("no connection to register functions with"))?;
+    // A checkpoint on shutdown could overwrite the commits of a later instance of the database.
     crate::shutdown::on_load(&registrar)?;
     let instance = Instance::start(sessions, handles)?;
     functions::register_all(&registrar, &instance)?;
@@ -74,6 +78,7 @@ fn apply_fixed_settings(sessions: &[Session]) -> Result<()> {
     for setting in settings {
         let statement = sql!("SET SESSION {setting}");
         for session in sessions {
+            // A setting may not exist in this build of DuckDB, so a failure is no error.
             if let Err(error) = session.run(&statement) {
                 tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
                 // Skip the other sessions: each failure makes DuckDB search for similar names.

@@ -3,6 +3,13 @@
 //!
 //! A process may have several instances, so none of this state is static. Each function gets its
 //! instance at registration.
+//!
+//! DuckDB's C API reports no close, and the extension's own connections keep the database alive. A
+//! thread, the *reaper*, therefore polls until they are the only ones. A *lease* is a connection
+//! from the extension's pool.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Deref;
@@ -50,6 +57,8 @@ pub(crate) struct Instance {
     tenant_sets: Mutex<BTreeMap<String, Arc<TenantSet>>>,
     /// The most recently scanned store, and the time of that scan.
     last_read: Mutex<Option<(Instant, Arc<dyn Source>)>>,
+    /// DuckDB's worker threads, which are parked while a slow call starts, so that it runs on its
+    /// caller's thread.
     workers: WorkersHeld,
     /// The Rust values that the extension's own statements refer to by number.
     pub handles: Arc<HandleRegistry>,
@@ -106,6 +115,7 @@ impl Instance {
             return Ok(mirror.clone());
         }
 
+        // A set may have thousands of tenants, so the message lists only the first names.
         let mut names: Vec<&str> = mirrors
             .values()
             .map(|mirror| mirror.name.as_str())
@@ -243,6 +253,7 @@ impl Instance {
         self.sessions.suspend();
         self.workers.release();
         for mirror in self.mirrors() {
+            // `None` interrupts the slow computation of any view, which would delay the stop.
             mirror.interrupting(None, || mirror.stop());
             self.remove(&mirror);
         }
@@ -257,6 +268,7 @@ impl Instance {
     }
 }
 
+/// Fails if a mirror or a set of tenants has this name, ignoring case.
 fn check_name(
     mirrors: &BTreeMap<String, Arc<Mirror>>,
     sets: &BTreeMap<String, Arc<TenantSet>>,
@@ -343,6 +355,7 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
             }
         };
         drop(quiet);
+        // Free DuckDB's workers if they are parked for a call that was bound but never executed.
         instance.workers.release_overdue();
         drop(working);
 

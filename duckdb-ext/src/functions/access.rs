@@ -14,6 +14,7 @@ pub(crate) fn check_store(
     keyfile: Option<&str>,
 ) -> Result<()> {
     check(instance, location)?;
+    // An empty key file means that the store has no key.
     if let Some(path) = keyfile
         && !path.is_empty()
     {
@@ -69,6 +70,7 @@ fn file_to_probe(path: &str) -> Option<PathBuf> {
         return None;
     }
     let path = Path::new(path).canonicalize().ok()?;
+    // A store is a directory, and its file `HEAD` stands for it.
     if path.is_dir() {
         Some(path.join("HEAD"))
     } else {

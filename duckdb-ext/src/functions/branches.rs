@@ -1,4 +1,7 @@
 //! `maniac_branch_diff` and `maniac_all_branches`, which query the mirrors of several branches.
+//!
+//! These functions run their query when DuckDB binds the call, to learn its columns, and again when
+//! it executes the call.
 
 use std::sync::Arc;
 
@@ -95,6 +98,7 @@ fn check_detached(instance: &Instance, store: &Identity, answered: &[String]) ->
         return Err(Error::with_kind(failure.error.kind(), message));
     }
     for stored in listing.mirrors {
+        // Without a readable state row, the mirror's store and branch are unknown.
         let Ok(state) = stored.state else {
             continue;
         };

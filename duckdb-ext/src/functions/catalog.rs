@@ -1,4 +1,8 @@
 //! Lists the extension's functions, for registration and for `maniac_functions`.
+//!
+//! A `Function` returns rows with fixed columns. A `ScanFunction` chooses its columns for each
+//! call, and may be read by several threads. A `QueryFunction` returns the result of a query, and a
+//! `LookupFunction` is a scalar function.
 
 use std::sync::{Arc, LazyLock};
 
@@ -114,6 +118,7 @@ pub(crate) fn register_all(session: &Session, instance: &Arc<Instance>) -> Resul
     for function in LOOKUPS.iter() {
         register_lookup(session, function, instance)?;
     }
+    // The statements of materialized views, routed queries and batches call these helper functions.
     register_average(session)?;
     routing::register_all(session)?;
     register_texts(session)?;

@@ -2,6 +2,11 @@
 //!
 //! `maniac_route::protocol` defines the messages. The sockets last as long as the process. See
 //! docs/design/services.md#served-mirrors.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call.
+//!
+//! A *command* is one process of the `maniac` program, which sends one request on each connection.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};
@@ -72,6 +77,7 @@ struct CommandServer {
 }
 
 impl CommandServer {
+    /// Starts a thread that accepts connections on the socket `name`, and gives each a thread.
     fn listen(self: Arc<Self>, name: &str) -> io::Result<()> {
         let listener = LocalListener::bind(name, IO_TIMEOUT)?;
         spawn(move || {
@@ -82,6 +88,8 @@ impl CommandServer {
                     Ok(stream) => spawn(move || drop(server.respond(&stream))),
                     Err(error) => Err(error),
                 };
+                // `accept` has timed out or failed, or no thread could be started. Pause, so that
+                // the loop cannot spin.
                 if started.is_err() {
                     thread::sleep(RETRY_INTERVAL);
                 }
@@ -107,16 +115,20 @@ impl CommandServer {
         sent.and(closed)
     }
 
+    /// Runs a command, and returns its result as JSON. Only `Select` writes to `stream` meanwhile.
     fn answer(self: &Arc<Self>, command: Command, stream: &LocalStream) -> Result<Value> {
+        // The guard delays the exit of the process while this thread calls DuckDB.
         let (_busy, instance) = busy()
             .zip(self.instance.upgrade())
             .ok_or_else(|| Error::source("DuckDB is exiting"))?;
         Ok(match command {
+            // The answer is false if another process has that socket.
             Command::Listen(socket) => match self.clone().listen(&socket) {
                 Ok(()) => true.into(),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => false.into(),
                 Err(error) => return Err(Error::source(error)),
             },
+            // The answer is the previous label.
             Command::SetLabel(label) => std::mem::replace(&mut *self.label.lock(), label).into(),
             Command::Label => self.label.lock().clone().into(),
             Command::Status(mirror) => {
@@ -150,6 +162,8 @@ impl CommandServer {
                 format,
             } => {
                 let other_queries = self.queries.fetch_add(1, Ordering::AcqRel);
+                // A query beyond the limit is not run, and its answer is null instead of a list of
+                // warnings.
                 let warnings = if other_queries < MAX_CONCURRENT_QUERIES {
                     query(&instance, &mirror, &sql, format, stream)
                         .map(Some)
@@ -188,6 +202,7 @@ fn query(
     let written = cancellable(&mut session, stream, |session| {
         query_output::write(session, text, format, may_open_files, &mut out)
     });
+    // The connection returns to the pool, so undo the `USE` even if the query has failed.
     session.run("RESET search_path")?;
     written?;
     out.flush().map_err(Error::source)?;
@@ -249,6 +264,7 @@ fn cancellable<T>(
     let mut stream = stream.try_clone().map_err(Error::source)?;
     let activity = Arc::<Activity>::default();
     session.set_activity(activity.clone());
+    // Only an announced statement can be interrupted. Its label is not used.
     let _running = session.announce("");
     let watch = move || {
         // The command sends nothing more, so this read returns when the connection closes.

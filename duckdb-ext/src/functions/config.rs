@@ -1,4 +1,8 @@
 //! `maniac_config`, which returns a mirror's configuration as TOML for `maniac_attach`.
+//!
+//! `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
+//! its transactions. A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a
+//! DuckLake, and the *hot tier* has the recent rows and changes in native DuckDB tables.
 
 use std::sync::Arc;
 
@@ -23,6 +27,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mut options, tables) = mirror.with_applier(|applier| {
         Ok((applier.options().all_options(), applier.mappings().clone()))
     })?;
+    // The lake tier of a tiered mirror has the maintenance options.
     if let Some((_, lake)) = mirror.tiers() {
         let of_lake = lake.with_applier(|applier| Ok(applier.options().all_options()))?;
         options.maintenance = of_lake.maintenance;
@@ -31,6 +36,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
     let mut views = Pairs::default();
     for view in mirror.report().materialized_views {
+        // An interval of zero stands for a view that is computed by each read.
         let refresh = view.refresh.map(|refresh| match refresh.as_secs() {
             0 => "always".to_string(),
             seconds => format!("{seconds} seconds"),

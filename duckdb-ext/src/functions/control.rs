@@ -1,4 +1,14 @@
 //! `maniac_detach`, `maniac_pause`, `maniac_resume`, `maniac_wait`.
+//!
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *flush* is a batch of the lake tier.
+//! - `is_long` says whether a call is likely to be slow, and so runs on its caller's thread.
+//!
+//! Each function takes the name of a mirror or of a set. A mirror's `complete` version is the one
+//! up to which it has all commits of its branch.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,9 +52,13 @@ pub(crate) static DETACH: Function<Instance> = Function {
 
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
         stop_in_time(std::slice::from_ref(&mirror), args)?;
+        // `None` interrupts the slow computation of any view, which would delay the stop.
         mirror.interrupting(None, || mirror.stop());
         instance.remove(&mirror);
+        // Also close the store that a scan may have kept open.
         instance.close_idle(Duration::ZERO);
+        // If the mirror is a tenant, the combined views of its set must refuse that tenant from now
+        // on.
         for set in instance.tenant_sets().iter() {
             set.release(&mirror)?;
         }
@@ -87,6 +101,7 @@ pub(crate) static WAIT: Function<Instance> = Function {
 /// Stops the mirrors that have a timeout, and fails if one exceeds it. Only a mirror with a catalog
 /// in PostgreSQL has one by default, because its waits may be endless.
 fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
+    // The zero is the smallest timeout that is accepted.
     let given = args.duration("timeout", Duration::ZERO)?;
     for mirror in mirrors {
         let is_in_postgres = mirror
@@ -102,6 +117,7 @@ fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Returns the set of tenants that the first argument names, or `None` if it names none.
 fn tenant_set(instance: &Instance, args: &Args) -> Option<Arc<TenantSet>> {
     instance.tenant_set(&args.text_at(0, NAME).ok()?)
 }
@@ -116,6 +132,7 @@ fn request_state(
         None => vec![instance.mirror(&args.text_at(0, NAME)?)?],
     };
     for mirror in &mirrors {
+        // `None` interrupts the slow computation of any view, which would delay the request.
         mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
     }
 
@@ -139,6 +156,7 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    // The caller is unknown if DuckDB's connection cannot be inspected, and is then not checked.
     if let Some(caller) = args.caller
         && !args.flag("next_transaction")
         && super::transaction::is_open(instance, caller)?
@@ -150,6 +168,7 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         ));
     }
 
+    // The zero is the smallest timeout that is accepted.
     let timeout = args
         .duration("timeout", Duration::ZERO)?
         .unwrap_or(DEFAULT_TIMEOUT);
@@ -173,6 +192,8 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 "version := {number} is out of range: versions count from 1"
             )));
         }
+        // The latest version, a time or a tag is resolved after the source has received all earlier
+        // commits.
         None => {
             mirror.source.catch_up(timeout)?;
             match at {
@@ -192,6 +213,7 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     };
     mirror.wait(version, timeout)?;
     drop(progress);
+    // A table whose mapping fails receives no changes, which makes the wait fail too.
     maniac_mirror::check_tables(&mirror)?;
     Ok(state_rows(&[mirror]))
 }

@@ -1,5 +1,12 @@
 //! `_maniac_copy`, which scans a source table on DuckDB's threads during a table load. It returns
 //! either the rows, or the values that do not fit their column's type.
+//!
+//! A *handle* is a number by which a statement refers to a Rust value that the extension has
+//! registered. *Rejects* are values that do not fit their column's type. The mirror has NULL in
+//! their place, and lists them in `_maniac_rejects`.
+//!
+//! A `Producer` fills one chunk of DuckDB with at most `limit` rows, and returns their number,
+//! which is 0 at the end.
 
 use std::sync::Arc;
 
@@ -21,6 +28,7 @@ pub(crate) static COPY: ScanFunction<Instance> = ScanFunction {
 
 fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let number = args.integer_at(0);
+    // A time-travel query registers a table, which starts a new job for each scan.
     if let Some(past) = number.and_then(|number| instance.handles.get::<PastTable>(number)) {
         let columns = past.table.scanned();
         let start = move |projection: &[usize]| Ok(scan(past.read()?, projection.to_vec()));
@@ -50,6 +58,8 @@ fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
 
 /// `projection` has the indexes of the output columns that the statement reads.
 fn scan(job: Arc<CopyJob>, projection: Vec<usize>) -> Scan {
+    // DuckDB's threads each call the closure to get a reader. It has all columns, so that its
+    // indexes are the table's.
     Scan::new(job.scan.parts(), move || {
         let reader = job
             .scan
@@ -64,10 +74,12 @@ fn scan(job: Arc<CopyJob>, projection: Vec<usize>) -> Scan {
     })
 }
 
+/// Returns a producer of the table's rows, converted to the types of the mirror.
 fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) -> Producer {
     let mut filler = Filler::default();
     Box::new(move |limit, out| {
         let copied = reader.read(limit, &mut |first, rows| {
+            // `at` is the position in DuckDB's chunk, and `index` that among the table's columns.
             for (at, index) in projection.iter().enumerate() {
                 // The output column after the table's own has the row's key as text.
                 let Some(column) = job.table.columns.get(*index) else {
@@ -96,6 +108,8 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
                     destination,
                     &mut on_mismatch,
                 )?;
+                // A number in a column of times always takes the general conversion, so only those
+                // rows are checked.
                 job.find_numeric_times(
                     *index,
                     filler.skipped().iter().map(|row| rows.value(*row, *index)),
@@ -103,6 +117,7 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
             }
             Ok(())
         })?;
+        // This reports the progress, and fails if the load has been cancelled.
         job.count(copied as u64)?;
         Ok(copied)
     })
@@ -158,6 +173,7 @@ fn put_mismatch(
 ) -> Result<bool> {
     let value = rows.value(row, column);
     let shape = &job.table.columns[column];
+    // A value that makes its column wider is no reject.
     if fit(&value, shape.column_type).is_some() || !job.rejects(column, &value) {
         return Ok(false);
     }

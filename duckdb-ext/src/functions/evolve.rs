@@ -1,4 +1,11 @@
 //! `maniac_evolve` and related functions, which migrate a table or view while its mirror runs.
+//!
+//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
+//!   with the new definition, and then swaps it with the live table.
+//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
+//!   filters its rows.
+//! - `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
+//!   its transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +66,9 @@ const DEFAULT_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
 /// How often `wait := true` polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Starts the evolution of a view if the call has a `query`, and otherwise that of a table.
 fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    // The old table is kept this long for a rollback, and at least for a second.
     let keep = args
         .seconds("rollback_window", Duration::from_secs(1))?
         .unwrap_or(DEFAULT_ROLLBACK_WINDOW);
@@ -112,6 +121,8 @@ fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(rows(statuses))
 }
 
+/// With `wait`, it returns when no shadow is being built any more, or the mirror no longer
+/// advances.
 fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     loop {
@@ -151,6 +162,7 @@ fn row(status: EvolutionStatus) -> Vec<Field> {
         (None, None) => Field::Null,
     };
     let rows_read = progress.map_or(Field::Null, |(_, rows)| Field::Integer(rows as i64));
+    // A TIMESTAMP takes microseconds.
     let kept_until = evolution
         .kept_until_ms()
         .map_or(Field::Null, |ms| Field::Integer(ms.saturating_mul(1000)));

@@ -2,6 +2,9 @@
 //!
 //! Common combinations of column type and value type have specialized loops. All other values take
 //! the general conversion.
+//!
+//! A scanned column is either the rows' rowids, or a field of their records. `fields.real` marks a
+//! column with REAL affinity, in which SQLite stores whole reals as integers.
 
 use maniac_duckdb_host::Columns;
 use maniac_model::error::Result;
@@ -66,6 +69,7 @@ impl Filler {
                         return Some(real);
                     }
                     let integer = fields.integer(row)?;
+                    // Another column's integer must be one that a DOUBLE represents exactly.
                     (fields.real || is_exact(integer)).then_some(integer as f64)
                 };
                 self.convert_each(as_double, out.doubles(to, first, rows.len())?);
@@ -83,6 +87,8 @@ impl Filler {
         // The remaining values take the general conversion.
         for row in &self.skipped {
             let value = source.value(*row);
+            // `None` means that the value does not fit the type. Otherwise the result is that of
+            // writing it.
             match fit_into(&value, column, out.at(to, first + row)) {
                 Some(stored) => stored?,
                 None => {
@@ -128,6 +134,7 @@ impl Filler {
         for row in 0..rows {
             match text(fields, row) {
                 Some(text) if is_utf8(text) => {
+                    // `put` refuses a text that is too long to be inlined.
                     if !short.put(row, text) {
                         self.long.push((first + row, text.len()));
                         self.joined.extend_from_slice(text);

@@ -1,5 +1,8 @@
 //! Functions that read a store's metadata and history directly, such as `maniac_log`. Their columns
 //! and rows are shared with the SQLite extension.
+//!
+//! A *relation* is one of those shared tables, with its name, its columns and the function that
+//! yields its rows. A `Point` is a version, a time, a tag or a branch.
 
 use std::sync::Arc;
 
@@ -207,11 +210,12 @@ pub(crate) static TABLES: Function<Instance> = Function {
     start: tables,
 };
 
-/// Returns a relation's columns, followed by `more`.
+/// Returns a relation's columns, followed by `more`. `N` is the total number of columns.
 pub(crate) const fn columns<const N: usize>(
     relation: &Relation,
     more: &[(&'static str, Kind)],
 ) -> [(&'static str, Kind); N] {
+    // Iterators are not available in a `const fn`, so the loops count by hand.
     let mut columns = [("", Kind::Text); N];
     let mut n = 0;
     while n < relation.columns.len() {
@@ -232,6 +236,8 @@ pub(crate) const fn columns<const N: usize>(
     columns
 }
 
+/// Converts a relation's row to DuckDB's values. Its times change from milliseconds to
+/// microseconds.
 pub(crate) fn fields(row: relations::Row) -> Vec<Field> {
     let field = |field| match field {
         relations::Field::Null => Field::Null,
@@ -318,8 +324,10 @@ fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> 
     else {
         unreachable!("the columns of maniac_tables")
     };
+    // The position in the key counts from 1, and is 0 for other columns.
     let in_key = matches!(key_position, Field::Integer(1..));
 
+    // This lists one kind of alteration of the column, for each mirror that has it.
     let describe = |alteration: fn(&AlteredColumn) -> &Option<String>| {
         let mut parts = Vec::new();
         for (mirror, columns) in differing {
@@ -339,6 +347,7 @@ fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> 
         }
     };
 
+    // A VIRTUAL generated column has no position, because it is not stored.
     let more = match position {
         Field::Null => [
             Field::Null,

@@ -1,4 +1,11 @@
 //! `maniac_iceberg` and `maniac_iceberg_serve`, which publish a mirror and serve its catalog.
+//!
+//! To *publish* is to write Iceberg metadata that describes the Parquet files of a mirror's
+//! DuckLake.
+//!
+//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//! *hot tier* has the recent rows and changes in native DuckDB tables. `with_applier` and
+//! `with_pipeline` run a closure on the mirror's worker thread, between two of its transactions.
 
 use std::sync::Arc;
 
@@ -71,6 +78,7 @@ fn publishing_lake(mirror: &Mirror) -> Option<&Mirror> {
 }
 
 fn serve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
+    // The instance owns the server, so the handler must not keep the instance alive.
     let weak = Arc::downgrade(instance);
     listen::listen(instance, args, SERVE.name, DEFAULT_PORT, move |request| {
         let mirrors = weak

@@ -1,4 +1,8 @@
 //! The result of the functions that load a mirror's tables: a row for each table.
+//!
+//! A *stopped* table keeps its rows but receives no changes, because its mapping fails or it might
+//! reveal a concealed column. A *lake's lock* lets only one of this instance's mirrors work in that
+//! lake at a time.
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Field, Kind, Rows};
@@ -37,6 +41,8 @@ pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: V
         .into_iter()
         .map(|(source, stopped)| {
             Ok(vec![
+                // A table that stopped before it was created has no name in the mirror, so use the
+                // source's.
                 Field::text(stopped.table.unwrap_or(source)),
                 Field::Null,
                 Field::Null,

@@ -1,4 +1,14 @@
 //! `maniac_maintain`, which runs lake maintenance on demand.
+//!
+//! A lake is a DuckLake. Its maintenance compacts files, expires snapshots and deletes unused
+//! files.
+//!
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//! - `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
+//!   its transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +53,7 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         None => MaintenanceStep::ALL.to_vec(),
         Some(step) => vec![parse_step(&step)?],
     };
+    // The zero is the smallest age that is accepted.
     let older_than = args.seconds("older_than", Duration::ZERO)?;
     let uses_age =
         |step: &MaintenanceStep| matches!(step, MaintenanceStep::Expire | MaintenanceStep::Clean);
@@ -61,12 +72,14 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let worker_request = request.clone();
     let reports = lake.with_pipeline(move |pipeline| {
         let reports = pipeline.maintain(&worker_request)?;
+        // The lake has other files now, of which a hot tier must learn.
         if !worker_request.dry_run {
             pipeline.publish_inventory(InventoryTrigger::Maintenance)?;
         }
         Ok(reports)
     })?;
     lake.update(|report| report.record_maintenance(&request));
+    // The new inventory may let rows leave the hot tier, so wait until they have.
     if mirror.tiers().is_some() {
         finish_moves(&mirror)?;
     }

@@ -1,4 +1,8 @@
 //! `maniac_map`, which replaces a table's mapping.
+//!
+//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows. `with_applier` and `with_pipeline` run a closure on the mirror's worker thread,
+//! between two of its transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +52,7 @@ pub(crate) static MAP: Function<Instance> = Function {
 /// How long a call waits for the mirror to reach the source's latest schema.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Reads a mapping from the named arguments of a call.
 pub(crate) fn mapping_of(args: &Args) -> Result<Mapping> {
     Ok(Mapping {
         target: args.text("target"),
@@ -79,6 +84,8 @@ pub(crate) fn mapping_request(
         .iter()
         .find(|source| source.name.eq_ignore_ascii_case(&table))
     else {
+        // The source explains why it cannot supply a table that exists, such as a view or an
+        // internal table.
         if let Some(reason) = mirror.source.refusal(head, &table)? {
             return Err(Error::input(format!("{}: {reason}", mirror.location)));
         }
@@ -104,6 +111,8 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, table, mapping) = mapping_request(instance, args)?;
     let source = mirror.source.clone();
     let (reloaded, version) = configure(&mirror, move |applier| {
+        // These checks run on the mirror's thread, so that nothing changes between them and the
+        // reload.
         maniac_mirror::check_selected(&*source, &applier.options().selection, &[table.as_str()])?;
         maniac_mirror::Migration::check_not_evolving(applier, &table)?;
         applier.check_alias(&table, &mapping)?;
@@ -125,6 +134,7 @@ pub(crate) fn configure(
         let reloaded = applier.configure(mappings, &|table: &str, counter: Arc<CopyProgress>| {
             reporter.copying(table, counter)
         });
+        // The status must stop showing a load, even if it has failed.
         reporter.update(|report| report.copying = None);
         let reloaded = reloaded?;
         let views = applier.refresh_source_views();
@@ -137,6 +147,7 @@ pub(crate) fn configure(
             report.record_mismatches(table.copied);
         }
     });
+    // A tiered mirror backs up its mappings in its lake. This does nothing for another one.
     mirror.back_up();
     Ok((reloaded, version))
 }
@@ -144,6 +155,7 @@ pub(crate) fn configure(
 /// Reads a struct argument whose fields are all text. `form` is an example for the error message.
 pub(crate) fn pairs(args: &Args, name: &str, form: &str) -> Result<Pairs> {
     let given = args.values(name).unwrap_or_default().iter();
+    // A member without a name comes from a list or a single value.
     let pairs = given.map(|(key, value)| match value {
         Value::Text(text) if !key.is_empty() => {
             Ok((key.clone(), String::from_utf8_lossy(text).into_owned()))

@@ -1,4 +1,12 @@
 //! `maniac_view` and related functions, which manage materialized views.
+//!
+//! A view is *live* unless it has stopped after an error. A *deferred* view is computed in the
+//! background, and awaits its rows until then. `Mirror::back_up` copies the definitions of a tiered
+//! mirror to its lake, and does nothing for another one.
+//!
+//! `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
+//! its transactions. A *lake's lock* lets only one of this instance's mirrors work in that lake at
+//! a time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -99,6 +107,8 @@ const QUERY: &str = "the view's query";
 
 /// Reads the catalog of DuckDB's functions, with which the query of a view is planned.
 pub(crate) fn functions(instance: &Instance) -> Result<Arc<Functions>> {
+    // Listing the functions reads all catalogs, which is safe only while no mirror is in a
+    // transaction.
     instance
         .sessions
         .lease()?
@@ -134,6 +144,7 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         return Err(Error::input(format!("view {}: {}", view.name, view.reason)));
     }
 
+    // The mirror is not running, so the deferred view has no rows to count yet.
     let rows = if view.is_awaiting_rows {
         Field::Null
     } else {
@@ -159,6 +170,7 @@ fn refresh(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let name = args.text_at(1, VIEW_NAME)?;
     let requested_at = Instant::now();
+    // `is_due` is false if no refresh will follow, and there is then nothing to wait for.
     let (view, is_due) = mirror.with_applier(move |applier| {
         maniac_mirror::materialized::request_refresh(applier, &name)
     })?;
@@ -241,7 +253,7 @@ pub(crate) fn make_view(
     Ok(view)
 }
 
-/// Parses the `refresh` option: a duration, or `always`.
+/// Parses the `refresh` option: a duration, or `always`. A duration is at least one second.
 pub(crate) fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
     match text {
         None => Ok(None),
@@ -282,6 +294,7 @@ fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         rows.extend(statements.into_iter().map(|(runs, statement)| {
             vec![
                 Field::Integer(number),
+                // A step without a class is one that cannot be maintained.
                 Field::text(class.map_or("refused", |class| class.name())),
                 Field::optional(cost.map(|cost| cost.name())),
                 Field::text(reason.clone()),
@@ -321,6 +334,8 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mut rows = Vec::new();
     for view in views.iter().filter(|view| is_chosen(&view.name)) {
         let _lake = mirror.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
+        // The counts are the stored rows, the query's rows that they lack, and those that they have
+        // in excess.
         let counts = view
             .compare(&*instance.sessions.lease()?, &mirror.target)
             .map_err(|error| {
@@ -346,6 +361,7 @@ fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let name = args.text_at(1, VIEW_NAME)?;
     let view_name = name.clone();
+    // The worker may be computing this very view, so interrupt that instead of waiting for it.
     mirror.interrupting(Some(&view_name), || {
         mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))
     })?;

@@ -1,4 +1,12 @@
 //! `maniac_metrics` and `maniac_dashboard`.
+//!
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//!
+//! A lake's files are *cold* if they have moved to the mirror's `cold_path`, and *warm* otherwise.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -89,13 +97,15 @@ impl InstanceObserver {
             .unwrap_or_default()
     }
 
-    /// Omits a target whose size cannot be read. Its mirrors report that error.
+    /// Omits a target whose size cannot be read. Its mirrors report that error. Returns `None` if
+    /// the process is exiting, the database has closed, or no connection is free.
     fn measure_storage(&self) -> Option<Vec<Value>> {
         let mirrors = self.attached();
         let targets = mirrors
             .iter()
             .flat_map(|mirror| [Some(&**mirror), mirror.in_lake()])
             .flatten();
+        // Several mirrors may share a database, which is measured once.
         let targets: BTreeMap<&str, &Target> = targets
             .map(|mirror| (mirror.target.catalog.as_str(), &mirror.target))
             .collect();
@@ -117,6 +127,7 @@ impl InstanceObserver {
 impl Observer for InstanceObserver {
     fn stores(&self) -> Vec<Box<dyn StoreReader>> {
         let stores = self.attached().into_iter().filter_map(|mirror| {
+            // A tenant's source may be closed, and is not opened for this.
             let store = maniac_source::open_store_of(&*mirror.source)?;
             Some(if mirror.source.identity().kind().is_remote() {
                 StoreTables::of_replica(store, &mirror.location)
@@ -124,6 +135,7 @@ impl Observer for InstanceObserver {
                 StoreTables::new(store)
             })
         });
+        // The mirrors of several branches share one store, which is listed once.
         let distinct: BTreeMap<_, _> = stores.map(|tables| (tables.location(), tables)).collect();
         distinct
             .into_values()
@@ -131,6 +143,8 @@ impl Observer for InstanceObserver {
             .collect()
     }
 
+    /// Returns the rows of `maniac_status` as objects, including the failures of tenants without a
+    /// mirror.
     fn mirrors(&self) -> Vec<Value> {
         let names = || status::STATUS.columns.iter().map(|(name, _)| *name);
         let attached = self
@@ -172,6 +186,7 @@ impl Observer for InstanceObserver {
             }
             drop(pending);
         }));
+        // Nothing is sent. The wait ends when the thread drops its end of the channel.
         _ = done.recv_timeout(STORAGE_TIMEOUT);
         self.storage.lock().rows.clone()
     }
@@ -212,6 +227,7 @@ fn size(session: &Session, target: &Target) -> Result<u64> {
     // The sum over no rows is NULL.
     let sum = |query| -> Result<u64> { Ok(session.scalar(&query)?.unwrap_or(0)) };
     let length = |path: String| fs::metadata(path).map_or(0, |metadata| metadata.len());
+    // This is `None` for a database in memory, and for a lake whose catalog is no local file.
     let local = target
         .file(session)?
         .map(|path| length(format!("{path}.wal")) + length(path));

@@ -53,6 +53,8 @@ impl ProgressLine {
     }
 }
 
+/// Describes the running load or the lag. Returns `None` if there is neither, or the source's head
+/// is unknown.
 fn describe(mirror: &Mirror) -> Option<String> {
     let report = mirror.report();
     if let Some((table, counter)) = report.copying {

@@ -12,7 +12,8 @@ use serde_json::Value;
 
 pub(crate) type Output<'a> = &'a mut (dyn Write + Send);
 
-/// Runs one SELECT, and writes its rows.
+/// Runs one SELECT, and writes its rows. `may_open_files` is false if DuckDB's external access is
+/// disabled, as it is for a mirror that serves the Quack protocol. COPY cannot be used then.
 pub(crate) fn write(
     session: &Session,
     query: &str,
@@ -20,6 +21,7 @@ pub(crate) fn write(
     may_open_files: bool,
     out: Output<'_>,
 ) -> Result<()> {
+    // DuckDB's function `query` accepts only a single SELECT, so the text cannot change anything.
     let from = sql!("FROM query({})", literal(query));
     match (format, may_open_files) {
         (Format::Csv, true) => copy(session, &from, "csv", out),
@@ -71,6 +73,7 @@ fn copy(session: &Session, from: &Sql, format: &str, out: Output<'_>) -> Result<
             "COPY ({from}) TO {path} (FORMAT {}, USE_TMP_FILE false)",
             literal(format)
         ));
+        // The relay sees the end of the pipe only when this end is closed too.
         drop(writer);
         let relayed = relay
             .join()
@@ -106,6 +109,7 @@ fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -
     }
 
     let field = |index: usize| {
+        // `#n` refers to a column by its position, since names may repeat.
         let column = sql!("#{}", index + 1);
         match format {
             Format::Csv => csv_field(&sql!("{column}::VARCHAR")),
@@ -142,6 +146,7 @@ fn write_lines(session: &Session, from: &Sql, format: Format, out: Output<'_>) -
             separator: ",\n",
             footer: "]\n",
         },
+        // The remaining format is a line with the column names, and then a JSON array for each row.
         _ => Framing {
             header: format!("{}\n", Value::from(names.clone())),
             line: sql!("'[', {fields}, ']', chr(10)"),
@@ -172,6 +177,8 @@ fn csv_field(text: &Sql) -> Sql {
 fn json_value(column: &Sql, type_name: &str) -> Sql {
     let text = sql!("{column}::VARCHAR");
     let is_integer = sql!("TRY_CAST({column} AS BIGINT)::VARCHAR = {column}::VARCHAR");
+    // A wider integer is a number only if it fits a BIGINT, and a DECIMAL also if a DOUBLE has
+    // enough digits.
     let is_exact = match type_name {
         "BOOLEAN" | "BIGINT" => "true".into(),
         "FLOAT" | "DOUBLE" => sql!("isfinite({column})"),

@@ -1,4 +1,8 @@
 //! Registers the internal functions that routed queries call.
+//!
+//! A routed query is a query of SQLite that has been translated for a mirror. These functions
+//! compute what SQLite would, where DuckDB's own functions differ. An error makes the query run in
+//! SQLite, and `None` is NULL.
 
 use maniac_duckdb_host::{
     ArgumentRow, Session, register_list_function, register_range_check,
@@ -12,12 +16,14 @@ use maniac_translate::runtime::{LOWER, UPPER, json, number, time};
 
 pub(crate) fn register_all(session: &Session) -> Result<()> {
     register_range_check(session, RANGE_CHECK)?;
+    // SQLite changes the case of ASCII letters only.
     register(session, LOWER, [Varchar], |row| {
         Ok(Some(row.text(0).to_ascii_lowercase()))
     })?;
     register(session, UPPER, [Varchar], |row| {
         Ok(Some(row.text(0).to_ascii_uppercase()))
     })?;
+    // These reproduce SQLite's sums of reals (docs/design/routing.md#sums-of-reals).
     register(session, sum::FIXED_POINT, [Double], |row| {
         sum::fixed_point(row.double(0)).map(Some)
     })?;

@@ -1,4 +1,7 @@
 //! `_maniac_rows`, which passes the rows of a batch to SQL statements.
+//!
+//! A *handle* is a number by which a statement refers to a Rust value that the extension has
+//! registered.
 
 use std::sync::Arc;
 
@@ -46,12 +49,15 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     })
 }
 
+/// Returns a function that fills DuckDB's next chunk with at most `limit` rows, and returns their
+/// number. `projection` has the indexes of the columns that the statement reads.
 fn producer(job: Arc<RowsJob>, projection: Vec<usize>) -> Producer {
     let mut next = 0;
     Box::new(move |limit, out| {
         let RowsJob { table, rows } = &*job;
         let rows = &rows[next..(next + limit).min(rows.len())];
         for (to, row) in rows.iter().enumerate() {
+            // `at` is the position in DuckDB's chunk, and `index` that among the table's columns.
             for (at, index) in projection.iter().enumerate() {
                 match (table.columns.get(*index), row.get(*index)) {
                     // The output column after the table's own has the row's key as text.

@@ -27,6 +27,7 @@ pub(crate) static SCAN: ScanFunction<Instance> = ScanFunction {
     bind: scan,
 };
 
+/// Binds a call: it determines the columns, and returns the function that starts each execution.
 fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let StoreArgs {
         location,
@@ -34,6 +35,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         keyfile,
     } = StoreArgs::resolve_current(instance, args)?;
     let name = args.text_at(1, "the table to read")?;
+    // The `None` says that this source keeps no capture of a plain file running.
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
     instance.keep_open(&source);
     let at = match args.text("at") {
@@ -86,6 +88,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     }
 
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
+    // `projection` has the indexes of the columns that the query reads.
     let start = move |projection: &[usize]| {
         // Without `at`, each execution of a prepared statement reads the latest version.
         let version = match at {
@@ -139,6 +142,7 @@ fn find_table(
     if let Some(reason) = source.refusal(version, name)? {
         return Err(Error::input(format!("{location}: {reason}")));
     }
+    // A table with a damaged definition is absent from the list, and this reports the damage.
     let missing_name = name.to_string();
     source.check_readable(
         version,
@@ -165,6 +169,8 @@ fn producer(
     Box::new(move |limit, out| {
         reader.read(limit, &mut |first, rows| {
             for (index, (name, column)) in columns.iter().enumerate() {
+                // Unlike a mirror, a scan cannot widen a column, so a value that does not fit is an
+                // error.
                 let mut refuse = |_: usize, value: &BorrowedValue<'_>| {
                     Err(mismatch_error(&table, name, *column, value))
                 };

@@ -1,4 +1,11 @@
 //! `maniac_status`: a row per mirror.
+//!
+//! A mirror is *stored* if its schema exists, although it does not run in this process. A column is
+//! *widened* if it has got another type to hold all its values.
+//!
+//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//! *hot tier* has the recent rows and changes in native DuckDB tables. A *flush* is a batch of the
+//! lake tier.
 
 use std::sync::Arc;
 
@@ -59,6 +66,7 @@ pub(crate) static STATUS: Function<Instance> = Function {
 
 fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let name = args.text("mirror");
+    // This fails if no running mirror has the name, which a stored one may still have.
     let running = instance.select_mirrors(name.as_deref());
     let mut rows = Vec::new();
     if let Ok(mirrors) = &running {
@@ -170,6 +178,7 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
 
     // An unreadable store is reported as the mirror's error, and does not fail this call.
     let committed = mirror.source.head();
+    // A source whose replication has been interrupted is still readable, so check that separately.
     let contact = mirror.source.check_contact();
     let failure = committed.as_ref().err().or(contact.as_ref().err());
     if let Some(error) = failure
@@ -180,6 +189,7 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
         last_error = Some((error.kind(), error.to_string()));
         retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
+    // A background thread's panic may explain a mirror that has no error of its own.
     if last_error.is_none()
         && let Some(panic) = threads::first_panic()
     {
@@ -194,6 +204,7 @@ pub(crate) fn row(mirror: &Mirror) -> Vec<Field> {
             .pending(report.applied, MAX_COUNTED_LAG)
             .unwrap_or((0, None)),
     };
+    // The lake tier maintains partitioned views itself, so they can stop there.
     let in_lake = lake
         .iter()
         .flat_map(|(_, lake)| &lake.materialized_views)
@@ -294,6 +305,8 @@ fn back_pressure(
         );
     }
 
+    // Only a tiered mirror has flushes. `unflushed` gives the rows that its lake lacks, and since
+    // when.
     let (link, _) = mirror.tiers()?;
     let (rows, since) = link.unflushed();
     let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_interval * 2);

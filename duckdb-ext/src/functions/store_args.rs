@@ -1,4 +1,6 @@
 //! Resolves the arguments of functions that read a store directly.
+//!
+//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
 
@@ -23,6 +25,7 @@ impl StoreArgs {
         let mut location = args.text_at(0, "the store to read")?;
         let mut branch = args.text("branch");
         let mut keyfile = args.text("keyfile");
+        // A store in the working directory takes precedence over a mirror with the same name.
         if let Ok(mirror) = instance.mirror(&location)
             && !Store::is_at(Path::new(&location))
         {
@@ -30,6 +33,7 @@ impl StoreArgs {
             branch = branch.or_else(|| Some(mirror.source.identity().branch));
             keyfile = keyfile.or_else(|| mirror.attachment.options.mirror.keyfile.clone());
         }
+        // A plain file stands for its store.
         let location = maniac_source::store_of(location);
         // This also applies to a mirror's store, which may have columns that the mirror excludes.
         access::check_store(instance, &location, keyfile.as_deref())?;
@@ -44,6 +48,8 @@ impl StoreArgs {
     pub(crate) fn resolve_current(instance: &Instance, args: &Args) -> Result<StoreArgs> {
         let file = args.text_at(0, "the store to read")?;
         let store = StoreArgs::resolve(instance, args)?;
+        // Only a call that names the file itself, and not its store or a mirror, gets the newest
+        // commits.
         if file != store.location && maniac_source::store_of(file.clone()) == store.location {
             access::check(instance, &file)?;
             if let Err(error) =

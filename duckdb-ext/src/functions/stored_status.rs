@@ -1,4 +1,11 @@
 //! Describes the mirrors that an attached database has stored, and that this process does not run.
+//!
+//! - The *state row* stores a mirror's applied version, its options and its owner.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
+//!
+//! The *generation* counts a mirror's moves.
 
 use std::collections::HashMap;
 
@@ -74,6 +81,8 @@ fn attachment_of(mirror: &StoredMirror) -> Attachment {
 fn last_generations(instance: &Instance, stored: &[StoredMirror]) -> HashMap<String, u32> {
     let mut generations = HashMap::new();
     for mirror in stored {
+        // The newest generation may be that of a running mirror, which is not among the stored
+        // ones.
         let running = instance
             .mirror(&mirror.name)
             .map_or(0, |running| running.attachment.generation);
@@ -85,6 +94,7 @@ fn last_generations(instance: &Instance, stored: &[StoredMirror]) -> HashMap<Str
     generations
 }
 
+/// Returns true if the two schemas are the hot tier and the lake tier of one mirror.
 fn are_tiers(hot: &StoredMirror, lake: &StoredMirror) -> bool {
     if hot.database.is_lake || !lake.database.is_lake || !hot.name.eq_ignore_ascii_case(&lake.name)
     {
@@ -112,6 +122,7 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
     };
 
     let attachment = attachment_of(mirror);
+    // A schema that could not be marked as moved is recognized by its lower generation.
     let has_moved = attachment.moved_to.is_some() || attachment.generation < last_generation;
     let (name, warning) = if has_moved {
         (
@@ -129,6 +140,7 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
             "the tables do not change until the mirror is attached",
         )
     };
+    // If the stored options are missing or unreadable, the state row still has the location.
     let source = if attachment.source.is_empty() {
         state.location.clone()
     } else {
@@ -153,8 +165,10 @@ fn describe(mirror: &StoredMirror, last_generation: u32) -> SparseRow {
 /// Only a lake can be written by another process. An owner on another machine cannot be checked, so
 /// it is assumed to be running.
 fn may_run_elsewhere(mirror: &StoredMirror, state: &StateRow) -> bool {
+    // A mirror that was detached has no owner.
     let Some(owner) = Owner::parse(&state.owner) else {
         return false;
     };
+    // A new owner token serves only to learn this machine's name.
     mirror.database.is_lake && (maniac_sink::is_alive(&owner) || owner.host != new_owner().host)
 }

@@ -1,4 +1,10 @@
 //! `maniac_tenants`, and the control functions when they are given a set of tenants.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call.
+//!
+//! A set's *scan* lists the tenants, and attaches the new ones. Its *combined views* show each
+//! table of all tenants together.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -128,6 +134,8 @@ impl TenantStatus {
         let version = Some(report.applied);
         let error = match state {
             MirrorState::Error => report.last_error_kind.zip(report.last_error),
+            // The worker may not have noticed a lost source yet, and a stopped table does not
+            // change its state.
             MirrorState::Streaming | MirrorState::CatchingUp => {
                 let check = || {
                     mirror.source.head()?;
@@ -204,6 +212,7 @@ pub(crate) fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()
             }
             mirror.wait_while_advancing(mirror.source.head()?, timeout)
         };
+        // If the tenant itself is sound, the error is that of the wait, such as a timeout.
         if let Err(error) = wait() {
             let status = TenantStatus::of(&TenantMirror::Attached(mirror.clone()));
             if matches!(
@@ -230,6 +239,7 @@ pub(crate) fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
             mirror.source.catch_up(remaining().max(MIN_CATCH_UP))?;
         }
         mirror.wait(mirror.source.head()?, remaining())?;
+        // A table whose mapping fails receives no changes, which counts as a failure too.
         check_tables(mirror)
     };
     let mut failures = Vec::new();

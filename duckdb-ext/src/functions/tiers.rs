@@ -1,5 +1,18 @@
 //! `maniac_flush`, `maniac_tiers` and `maniac_temperature`, and `_maniac_probe`, with which the
 //! views of a tiered mirror count column reads.
+//!
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *flush* is a batch of the lake tier.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//! - `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
+//!   its transactions.
+//!
+//! In native tables, a table has a *hot* part, and may have a *delta* with the changes to the rows
+//! in the lake. The lake's files are *cold* if they have moved to `cold_path`, and *warm*
+//! otherwise. *Temperature* measures how often and how recently a column or a range of rows was
+//! used.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,6 +154,7 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let inventory = link
         .inventory()
         .ok_or_else(|| Error::input("the lake's inventory is not available yet"))?;
+    // The hot tier can give up rows only once it has the inventory's version itself.
     mirror.wait(inventory.version, TIMEOUT)?;
     finish_moves(&mirror)?;
     let row = vec![
@@ -174,12 +188,14 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let inventory = link.inventory();
     let mut rows = Vec::new();
     for (table, parts) in tables {
+        // The option may name a column that the table does not have at present.
         let age = link.rules.age_column.get(&table.name).filter(|age| {
             table
                 .output_columns()
                 .iter()
                 .any(|(name, _)| name.eq_ignore_ascii_case(age))
         });
+        // A table that does not read the lake is entirely hot, and has no delta.
         let native = parts.map_or_else(|| vec![table.name.clone()], Vec::from);
         for (tier, part) in ["hot", "delta"].into_iter().zip(native) {
             rows.push(row(
@@ -265,6 +281,7 @@ fn native_stats(
             "BLOB" => sql!("ifnull(sum(octet_length({})), 0)", ident(name)),
             _ => "8 * count(*)".into(),
         });
+    // Only a rowid key has a range of integers to report.
     let key = if table.key_is_rowid {
         ident(columns[table.output_key_index()].0)
     } else {
@@ -274,6 +291,7 @@ fn native_stats(
         "epoch_us(TRY_CAST({} AS TIMESTAMP))",
         age.map_or("NULL".into(), ident)
     );
+    // The NULL is the number of files, which a native table does not have.
     let result = session.query(&sql!(
         "SELECT count(*)::VARCHAR, ({})::VARCHAR, NULL::VARCHAR, min({key})::VARCHAR, max({key})::VARCHAR, \
          min({age})::VARCHAR, max({age})::VARCHAR FROM {}",
@@ -336,10 +354,13 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             temperature,
             is_hot,
         } = reading;
+        // The statistics name a table as the source does, and the result as the mirror does.
         let name = inventory
             .as_ref()
             .and_then(|inventory| inventory.table(&table))
             .map(|lake| lake.table.name.clone());
+        // A reading describes a column, or a range of rowids or of times in milliseconds. A table
+        // that moves between the tiers as a whole has no bounds.
         let (keys, times) = match slice {
             Some((TieringKey::Rowid, keys)) => (Some(keys), None),
             Some((TieringKey::Time(_), (oldest, newest))) => {
@@ -367,11 +388,14 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 /// A bound above SQLite's limit on the number of columns.
 const MAX_COLUMNS: i64 = 1 << 16;
 
+/// Binds a scan without rows, which counts the columns that DuckDB asks it for.
 fn probe(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let count = args
         .integer_at(1)
         .filter(|count| (1..=MAX_COLUMNS).contains(count));
     let count = count.ok_or_else(|| Error::input(format!("{PROBE} is an internal function")))?;
+    // A stored view may name a handle that no longer exists, and then counts into a throwaway
+    // counter.
     let reads = args
         .integer_at(0)
         .and_then(|number| instance.handles.get::<ReadCounter>(number))

@@ -1,4 +1,7 @@
 //! `maniac_query_at` and `maniac_at`, which read a mirror at earlier versions.
+//!
+//! A mirror in a DuckLake labels each of its snapshots with the source version that it shows. A
+//! batch may apply many versions, so not every version has a snapshot.
 
 use std::sync::Arc;
 
@@ -67,6 +70,8 @@ fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64>
 /// Returns true if the branch is known to have no commit after `applied` and up to `version`. Those
 /// versions then belong to other branches. Pruned history proves nothing, so it gives false.
 fn has_no_commit_between(mirror: &Mirror, applied: Version, version: Version) -> Result<bool> {
+    // `pending` counts the commits after `applied`, here at most one, and gives the first one's
+    // time.
     match mirror.source.pending(applied, 1) {
         Ok((0, _)) => Ok(true),
         Ok((_, Some(_))) => {
@@ -108,6 +113,7 @@ fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i6
     // query nor the code below fails on a value that it cannot read.
     let info = "TRY_CAST(commit_extra_info AS JSON)";
     let session = instance.sessions.lease()?;
+    // `history` lists the lake's snapshots, and the filter keeps those of this mirror and branch.
     let rows = session.query(&sql!(
         "SELECT snapshot_id::VARCHAR, ({info}->>'version')::VARCHAR, {info}->>'time_ms' FROM {} \
          WHERE {} AND TRY_CAST(({info}->>'version') AS BIGINT) <= {version} \
@@ -127,7 +133,8 @@ fn snapshot_of(instance: &Instance, mirror: &Mirror, version: i64) -> Result<(i6
     };
 
     // A snapshot from before a resync may show a version that the restored store has replaced. In
-    // that case, look again from the last version that both have.
+    // that case, look again from the last version that both have. A restored store reuses version
+    // numbers, so the commit is identified by its time too.
     if let Some(time_ms) = number(&rows[0][2]) {
         let presence = mirror
             .source

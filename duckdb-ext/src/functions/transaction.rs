@@ -1,4 +1,8 @@
 //! Detects a caller that is in an explicit transaction.
+//!
+//! DuckDB's C API does not report that. The extension therefore reads the connection's auto-commit
+//! flag, a byte in DuckDB's memory that is 0 after BEGIN. It finds that byte once, by an experiment
+//! on a connection of its own.
 
 use std::sync::OnceLock;
 
@@ -41,10 +45,12 @@ pub(crate) fn is_open(instance: &Instance, caller: Caller) -> Result<bool> {
             *AUTO_COMMIT.get_or_init(|| offset)
         }
     };
+    // If the flag was not found, no transaction is reported.
     Ok(offset.is_some_and(|offset| caller.byte_at(offset) == Some(0)))
 }
 
-/// Finds the only flag that BEGIN clears.
+/// Finds the only flag that BEGIN clears. Returns its offset, or `None` if there is none or there
+/// are several.
 fn locate_flag(instance: &Instance) -> Result<Option<usize>> {
     let session = instance.sessions.lease()?;
     let mut flags = session.query("SELECT byte::VARCHAR FROM _maniac_flags() WHERE is_set")?;

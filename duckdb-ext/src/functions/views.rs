@@ -1,4 +1,6 @@
 //! `maniac_views`, which lists source views and materialized views.
+//!
+//! A *source view* is a view of SQLite that the mirror has translated.
 
 use std::sync::Arc;
 
@@ -32,6 +34,7 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mut rows = Vec::new();
     for mirror in instance.select_mirrors(args.text("mirror").as_deref())? {
         let report = mirror.report();
+        // Commits of other branches can make `complete` higher than the last applied version.
         let current = report.complete.max(report.applied);
         for view in report.views {
             let is_available = view.reason.is_none();
@@ -48,6 +51,7 @@ fn views(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 Field::Null,
             ]);
         }
+        // A view has a version of its own only if its rows may be older than the mirror's.
         for view in report.materialized_views {
             let is_available = view.is_live && !view.is_awaiting_rows;
             rows.push(vec![

@@ -1,4 +1,14 @@
 //! `maniac_attach_all`, which mirrors every tenant that a pattern matches.
+//!
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//!   views.
+//!
+//! A set's *definition* is what it stores: its pattern, its options, and the text of its
+//! configuration. The *combined views* show each table of all tenants together.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -70,6 +80,7 @@ struct SetPlan {
 }
 
 impl SetPlan {
+    /// Resolves a call against the set that it resumes, if there is one.
     fn of_call(instance: &Instance, call: Call) -> Result<SetPlan> {
         let given = call.options();
         let known_sets = KnownSets::read(instance)?;
@@ -90,6 +101,7 @@ impl SetPlan {
             set_options = resume_options(&call, &pattern, &set_options, &set.existing);
             config = stored_config(set)?;
         }
+        // A new configuration replaces the stored one.
         if let Some(file) = &call.config {
             config = Some(stored_set::config_text(&file.config)?);
         }
@@ -137,6 +149,8 @@ impl SetPlan {
         stored.lake.clone_from(&resolved.lake);
         stored.database.clone_from(&resolved.database);
         if let Some(set) = existing {
+            // The generation counts the set's moves. This fails if the call would move it without
+            // `move := true`.
             attachment.generation = set
                 .existing
                 .generation_in(&plan.options, plan.call.may_move())?;
@@ -151,6 +165,8 @@ impl SetPlan {
     }
 }
 
+/// Returns a set's stored configuration. Others may write a lake, so one from there loses its key
+/// file.
 fn stored_config(set: &ExistingSet) -> Result<Option<String>> {
     match &set.config {
         Some(text) if set.existing.is_from_lake => Ok(Some(stored_set::without_keyfile(text)?)),
@@ -158,6 +174,8 @@ fn stored_config(set: &ExistingSet) -> Result<Option<String>> {
     }
 }
 
+/// Returns the rule that lists the tenants, if DuckDB may read them. With the option `branches`,
+/// `pattern` names a store, and otherwise it is a pattern of paths.
 fn listing_of(instance: &Instance, pattern: &str, options: &Options) -> Result<TenantListing> {
     let Some(branches) = &options.tenants.branches else {
         let listing = TenantListing::of_paths(pattern)?;
@@ -173,6 +191,7 @@ fn listing_of(instance: &Instance, pattern: &str, options: &Options) -> Result<T
 fn attach_again(set: Arc<TenantSet>, requested: &TenantDefinition) -> Result<Arc<TenantSet>> {
     let current = &set.definition;
     let mut requested_options = requested.attachment.options.clone();
+    // Names ignore case, so the spelling of the set's name is no difference.
     requested_options
         .mirror
         .schema
@@ -215,11 +234,13 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
     let session = instance.sessions.lease()?;
     stored_set::write(&session, &target, &definition)?;
     instance.directory.add(&target);
+    // After a move, mark the old schemas, so that no later process resumes them.
     if definition.attachment.generation > 0 {
         mark_moved_sets(&session, &target, definition.attachment.generation)?;
     }
 
-    // The combined views are native, also if the tenants are in a lake.
+    // The combined views are native, also if the tenants are in a lake. Without a lake or a
+    // database, `find` chooses DuckDB's default database.
     let native = if target.lake {
         Target::find(&session, None, None, &target.schema)?
     } else {
@@ -297,11 +318,13 @@ impl InstanceHost {
         let call = self.call_for(&instance, tenant, name, resync)?;
 
         let mut options = call.options();
+        // The tenant is an ordinary mirror, which does not have the options of the set.
         options.tenants = Default::default();
         if let Some(keyfile) = &mut options.mirror.keyfile {
             *keyfile = keyfile.replace(Options::TENANT_PLACEHOLDER, &tenant.name);
         }
         let mut session = instance.sessions.lease()?;
+        // Another process may change the catalog of a lake at any time, so that is never cached.
         if !self.resources.target.lake {
             session.set_catalog_cache(Some(cache.clone()));
         }
@@ -343,6 +366,8 @@ impl InstanceHost {
 
         let mut config = None;
         let own_config = self.own_config(tenant)?;
+        // The tenant's own file takes precedence over the call's configuration, and that over the
+        // stored one.
         if let Some(given) = own_config.as_ref().or(self.given_config.as_ref()) {
             config = Some(ConfigFile::read(instance, given)?);
         } else if let Some(text) = &self.definition.config {
@@ -403,6 +428,7 @@ impl TenantHost for InstanceHost {
     }
 
     fn detach(&self, mirror: &Arc<Mirror>) {
+        // `None` interrupts the slow computation of any view, which would delay the stop.
         mirror.interrupting(None, || mirror.stop());
         if let Some(instance) = self.instance.upgrade() {
             instance.remove(mirror);
@@ -411,6 +437,7 @@ impl TenantHost for InstanceHost {
 
     fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
+        // Cancel the load of a tenant that is being attached. It is not yet in the pool of workers.
         let name = self.attaching.lock().clone();
         if let Some(mirror) = name.and_then(|name| self.instance.upgrade()?.mirror(&name).ok()) {
             mirror.request_stop();

@@ -1,4 +1,7 @@
 //! The `base_mirror` option, with which a branch's mirror shares the unchanged rows of another.
+//!
+//! A *fork* is a table of that base mirror, frozen at one version. The new mirror is a view over
+//! the fork and the rows that differ, so both must be in one database.
 
 use std::sync::Arc;
 
@@ -45,6 +48,7 @@ pub(crate) fn fork_of(
             ));
         }
 
+        // The base mirror records which schema reads the forks, and makes them on its own thread.
         let reader = target.schema.clone();
         let selection = selection.clone();
         base.with_applier(move |applier| maniac_mirror::fork(applier, &reader, &selection))

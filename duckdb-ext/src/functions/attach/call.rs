@@ -1,4 +1,7 @@
 //! Reads the arguments of `maniac_attach` and `maniac_attach_all`.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call.
 
 use std::time::Duration;
 
@@ -51,6 +54,8 @@ impl Call {
             config,
         };
 
+        // A call that waits promises that the next query sees all earlier commits. The caller is
+        // unknown if DuckDB's connection cannot be inspected.
         let promises_current_rows =
             call.wait_timeout().is_some() && call.arguments.call.next_transaction != Some(true);
         if promises_current_rows
@@ -101,6 +106,8 @@ impl Call {
         {
             return file.error_at(error);
         }
+        // Neither the call nor its configuration has the option, so it was stored. DuckDB's limits
+        // are no parameters, and cannot be reset with NULL.
         let way_out = if error.key.starts_with("duckdb.") {
             "give another in config := ...".to_owned()
         } else {

@@ -1,4 +1,7 @@
 //! Validates and applies the `config` option of `maniac_attach`. Errors name the line and key.
+//!
+//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
+//! its rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +29,7 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
+    /// Reads a configuration from its text or its path. A path must be one that DuckDB may read.
     pub(crate) fn read(instance: &Instance, given: &str) -> Result<ConfigFile> {
         if Document::is_path(given) {
             crate::functions::access::check(instance, given)?;
@@ -71,6 +75,8 @@ impl ConfigFile {
                 .find(|table| table.name.eq_ignore_ascii_case(name))
             else {
                 let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+                // The source explains why it cannot supply a table that exists, such as a view or
+                // an internal table.
                 let message = source.refusal(source.head()?, name)?.unwrap_or_else(|| {
                     format!("the source has no such table, only {}", names.join(", "))
                 });
@@ -83,7 +89,7 @@ impl ConfigFile {
 
     /// If the mirror started at an older schema than the configuration was validated against, waits
     /// for it to catch up and applies the configuration again. Does nothing if the mirror fails
-    /// meanwhile.
+    /// meanwhile. `began` is the version at which the mirror started.
     pub(crate) fn catch_up(&self, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
         let source = &mirror.source;
         let mappings = self.config.tables.clone();
@@ -93,6 +99,8 @@ impl ConfigFile {
             return Ok(());
         }
         let has_caught_up = mirror.wait(head, TIMEOUT).is_ok();
+        // A mirror that is behind keeps the old mappings of tables that are yet to be renamed or
+        // altered, so its mappings may differ from the configured ones.
         if !has_caught_up || mirror.report().mappings == mappings {
             return Ok(());
         }

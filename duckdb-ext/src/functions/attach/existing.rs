@@ -1,4 +1,14 @@
 //! Decides which of the mirrors that run or are stored under a name a call means.
+//!
+//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
+//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//!
+//! The *generation* counts a mirror's moves, and its *homes* are the databases and lakes that have
+//! its tables. An `Attachment` is its stored source with its options.
 
 use std::sync::Arc;
 
@@ -65,6 +75,7 @@ impl Candidate {
             .is_none_or(|attachment| attachment.options.is_tiered() || attachment.source.is_empty())
     }
 
+    /// Returns true if the call names the database or lake of this schema.
     fn is_named_in(&self, given: &Options) -> bool {
         let named = [&given.mirror.lake, &given.mirror.database];
         named
@@ -97,7 +108,8 @@ impl Existing {
         }
     }
 
-    /// Chooses among the schemas with one name, which are ordered with native tables first.
+    /// Chooses among the schemas with one name, which are ordered with native tables first. Returns
+    /// `None` if there is no schema.
     ///
     /// # Errors
     /// Fails if they are independent mirrors, and the call names none of their databases.
@@ -132,6 +144,8 @@ impl Existing {
             }
         }
 
+        // Take the options from the first tier that can be read. A native one is preferred, since
+        // others may write a lake.
         let readable = candidates
             .iter()
             .find(|candidate| candidate.attachment.is_some());
@@ -184,6 +198,7 @@ impl Existing {
                 .cloned(),
         );
         let is_kept = |home: &&String| chosen.iter().any(|name| name.eq_ignore_ascii_case(home));
+        // If the options keep all homes, the call is no move.
         let Some(abandoned) = self.homes.iter().find(|home| !is_kept(home)) else {
             return Ok(self.last_generation);
         };
@@ -203,6 +218,7 @@ impl Existing {
     }
 }
 
+/// Returns true for a single schema, and for a native one and one in a lake that may be two tiers.
 fn is_one_mirror(candidates: &[Candidate]) -> bool {
     match candidates {
         [_] => true,
@@ -232,6 +248,7 @@ fn locate(options: &mut Options, candidates: &[Candidate]) {
             options.mirror.database = name;
         }
     }
+    // Two schemas are two tiers, even if their options were lost.
     if let [hot, lake] = candidates
         && !hot.database.is_lake
         && lake.database.is_lake

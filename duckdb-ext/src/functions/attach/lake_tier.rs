@@ -1,4 +1,13 @@
 //! Attaches the lake tier of a tiered mirror. It comes first, because the hot tier starts from it.
+//!
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *flush* is a batch of the lake tier.
+//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
+//!   hot tier learns which rows it may give up.
+//!
+//! The *link* is the state that both tiers share, including the *rules* that say which rows stay
+//! hot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +57,8 @@ impl LakeTier {
             source, lake_lock, ..
         } = &*self.mirror;
         let session = instance.sessions.lease()?;
+        // History tables are maintained by the hot tier only, and a tiered mirror has no base
+        // mirror.
         let lake_options = MirrorOptions {
             attachment: options.attachment.clone(),
             selection: options.selection.clone(),
@@ -78,6 +89,8 @@ impl LakeTier {
 
         let _lake = lake_lock.as_deref().map(Mutex::lock);
         let inventory = pipeline.publish_inventory(InventoryTrigger::Call);
+        // An inventory is published even if a rule fails, and with an outdated schema such a
+        // failure is no error.
         if is_outdated && link.inventory().is_some() {
             Ok(())
         } else {

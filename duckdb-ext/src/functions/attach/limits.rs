@@ -9,6 +9,7 @@ use maniac_model::sql::{Sql, literal, sql};
 
 /// Applies the given settings. An error names the key that failed.
 pub(crate) fn lower(session: &Lease, limits: &Limits) -> std::result::Result<(), OptionError> {
+    // This turns DuckDB's failure into an error of the option with this name.
     let locate_key = |name: &str, outcome: Result<()>| {
         outcome.map_err(|error| OptionError::new(format!("duckdb.{name}"), error.summary()))
     };

@@ -7,6 +7,13 @@
 //! ```
 //!
 //! See docs/design/mirrors.md#stored-mirrors.
+//!
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//!   views.
+//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
+//! - `is_long` says whether a call is likely to be slow, and so runs on its caller's thread.
 
 mod all;
 mod base_mirror;
@@ -66,8 +73,10 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     let plan = Plan::of_call(instance, call)?;
     let wait = plan.call.wait_timeout();
     let may_move = plan.call.may_move();
+    // The mirror is no tenant, so it gets a thread and a connection of its own.
     let attached = start::attach(instance, plan, None)?;
     let mirror = &attached.mirror;
+    // The generation counts the moves. Mark the old schemas, so that no later process resumes them.
     if may_move && mirror.attachment.generation > 0 {
         let session = instance.sessions.lease()?;
         mark_moved_mirrors(&session, &mirror.target, mirror.attachment.generation)?;
@@ -89,6 +98,7 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
 
 fn resync(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let name = args.text_at(0, "the mirror's name")?;
+    // A tenant's mirror is attached again by its set. The other sets answer `None`.
     if let Some(resynced) = instance
         .tenant_sets()
         .iter()

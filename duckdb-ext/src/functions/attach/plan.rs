@@ -1,4 +1,15 @@
 //! Resolves a call to a source, complete options and a target, without opening the source.
+//!
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
+//!
+//! An `Attachment` is a mirror's source with its options, in the form that it stores. Others may
+//! write a lake, so a lake never supplies a source or a key file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,6 +78,8 @@ impl Plan {
         options.mirror.branch = Some(branch);
 
         let mut plan = Plan::new(&session, call, source, options, Scope::Mirror)?;
+        // The generation counts the mirror's moves. This fails if the call would move it without
+        // `move := true`.
         if let Some(existing) = existing {
             plan.attachment.generation =
                 existing.generation_in(&plan.options, plan.call.may_move())?;
@@ -106,9 +119,12 @@ struct MirrorFinder<'a> {
 }
 
 impl MirrorFinder<'_> {
+    /// Returns the source to open, and the existing mirror that the call resumes, if there is one.
     fn source_and_mirror(&self) -> Result<(String, Option<Existing>)> {
         let first = &self.call.first;
         let schema = self.given.mirror.schema.as_ref();
+        // The first argument may be a mirror's name, unless it has a slash or `schema` gives
+        // another name.
         let may_be_name =
             !first.contains('/') && schema.is_none_or(|schema| schema.eq_ignore_ascii_case(first));
         if may_be_name && let Some(existing) = self.by_name(first)? {
@@ -134,6 +150,7 @@ impl MirrorFinder<'_> {
         Ok((file.unwrap_or_else(|| first.clone()), existing))
     }
 
+    /// Returns the running mirror with this name, or else the stored one.
     fn by_name(&self, name: &str) -> Result<Option<Existing>> {
         if let Ok(mirror) = self.instance.mirror(name) {
             return Ok(Some(Existing::of_running(&mirror)));
@@ -163,6 +180,7 @@ impl MirrorFinder<'_> {
                 .map(|mirror| mirror.attachment.clone()),
         );
         let listing = self.instance.list_detached()?;
+        // A lake that cannot be listed may have the mirror, and guessing could start a second one.
         if let Some(failure) = listing.failures.first() {
             return Err(Error::with_kind(
                 failure.error.kind(),
@@ -209,6 +227,7 @@ fn followed_file(source: &str, existing: &Existing) -> Option<String> {
         Some(directory) if !existing.is_from_lake => PathBuf::from(directory),
         _ => default_store(Path::new(file)),
     };
+    // A path that does not exist is not the file's store.
     let is_its_store = store.canonicalize().ok()? == Path::new(source).canonicalize().ok()?;
     if is_its_store && is_plain_file(Path::new(file)) {
         Some(file.clone())
@@ -236,6 +255,8 @@ fn is_local_source(path: &str) -> bool {
 /// Returns the source of a mirror that a call has named by its name.
 fn source_of_named(name: &str, existing: &Existing) -> Result<String> {
     let stored = &existing.attachment.source;
+    // The name is also a source in the working directory, which is unambiguous only if it is the
+    // mirror's own.
     if is_local_source(name) {
         if existing
             .attachment
@@ -296,6 +317,7 @@ pub(crate) fn resume_options(
         // Only a plain file has this option.
         stored.mirror.store_dir = None;
     }
+    // A branch in the source's URL takes precedence over the stored one.
     if SourceName::parse(&call.first).is_ok_and(|name| name.branch.is_some()) {
         stored.mirror.branch = None;
     }
@@ -353,6 +375,7 @@ fn resolve_target(
 ) -> Result<(Target, Option<Arc<TierLink>>)> {
     let schema = options.mirror.schema.clone().unwrap_or_default();
     let find_database = |options: &Options| {
+        // The `None` names no lake. Without `database`, the target is in DuckDB's default database.
         Target::find(session, None, options.mirror.database.as_deref(), &schema)
     };
 
@@ -371,6 +394,7 @@ fn resolve_target(
     options
         .validate(scope)
         .map_err(|error| call.refusal(&error))?;
+    // That is the target, unless it is a lake that is to be the lower of two tiers.
     if let Some(target) = database
         && !(target.lake && options.is_tiered())
     {
@@ -391,6 +415,7 @@ fn resolve_target(
         );
         return Err(Error::input(message));
     }
+    // The hot tier's rows reach a lake, so its tables must obey a lake's restrictions.
     hot.has_lake = true;
     options.mirror.database = Some(hot.catalog.clone());
     let rules =

@@ -1,5 +1,8 @@
 //! Makes `maniac_attach` idempotent, so that a script can run twice. Attaching a running mirror
 //! succeeds if the options match, and otherwise reports the differences.
+//!
+//! A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//! views. The *state row* stores a mirror's applied version, its options and its owner.
 
 use std::sync::Arc;
 
@@ -45,6 +48,7 @@ pub(crate) fn check_matches(
     );
 
     let mirrored = mirror.source.identity();
+    // Stores and branches are compared by their ids, since a name can be given to another one.
     if mirrored.store != source.store || mirrored.branch_id != source.branch_id {
         let mirrored_branch = format!("branch {} of {}", mirrored.branch, mirrored.location);
         let other_branch = format!("branch {} of {}", source.branch, source.location);
@@ -76,10 +80,13 @@ pub(crate) fn check_matches(
     ))
 }
 
+/// Describes each option that the plan would change, and says if the mappings differ.
 fn differences(instance: &Instance, mirror: &Mirror, plan: &Plan) -> Result<Vec<String>> {
     // The state row also has the options that the mirror has inherited, and their defaults.
     let state = loaded_tables::summary(instance, mirror)?.state;
     let mut stored = state.attachment().map_err(Error::source)?.options;
+    // Whether the mirror publishes to Iceberg is taken from its status. Native tables have no such
+    // option.
     stored.maintenance.iceberg = mirror.in_lake().map(|_| mirror.iceberg().is_some());
     let current = mirror.attachment.options.or(&stored);
 

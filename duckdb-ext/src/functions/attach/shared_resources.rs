@@ -1,4 +1,8 @@
 //! The threads, connections and open stores that the tenants of one set share.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *plain file* is an ordinary
+//! SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +36,9 @@ impl SharedResources {
         keyfile: Option<&str>,
     ) -> Result<Arc<dyn Source>> {
         match &self.sources {
+            // The branches of one store share its open files, so they need no cache.
             None => maniac_source::open(given, branch, keyfile, None),
+            // The cache opens the file's store, and follows the file while that is open.
             Some(sources) if is_plain_file(Path::new(given)) => {
                 let store = default_store(Path::new(given))
                     .to_string_lossy()

@@ -1,4 +1,14 @@
 //! Opens the source of a planned mirror, loads its tables, and starts its worker.
+//!
+//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
+//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! - A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
+//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
+//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! - A *target* is the database and the schema that hold a mirror's tables.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
+//!   views.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +63,8 @@ pub(crate) fn attach(
     let opener = SourceOpener::new(instance, &plan, tenancy)?;
     let source = opener.open()?;
     let mut session = instance.sessions.lease()?;
+    // The extension cannot see whether the application still holds the database, so it takes one
+    // without connections for closed. Warn before the first mirror.
     if session.instance_references().is_none() && instance.mirrors().is_empty() {
         tracing::error!(
             "keep a connection open: in this build of DuckDB, mirrors end when the last one closes"
@@ -68,12 +80,14 @@ pub(crate) fn attach(
     if let Some(file) = &mut plan.call.config {
         file.check(&session, &*source)?;
     }
+    // Check now that routed queries can be served, and not after a long load.
     if plan.options.mirror.routing == Some(true) {
         RouteServer::address_of(&source.identity())?;
         access::check_listening(instance, "routing := true")?;
     }
     limits::lower(&session, &plan.options.duckdb).map_err(|error| plan.call.refusal(&error))?;
 
+    // A mirror with this name is running, so the call succeeds only if it describes that one.
     if let Some(mirror) = running::find(instance, &plan.target.schema, plan.call.is_resync()) {
         drop(session);
         running::check_matches(instance, &mirror, &plan, &source.identity())?;
@@ -200,6 +214,8 @@ fn new_mirror(
     ))
 }
 
+/// Converts the plan's options to those of `maniac_mirror::attach`. An option that is `None` keeps
+/// its stored value.
 fn mirror_options(instance: &Arc<Instance>, plan: &Plan, identity: &Identity) -> MirrorOptions {
     let options = &plan.options;
     let base = options.mirror.base_mirror.clone();
@@ -230,6 +246,7 @@ fn mirror_options(instance: &Arc<Instance>, plan: &Plan, identity: &Identity) ->
     }
 }
 
+/// Reserves the mirror's name, loads or resumes its tables, and starts its threads.
 fn load_and_start(
     instance: &Arc<Instance>,
     session: Lease,
@@ -248,6 +265,7 @@ fn load_and_start(
     let mut options = mirror_options(instance, plan, &mirror.source.identity());
     let progress = |table: &str, counter: Arc<CopyProgress>| mirror.copying(table, counter);
     let progress_line = ProgressLine::of(mirror);
+    // The error of a mapping gets the line at which the configuration defines it.
     let locate = |error| match &plan.call.config {
         Some(file) => file.locate(error),
         None => error,
@@ -279,6 +297,8 @@ fn load_and_start(
         instance.remove(mirror);
         return Err(error);
     }
+    // A tiered mirror backs up its mappings and views in its lake. This does nothing for another
+    // one.
     mirror.back_up();
     iceberg::publish_first(mirror);
     Ok(Loaded { tables, version })

@@ -1,5 +1,12 @@
 //! Resolves a call of `maniac_attach_all` against the set of tenants that it resumes, and stores
 //! the result.
+//!
+//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
+//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *lake* is a DuckLake, and
+//! *native* tables are those of an ordinary DuckDB database.
+//!
+//! Others may write a lake, so it never supplies a pattern, a key file or the path of a
+//! configuration.
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_mirror::stored::{StoredTenants, write_tenants};
@@ -28,6 +35,7 @@ pub(crate) struct KnownSets {
 impl KnownSets {
     pub(crate) fn read(instance: &Instance) -> Result<KnownSets> {
         let listing = instance.list_detached()?;
+        // A lake that cannot be listed may have the set, and guessing could start a second one.
         if let Some(failure) = listing.failures.first() {
             let message = format!(
                 "cannot tell which sets of tenants {} has: {}",
@@ -56,6 +64,8 @@ impl KnownSets {
         if let Some(name) = &given.mirror.schema {
             return Ok((first.clone(), self.by_name(name, given)?));
         }
+        // Without `schema`, the argument is tried as a stored pattern, then as a set's name.
+        // Otherwise it is the pattern of a new set.
         let absolute = Attachment::absolute_source(first)?;
         if let Some(name) = self.name_of_pattern(&absolute, given)? {
             return Ok((first.clone(), self.by_name(&name, given)?));
@@ -69,6 +79,7 @@ impl KnownSets {
         Ok((set.existing.attachment.source.clone(), Some(set)))
     }
 
+    /// Returns the running set with this name, or else the stored one.
     pub(crate) fn by_name(&self, name: &str, given: &Options) -> Result<Option<ExistingSet>> {
         let has_name =
             |definition: &&TenantDefinition| name_of(definition).eq_ignore_ascii_case(name);
@@ -93,6 +104,7 @@ impl KnownSets {
         let Some(existing) = Existing::choose(candidates.collect(), given)? else {
             return Ok(None);
         };
+        // Several databases may have the name. Take the configuration from the one that was chosen.
         let section = &existing.attachment.options.mirror;
         let home = section.database.as_ref().or(section.lake.as_ref());
         let chosen = named.iter().find(|set| Some(&set.database.name) == home);
@@ -143,6 +155,7 @@ impl ExistingSet {
             // A tenant prefers the set's options to those of a configuration, so an old option
             // would otherwise hide the new configuration's value.
             let mut keys = file.config.options.keys();
+            // The name and the target belong to the set itself, so they stay.
             keys.retain(|key| {
                 !["mirror.schema", "mirror.lake", "mirror.database"].contains(&key.as_str())
             });
@@ -182,7 +195,7 @@ pub(crate) fn without_keyfile(text: &str) -> Result<String> {
     Ok(config.to_text())
 }
 
-/// Stores a set's definition in its own schema.
+/// Stores a set's definition in its own schema. In a lake, it omits the key file.
 pub(crate) fn write(session: &Lease, target: &Target, definition: &TenantDefinition) -> Result<()> {
     let mut stored = definition.clone();
     if target.lake {
