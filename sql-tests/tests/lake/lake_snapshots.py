@@ -524,6 +524,35 @@ def beside_another_writer():
     assert shop.duck(status) == [("Streaming", None), ("Moved", None)]
 
 
+def evolution_beside_another_writer():
+    """Each commit of the mirror loses once, and the evolved table still has all rows."""
+    server = Postgres()
+    proxy = Proxy(server)
+    shop = Shop(proxy.catalog)
+    other = DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False)
+    other("CREATE TABLE lake.theirs(n INTEGER)")
+    attempts = 0
+
+    def overtake_every_other_attempt(statement):
+        nonlocal attempts
+        if b"ducklake_snapshot VALUES" in statement:
+            attempts += 1
+            if attempts % 2 == 1:
+                other("INSERT INTO lake.theirs VALUES (0)")
+
+    proxy.fault = overtake_every_other_attempt
+    shop.duck("CALL maniac_evolve('shop', 't', computed := {twice: 'n * 2'})")
+    for key in range(1, 6):
+        shop.app.execute("UPDATE t SET n = 1000 WHERE id = ?", [key])
+        shop.duck(WAIT)
+    outcome = shop.duck("SELECT error FROM maniac_evolve_status('shop', wait := true)")
+
+    assert outcome == [(None,)], outcome
+    assert attempts >= 6
+    expected = shop.app.execute("SELECT id, n * 2 FROM t ORDER BY id").fetchall()
+    assert shop.duck("SELECT id, twice FROM lake.shop.t ORDER BY id") == expected
+
+
 def two_mirrors():
     """A reload takes longer than the pauses between another process's batches, and still commits."""
     server = Postgres()

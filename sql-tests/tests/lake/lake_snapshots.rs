@@ -65,3 +65,8 @@ fn maintenance_visits_the_tables_that_need_it() {
 fn smoke_older_lakes_are_converted_and_newer_ones_refused() {
     run_cases(PROGRAM, &["earlier_release", "unknown_format"]);
 }
+
+#[test]
+fn an_evolution_repeats_the_steps_that_lose_to_another_writer() {
+    run_cases(PROGRAM, &["evolution_beside_another_writer"]);
+}

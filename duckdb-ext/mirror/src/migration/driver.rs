@@ -327,9 +327,10 @@ impl Migration {
             None => begin_shadow(&applier.context(), evolution, self.failures == 0)?,
         };
 
+        let input = shadow.prepare_step()?;
         let outcome = applier.transaction(|cx| {
             cx.sink.check_owner()?;
-            let outcome = shadow.step(cx.sink, cx.rejects, cx.state.version)?;
+            let outcome = shadow.step(&input, cx.sink, cx.rejects, cx.state.version)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))?;
             Ok(outcome)
         })?;

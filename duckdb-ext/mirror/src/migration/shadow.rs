@@ -47,19 +47,32 @@ pub(crate) struct Shadow {
     /// The source rows read by the current fill or verification.
     pub rows_read: u64,
     phase: Phase,
+    /// The source's rows at `version` that the fill or the verification has yet to read.
+    reader: Option<Box<dyn Reader>>,
     source: Arc<dyn Source>,
     on_mismatch: OnMismatch,
 }
 
+/// All that one step starts from. A lake repeats a transaction that has lost to another writer, so
+/// each attempt of a step must start from the same state and write the same rows.
+pub(crate) struct StepInput {
+    table: MirrorTable,
+    version: Version,
+    phase: Phase,
+    /// The next rows of a fill or a verification. None are left at the end of the table.
+    rows: NetTable,
+}
+
+#[derive(Clone, Copy)]
 enum Phase {
     /// The table must be created, or recreated.
     Empty,
-    /// The rows of the shadow's version are being copied from this reader.
-    Filling(Box<dyn Reader>),
+    /// The rows of the shadow's version are being copied.
+    Filling,
     /// Commits are being applied until the shadow has the mirror's version.
     Following { is_checked: bool },
     /// The source's rows are being read again and added to the checksum.
-    Checking(Box<dyn Reader>, Checksum),
+    Checking(Checksum),
 }
 
 /// A summary of rows that does not depend on their order.
@@ -100,6 +113,7 @@ impl Shadow {
             version,
             rows_read: 0,
             phase,
+            reader: None,
             source,
             on_mismatch,
         }
@@ -107,22 +121,46 @@ impl Shadow {
 
     pub(crate) fn phase_name(&self) -> &'static str {
         match self.phase {
-            Phase::Empty | Phase::Filling(_) => "Filling",
+            Phase::Empty | Phase::Filling => "Filling",
             Phase::Following { .. } => "CatchingUp",
             Phase::Checking(..) => "Checking",
         }
     }
 
-    /// Runs one step in the current transaction. `applied` is the mirror's version. After a
-    /// failure, the shadow must be discarded.
+    /// Reads the source's rows for the next step, before its transaction begins.
+    pub(crate) fn prepare_step(&mut self) -> Result<StepInput> {
+        let mut rows = NetTable::default();
+        // The reader holds a snapshot of the source, so it is dropped once its phase has ended.
+        if let Some(mut reader) = self.reader.take()
+            && matches!(self.phase, Phase::Filling | Phase::Checking(_))
+        {
+            rows = self.read(&mut *reader)?;
+            self.reader = Some(reader);
+        }
+        Ok(StepInput {
+            table: self.table.clone(),
+            version: self.version,
+            phase: self.phase,
+            rows,
+        })
+    }
+
+    /// Runs one step in the current transaction. `applied` is the mirror's version. If the
+    /// transaction is rolled back, the step must be repeated with the same `input`, or the shadow
+    /// must be discarded.
     pub(crate) fn step(
         &mut self,
+        input: &StepInput,
         sink: &mut dyn Sink,
         rejects: &mut Rejects,
         applied: Version,
     ) -> Result<StepOutcome> {
+        // An earlier attempt may have widened a column, or advanced the version.
+        self.table = input.table.clone();
+        self.version = input.version;
         // A step that sets no phase restarts the shadow.
-        match std::mem::replace(&mut self.phase, Phase::Empty) {
+        self.phase = Phase::Empty;
+        match input.phase {
             Phase::Empty => {
                 rejects.delete(sink.connection(), &self.table.name)?;
                 // An earlier attempt may have left a table with this name.
@@ -131,24 +169,26 @@ impl Shadow {
                     &self.table,
                     &self.source.scan(self.version, &self.table.source)?,
                 )?;
-                self.phase = Phase::Filling(self.reader()?);
+                self.start_reading()?;
+                self.phase = Phase::Filling;
                 Ok(StepOutcome::Created)
             }
-            Phase::Filling(reader) => self.fill(sink, rejects, reader),
+            Phase::Filling => self.fill(sink, rejects, input.rows.clone()),
             Phase::Following { is_checked } => self.follow(sink, rejects, applied, is_checked),
-            Phase::Checking(reader, checksum) => {
-                self.check(sink.connection(), reader, checksum)?;
+            Phase::Checking(checksum) => {
+                self.check(sink.connection(), input.rows.clone(), checksum)?;
                 Ok(StepOutcome::Advanced)
             }
         }
     }
 
     /// Starts to read all rows of the source table at the shadow's version.
-    fn reader(&mut self) -> Result<Box<dyn Reader>> {
+    fn start_reading(&mut self) -> Result<()> {
         self.rows_read = 0;
         let all_columns: Vec<usize> = (0..self.table.columns.len()).collect();
         let scan = self.source.scan(self.version, &self.table.source)?;
-        Ok(scan.reader(&all_columns))
+        self.reader = Some(scan.reader(&all_columns));
+        Ok(())
     }
 
     /// Reads the rows for one step. An empty result marks the end of the table.
@@ -216,9 +256,8 @@ impl Shadow {
         &mut self,
         sink: &mut dyn Sink,
         rejects: &mut Rejects,
-        mut reader: Box<dyn Reader>,
+        mut rows: NetTable,
     ) -> Result<StepOutcome> {
-        let mut rows = self.read(&mut *reader)?;
         if rows.changes.is_empty() {
             // DuckDB cannot rename a table with indexes, so the swap sorts and indexes it.
             if !self.table.has_indexes() {
@@ -247,7 +286,7 @@ impl Shadow {
                 table.rows_of(&from)
             );
             sink.fill(table, &fill)?;
-            self.phase = Phase::Filling(reader);
+            self.phase = Phase::Filling;
         }
         Ok(StepOutcome::Advanced)
     }
@@ -351,7 +390,8 @@ impl Shadow {
         }
 
         self.phase = if is_caught_up && !is_checked {
-            Phase::Checking(self.reader()?, Checksum::default())
+            self.start_reading()?;
+            Phase::Checking(Checksum::default())
         } else {
             Phase::Following { is_checked }
         };
@@ -392,13 +432,12 @@ impl Shadow {
     fn check(
         &mut self,
         connection: &Connection,
-        mut reader: Box<dyn Reader>,
+        mut rows: NetTable,
         expected: Checksum,
     ) -> Result<()> {
         let Connection {
             session, target, ..
         } = connection;
-        let mut rows = self.read(&mut *reader)?;
         if !rows.changes.is_empty() {
             // Round or remove the values that do not fit their columns, as the fill has done.
             make_fit(&self.table, &mut rows, self.on_mismatch);
@@ -408,7 +447,7 @@ impl Shadow {
                 rows: expected.rows + more.rows,
                 hash_sum: expected.hash_sum + more.hash_sum,
             };
-            self.phase = Phase::Checking(reader, expected);
+            self.phase = Phase::Checking(expected);
             return Ok(());
         }
 
