@@ -326,6 +326,7 @@ impl Files {
         };
         self.names = Names::new();
         for (path, inode) in survivors {
+            // The file keeps its synced data, and a random part of its unsynced writes.
             let bytes = inode.after_stop(random);
             let content = Content {
                 on_disk: bytes.clone(),

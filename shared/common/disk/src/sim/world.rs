@@ -366,10 +366,12 @@ impl World {
             last_call,
             ..
         } = state.chances;
+        // A test may force a crash of the process or the machine at one particular call.
         let last = last_call
             .filter(|(call, _)| *call == state.calls - state.calls_before)
             .map(|(_, last)| last);
         if state.random.happens(clock_jumps) {
+            // Move the wall clock by up to an hour in either direction.
             state.offset_ms += state.random.below(7_200_000) as i64 - 3_600_000;
         }
         // The rate is per million, so this happens in 2% of the calls.

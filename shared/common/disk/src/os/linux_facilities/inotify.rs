@@ -72,6 +72,8 @@ impl ChangeQueue {
             };
             let mut rest = &buffer[..length];
             while let Some((header, tail)) = rest.split_first_chunk::<EVENT_HEADER>() {
+                // The header has the watch, the event's mask, a cookie that pairs renames, and the
+                // length of the name with its padding of NULs.
                 let [watch, mask, _, padded] =
                     std::array::from_fn(|n| u32::from_ne_bytes(header.as_chunks().0[n]));
                 let name = tail[..padded as usize]
