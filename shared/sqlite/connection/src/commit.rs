@@ -104,8 +104,9 @@ impl Database {
             version: None,
         };
 
-        // In exclusive locking mode this may be a rollback. A rollback has no second phase, so it
-        // must not wait for other databases.
+        // `committed` means that SQLite has kept the lock since an earlier commit, as in its
+        // exclusive locking mode. This call may then be a rollback, which has no second phase, and
+        // so must not wait for other databases.
         let may_be_rollback = write_state.committed && group.is_none() && changes_nothing(&member);
         let joining = if may_be_rollback {
             Joining::Alone(member)
@@ -170,8 +171,9 @@ impl Database {
             write_state,
             ..
         } = writing;
-        // SQLite truncates a file only after the commit, so its rollback assumes that the pages
-        // after the new end still exist. Put them back if the old size returns.
+        // `shortened` is the snapshot before a commit that shrank the database. SQLite truncates a
+        // file only after the commit, so its rollback assumes that the pages after the new end
+        // still exist. Put them back if the old size returns.
         if let Some(before) = &write_state.shortened
             && before.page_count() == transaction.page_count()
         {
@@ -200,6 +202,7 @@ impl Database {
         let mut captured =
             self.capture
                 .decode(transaction, &changed, &mut self.hints, self.process.warn)?;
+        // Record the source of a merge, or the version whose rows an undo has restored.
         captured.payload.merged = self.merged;
         captured.payload.restored = self.restored;
         Ok(Some((changed, captured)))

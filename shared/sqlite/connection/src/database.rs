@@ -192,6 +192,7 @@ impl Database {
         // This fails in a forked child of the process that opened the store.
         self.store().check_process()?;
         if level >= Level::Shared && self.level() == Level::Unlocked {
+            // After a truncation, SQLite's page cache may hold pages of a lost version.
             self.must_reread |= self.view.was_truncated();
             self.transition(|state, database| state.pin(&mut database.view, purpose))?;
             // Pinning may have waited through an election, which can truncate the log.
@@ -203,8 +204,8 @@ impl Database {
             self.transition(|state, database| state.reserve(&mut database.view, purpose))?;
         }
         if level >= Level::Exclusive && !self.journalled.load(Ordering::Relaxed) {
-            // This database was only read. The version that it read must be committed before the
-            // connection's other databases commit.
+            // SQLite has no journal open for this database, so it was only read. The version that
+            // it read must be committed before the connection's other databases commit.
             self.state.await_published(Duration::MAX)?;
         }
         if let Some(write_state) = self.state.write_state() {

@@ -70,6 +70,7 @@ pub fn export(
                 return Err(StoreError::Interrupted { what: "the export" }.into());
             }
             if written.is_multiple_of(RELEASE_BYTES) {
+                // Drop the pages that were read from this process's resident memory.
                 snapshot.release();
             }
         }

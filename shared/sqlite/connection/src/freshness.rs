@@ -136,8 +136,10 @@ impl Freshness {
             Some(Refusal {
                 not_current: None, ..
             }) => {
-                // A round trip here would outlast the writer's turn. If the queue has not woken it,
-                // the application may have started the statement again, so it catches up later.
+                // The last attempt was refused only the write lock. Asking the leader now would
+                // take longer than this writer's turn in the queue lasts. If the queue has not
+                // woken it, this may be a new run of the statement, which must catch up once it has
+                // the lock.
                 self.is_deferred |= !is_woken;
                 return Ok(());
             }

@@ -213,6 +213,7 @@ impl PageWriter {
             return self.rollback();
         }
 
+        // Increment the change counter, and set the page count and the cookie, as SQLite would.
         page_one::stamp(&mut first, transaction.page_count(), cookie);
         if let Some(access) = self.access {
             file_attributes::set_access(&mut first, access);

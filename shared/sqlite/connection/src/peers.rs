@@ -91,6 +91,7 @@ impl WriterRegistration {
         // the last sync is then the last call that can fail the commit.
         let waits_for_all = !has_foreign_super_journal && !self.journalled.load(Ordering::Relaxed);
         let others = || writers.iter().filter(|writer| !self.is(writer));
+        // A writer without a member has not synced yet. If it has a journal, it has changed pages.
         let must_wait = others().any(|writer| {
             writer.member.is_none() && (waits_for_all || writer.journalled.load(Ordering::Relaxed))
         });

@@ -302,6 +302,7 @@ impl ConnectionState {
 
     /// Downgrades to SHARED: discards uncommitted writes and releases the write lock.
     pub(crate) fn stop_writing(self) -> ConnectionState {
+        // `withdraw` leaves a commit over several databases, if the connection has joined one.
         let (snapshot, mut lock, refused) = match self.withdraw() {
             ConnectionState::Reading(Reading {
                 snapshot,
@@ -364,7 +365,8 @@ fn pin(
         && let Some(time_left) = remaining_wait
         && lock.try_acquire()?
     {
-        // The transaction may be read-only, so errors are reported only when it requests the write
+        // Ask for the lease, for as long as the busy handler would still have slept. The
+        // transaction may be read-only, so errors are reported only when it requests the write
         // lock.
         if lock
             .extend_to_cluster(LeaseAttempt::InsteadOfSleep(time_left))
@@ -564,6 +566,8 @@ pub(crate) fn finish(member: Member, mut write_state: WriteState, view: &mut Vie
         Some(version) => {
             write_state.committed = true;
             let has_shrunk = transaction.page_count() < base.page_count();
+            // Keep the larger snapshot, because SQLite rolls back if another database's commit
+            // fails.
             write_state.shortened = has_shrunk.then(|| base.clone());
             // A cluster's node may have acknowledged the commit before a quorum has it.
             let committed = match lock.take_unconfirmed() {

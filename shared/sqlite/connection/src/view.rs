@@ -186,6 +186,7 @@ impl View {
         let snapshot = if self.store.head() >= version {
             self.committed(version, lock)
         } else if let Some(snapshot) = lock.take_handover_snapshot() {
+            // The lock was released early, and has kept the snapshot of this commit.
             Ok(snapshot)
         } else {
             self.store
