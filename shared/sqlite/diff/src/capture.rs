@@ -219,6 +219,7 @@ impl Tracker {
         }
 
         let new_db = Database::open(new).map_err(DiffError::New)?;
+        // The page map applies only if both snapshots lay out pages and encode text alike.
         if let (Some(old_db), Some(new_db)) = (&old_db, &new_db)
             && same_geometry(old_db, new_db)
         {
@@ -243,6 +244,7 @@ impl Tracker {
         // This is the database's first transaction, or a VACUUM has changed the page layout. The
         // page map is useless then, so compare all rows and build a new tracker.
         if self.is_partial {
+            // The tracker knows only some of the tables, so it cannot compare all rows.
             return Err(DiffError::BeyondPart);
         }
         let tracker = Box::new(match newer {
@@ -308,6 +310,7 @@ impl Capture<'_, '_> {
     ) -> Result<Captured, DiffError> {
         // Compare the schema first, because it decides which b-trees correspond.
         let mut unknown = self.unknown_pages();
+        // If no dirty page can be an overflow page, an unchanged cell implies an unchanged row.
         self.chains.untouched = unknown.is_empty();
         let (schema, schema_delta, schema_tree) = self.schema_change(&unknown)?;
         // A page that has joined the b-tree of `sqlite_schema` is no overflow page.
@@ -315,6 +318,7 @@ impl Capture<'_, '_> {
             unknown.remove(page);
         }
         let step = match self.newer.take() {
+            // The caller already has the new schema, so it need not be parsed again.
             Some(newer) => self.tracker.schema.step_to(&newer),
             None if schema.is_empty() => SchemaStep::default(),
             None => self

@@ -160,7 +160,8 @@ impl CommitTracker {
                 .invalidate(&old, dirty, new.page_count())
                 .map_err(DiffError::Old);
         }
-        // The database was or is empty, or its schema or its geometry has changed. Start again.
+        // The database was or is empty, or its schema, page layout or text encoding has changed.
+        // Start again.
         *self = CommitTracker::new(new)?;
         Ok(())
     }

@@ -107,8 +107,9 @@ impl TablePages<'_, '_> {
         let inserts = after.extrapolate(to.len(), after.missing);
         let updates = after.extrapolate(to.len(), after.differing);
         let deletes = before.extrapolate(from.len(), before.missing);
-        // With a key other than the rowid, an update can look like a delete and an insert. A
-        // difference of less than a tenth between those is the error of the samples.
+        // With a key other than the rowid, an update that moves a row looks like a delete and an
+        // insert, so each such pair counts as an update. A remainder of at most a tenth of the
+        // pairs is taken for sampling error, and dropped.
         let moved = if self.shape.by_rowid {
             0
         } else {

@@ -502,6 +502,7 @@ impl<'a, 's> RowDiffer<'a, 's> {
         // A key with NULL identifies no row, so move the change to a table that is keyed by rowid.
         let record = self.rows.pop(op, start);
         let null_rows = self.null_rows.get_or_insert_with(|| {
+            // Its only key column is the rowid, which precedes the table's own columns.
             let mut key = vec![0; self.shape.key.len() + 1];
             key[0] = 1;
             Output::new(

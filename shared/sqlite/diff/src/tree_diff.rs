@@ -190,6 +190,8 @@ impl<'s> Walk<'_, 's, '_> {
             }
             let parent = self.differ.map.parent(child);
             let has_same_parent = parent == Some(Parent::Page(no));
+            // The child was in the old tree if it still hangs from the same page of that tree, or
+            // if the page map leads from it to the old root.
             let was_in_tree = (has_same_parent && !fresh)
                 || (parent.is_some()
                     && self.differ.map.root_of(child) == self.old_root
