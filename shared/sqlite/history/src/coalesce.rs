@@ -96,6 +96,7 @@ impl Stream {
             Some(first) => first?,
         };
 
+        // A derived entry stores no changeset, so the size of its pages stands in for that.
         let bytes_of = |header: &Header| {
             if header.derived {
                 header.frame_bytes

@@ -55,6 +55,7 @@ pub(crate) fn derive_changesets(
     [before, after]: [&Snapshot; 2],
     wanted: EntryFilter<'_>,
 ) -> Result<(), DiffError> {
+    // These wrappers limit the resident memory of a scan that reads each page once.
     let before = &ScannedSnapshot::new(before);
     let after = &ScannedSnapshot::new(after);
     let mut left_out = Vec::new();

@@ -195,6 +195,7 @@ impl Record {
             name: name.to_owned(),
             source: BranchId(source.as_integer()?.try_into().ok()?),
             script: text(script)?,
+            // A state that this build does not know counts as failed.
             state: MigrationState::NAMES
                 .into_iter()
                 .find(|(_, name)| *name == state)

@@ -328,6 +328,8 @@ impl StreamReader {
         if entry.fast_forward {
             entry.pages = entry.differing_pages(&self.stream.store, self.stream.branch)?;
         }
+        // `gaps` has the tables that are unreadable at present. Without any, a logged changeset is
+        // complete.
         if entry.kind != EntryKind::Transaction || (!entry.derived && self.gaps.is_empty()) {
             return Ok((entry, None));
         }

@@ -153,8 +153,9 @@ impl Changes {
                     if old.definition.sql != new.definition.sql {
                         definitions.push(schema_change(new, new.defined(Some(&pair))));
                     }
-                    // Its columns have changed, so send every row again. The first scan deletes the
-                    // rows that are gone, and the second updates or creates the others.
+                    // The rows' JSON has other members now, so send every row again. `except`
+                    // concerns the rows that both versions have: the first scan skips them and
+                    // deletes the rest, and the second updates them and creates the rest.
                     if new.reshapes(old) {
                         parts.push_back(ChangeSource::Scan(
                             TableScan::new(before, old, "d").except(&after, new),

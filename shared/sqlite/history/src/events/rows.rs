@@ -214,11 +214,13 @@ impl ChangesetRows {
                     let after = section.find(cursor, &self.schema, rowid, &row, rest);
                     let after = after.map_err(schema_failed(version))?;
                     let after = after.ok_or_else(|| mismatch("the table lacks the updated row"))?;
+                    // `row` has only the key and the old values of the changed columns so far.
                     for (index, field) in new.fields().skip(section.has_rowid.into()).enumerate() {
                         if !field.is_defined() {
                             row[index] = after[index].clone();
                         }
                     }
+                    // Fail if a column of times seems to hold both seconds and milliseconds.
                     section
                         .units
                         .check(&self.snapshot, &section.table, &after)?;

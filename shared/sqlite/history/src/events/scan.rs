@@ -74,6 +74,7 @@ impl TableScan {
         let table = &self.table;
         self.chunks += 1;
         if self.chunks.is_multiple_of(CHUNKS_PER_RELEASE) {
+            // Drop the pages that were read from this process's resident memory.
             snapshot.release();
             if let Some((state, _)) = &self.counterpart {
                 state.snapshot.release();
@@ -91,6 +92,7 @@ impl TableScan {
         if let Some(position) = &self.position {
             rows.resume(position).map_err(unreadable)?;
         }
+        // The counterpart is the table's other version, in which each row is looked up by its key.
         let mut cursors = None;
         if let Some((state, other)) = &self.counterpart {
             let scanned = RowCursor::open(snapshot, table).map_err(unreadable)?;
@@ -105,6 +107,7 @@ impl TableScan {
             };
             let values: Vec<Value<'_>> = row.values().collect();
             if self.op != "d" {
+                // Fail if a column of times seems to hold both seconds and milliseconds.
                 self.units.check(snapshot, table, &values)?;
             }
             let rowid = table.needs_rowid(&values).then_some(row.rowid);

@@ -290,6 +290,7 @@ impl Events {
         // Take up the consumer's tables and encoding, and plan the change to the requested ones.
         // A consumer without any table was interrupted between the deletion and the new snapshot.
         let mut replaces = self.mode == SnapshotMode::Always || selection == TableSelection::none();
+        // The requested encoding would write some row differently, so all rows must be replaced.
         if !self.encoding.continues(id.encoding) {
             replaces |=
                 self.mode == SnapshotMode::WhenNeeded && self.replace_by == ReplaceBy::Delete;

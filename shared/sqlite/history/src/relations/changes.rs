@@ -63,6 +63,7 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
         return Err(HistoryError::Backwards { from, to });
     }
 
+    // `within` narrows the range further. Its start is exclusive, and its end inclusive.
     let (after, up_to) = of.within;
     let reader = Stream::new(store, branch).follow(after.map_or(from, |after| after.max(from)))?;
     let to = up_to.map_or(to, |up_to| up_to.min(to));

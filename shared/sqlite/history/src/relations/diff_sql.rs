@@ -94,6 +94,7 @@ pub fn diff_sql(
     let contents = if created.is_empty() {
         None
     } else {
+        // Compared with an empty database, every row is an insert.
         Some(list(&EmptyDatabase, &[], &created)?)
     };
     let written: HashSet<_> = changes

@@ -72,6 +72,7 @@ pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, Hist
         Some(point) => bound(store, branch, point, 0)?,
         None => Version(u64::MAX),
     };
+    // `within` narrows the range further. Its start is exclusive, and its end inclusive.
     let (within_after, within_up_to) = of.within;
     let mut after = since.max(within_after).unwrap_or(Version(0));
     let up_to = within_up_to.map_or(until, |up_to| up_to.min(until));

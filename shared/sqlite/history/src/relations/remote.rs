@@ -83,6 +83,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
     } else {
         bulk_bytes(store, progress.version, head).unwrap_or(0)
     };
+    // The flag says that the last error concerns a file of the store itself, and not the bucket.
     let store_corruption = if progress.is_store_corrupt {
         progress.error.clone()
     } else {
@@ -115,6 +116,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         },
         store_corruption,
         warning,
+        // These are the bucket's diverged histories that no operator has acknowledged yet.
         diverged_histories: DivergedCount::read(&**store.disk(), store.path()).0 as i64,
     };
     Ok(Box::new(std::iter::once(Ok(REMOTE.row(&row)))))

@@ -112,6 +112,7 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
                 *column = source;
                 return true;
             }
+            // This commit has set the value, so fill in the version and the time.
             rows[*row][1] = Field::count(commit.version.0);
             rows[*row][2] = Field::Time(commit.time_ms);
             false
