@@ -101,6 +101,8 @@ impl Estimator {
 
     /// Compares the costs of a query. `shape` is that of [`crate::StatementText::shape`].
     pub fn choose(&self, shape: u64, work: &Work) -> Choice {
+        // For each engine, `ratios` has the average of the observed time over the formula's, or
+        // `None` if the query has not been timed there.
         let RunHistory { ratios, runs } = self
             .histories
             .peek(&key(shape, work))

@@ -195,7 +195,8 @@ impl<'a> Interpreter<'a> {
             None if cursor.bounds.is_empty() => cursor.rows / self.frequency.max(1.0),
             _ => selectivity.map_or(1.0, |share| share * cursor.rows),
         };
-        // A tree without directions is a table, and a frequency of 1 means an outermost loop.
+        // A tree without sort directions is a table, and a frequency of 1 means an outermost loop.
+        // A mirror then scans only this range of rowids too.
         if cursor.tree.is_some_and(|tree| tree.directions.is_empty()) && self.frequency <= 1.0 {
             cursor.scanned_rows = rows;
         }
@@ -219,6 +220,7 @@ impl<'a> Interpreter<'a> {
                 self.compare_all(self.frequency, search.p1);
             }
         }
+        // Begin the scope of the loop (`true`), whose body runs once for each row.
         self.enter((start, end), self.frequency * rows.max(1.0), true);
     }
 
@@ -308,7 +310,8 @@ impl<'a> Interpreter<'a> {
             p2,
             p3,
         } = instruction;
-        // A scope from here to the instruction before the jump's target.
+        // A scope is a range of instructions with one frequency. This one ends before the jump's
+        // target. The last argument of `enter` says whether the scope is a loop.
         let until_target = (address, p2.saturating_sub(1));
         match *opcode {
             // `p2` is the root page.
@@ -338,7 +341,8 @@ impl<'a> Interpreter<'a> {
                 self.cursors.entry(p1).or_default().bounds =
                     vec![self.bound(p3, columns, is_lower, is_inclusive)];
             }
-            // The previous instruction reads the rowid from the cursor that this branch searches.
+            // A plan for OR searches once for each of its terms, and removes the duplicates. The
+            // previous instruction reads the rowid from the cursor that this term searches.
             Opcode::Deduplicate if address > 0 => {
                 let cursor = self.code[address - 1].p1;
                 let own_loop = self.scopes.last().filter(|scope| scope.end == p2);

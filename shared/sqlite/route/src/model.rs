@@ -90,6 +90,7 @@ impl Model {
 
         self.samples.push_front((features, error));
         self.samples.truncate(MAX_SAMPLES);
+        // The calibration is the median error. The added zeroes keep a few samples from moving it.
         let mut errors: Vec<f64> = self
             .samples
             .iter()

@@ -115,6 +115,7 @@ impl Instruction {
             "SorterNext" => Opcode::SorterNext,
             // The jump skips the row, so `Ne` implements `=`.
             "Ne" | "NotNull" => EQUALITY,
+            // A filter's number is the estimated share of rows that pass it.
             "IfNot" => Opcode::Filter(0.1),
             "Lt" | "Le" | "Gt" | "Ge" => Opcode::Filter(0.4),
             "SorterInsert" | "IdxInsert" | "Insert" => Opcode::Insert,
