@@ -232,6 +232,7 @@ impl BulkPages {
         }
 
         let Some(writer) = &mut self.writer else {
+            // The packs are finished, or an earlier write has failed.
             return Err(self.lost());
         };
         let (form, stored) = match compressed {
@@ -246,6 +247,7 @@ impl BulkPages {
             record: PackAddress::NULL,
             slots: Vec::new(),
         });
+        // `pages` has one bit for each of the chunk's 64 pages.
         written.pages |= 1 << index;
         written.slots.push((index, slot));
         if written.pages == u64::MAX {

@@ -142,6 +142,7 @@ impl Packs {
                     // Do not descend into an older pack: its items cannot refer to the new ones.
                     let is_new = new.contains(&address.pack()) && seen.insert(address);
                     if is_new && seen.len().is_multiple_of(CHUNKS_PER_RELEASE) {
+                        // Drop the checked pages from this process's resident memory.
                         self.release();
                         outcome = Ok(should_continue());
                     }

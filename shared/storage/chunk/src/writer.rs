@@ -232,6 +232,7 @@ impl Writer {
         mut chunks: BTreeMap<u32, PackAddress>,
     ) -> Result<Root, ChunkError> {
         if pages < root.pages {
+            // The database has shrunk, so remove the pages beyond its new end from their chunks.
             self.cut(root, pages, &mut chunks)?;
         }
 
@@ -558,8 +559,9 @@ impl Writer {
     /// `Io` if the operating system reports an error. The pack may then exist without being
     /// durable.
     pub fn finish(mut self) -> Result<u64, ChunkError> {
-        // Bytes that end with their own CRC cancel out of the file's CRC, by which a bucket names
-        // it. A plain pack without pages has only such bytes, so add a digest of its items.
+        // A bucket names a pack by the CRC of its file, to which bytes that end with their own CRC
+        // contribute nothing. An unencrypted pack without pages has only such bytes, so append a
+        // digest of its items, which gives different packs different names.
         if self.header.pages == 0 && self.cipher.is_none() {
             self.append_stored(&self.digest.to_le_bytes())?;
         }
