@@ -204,6 +204,7 @@ impl Head {
             .stat()
             .map_err(LogError::io(&temporary, "stat"))?
             .identity;
+        // The mapping and the head are writable (`true`).
         let map = file.words(true).map_err(LogError::io(&temporary, "map"))?;
         fill(map.get(), disk.boot(), store, inode, end, committed);
         disk.rename(&temporary, &path)

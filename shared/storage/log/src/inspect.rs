@@ -123,6 +123,7 @@ impl SegmentInspector<'_> {
         loop {
             let reason = match segment.check(offset)? {
                 Checked::Valid(header) if header.version == last.next() => {
+                    // In an encrypted store, also verify that the entry has not been altered.
                     self.authenticate(offset, &header, report);
                     last = header.version;
                     offset += header.length;

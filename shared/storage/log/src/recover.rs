@@ -62,6 +62,7 @@ fn open_or_rebuild_head(
     claims: &Claims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Head, LogError> {
+    // `true` opens it for writing.
     if let Some(head) = existing_head(disk, path, id, true, claims, keys)? {
         head.claim(claims)?;
         return Ok(head);
@@ -219,6 +220,7 @@ fn find_end(
 
     // Decide whether the rest is a torn tail, or lost data.
     let old_head = read_stale_head(disk, path, id).unwrap_or_default();
+    // A copied store may lack entries that were written during the copy, which is no loss.
     if !(old_head.copied && is_missing(&segment, end.position)?) {
         check_no_data_loss(&segment, end, old_head.durable)?;
     }

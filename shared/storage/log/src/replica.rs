@@ -307,6 +307,7 @@ impl<'a> ReplicaLog<'a> {
             // The segment with the first removed entry becomes the active one.
             let containing = segments.iter().rfind(|first| **first <= version.next());
             let first = *containing.unwrap_or(&end.segment);
+            // It is opened for writing (`true`), because its end is erased below.
             let segment = self.files.open_segment(first, true)?;
             let position = end_of(&segment, version)?;
             // If this process dies from here on, the next writer completes the removal.

@@ -163,6 +163,7 @@ impl ReplicaState {
                     bytes[at::NODES..adopted_start].to_vec(),
                 )
             }),
+            // This is the newest checkpoint from another node whose installation has begun.
             adopted: has(ADOPTED).then(|| Adopted {
                 last: point(at::ADOPTED),
                 membership: has(ADOPTED_MEMBERSHIP).then(|| {
@@ -172,7 +173,9 @@ impl ReplicaState {
                     )
                 }),
             }),
+            // The node was started to join a cluster, and has no membership until it is admitted.
             joins: has(JOINS),
+            // This number distinguishes clusters of one store, such as one founded from a backup.
             cluster: bytes.u32_at(at::CLUSTER),
         })
     }

@@ -183,6 +183,8 @@ impl Segment {
         verify_file(&header, MAGIC, FORMAT..=FORMAT, 0).map_err(LogError::unreadable(&path))?;
         let features = header.u64_at(at::FEATURES);
         let encrypted = features & ENCRYPTED != 0;
+        // The features also hold the number of an encrypted segment's data key, from `KEY_SHIFT`
+        // on.
         let mut supported = COMPRESSED;
         if encrypted {
             supported |= ENCRYPTED | (u64::from(u32::MAX) << KEY_SHIFT);
@@ -242,6 +244,7 @@ impl Segment {
                 .map_err(LogError::io(&path, "map"))
         };
         let contents = if features & COMPRESSED == 0 {
+            // Map beyond the end of the file, so that later entries need no new mapping.
             Contents::Plain(map(length.max(GROWING_MAP))?)
         } else if writable {
             // Only a closed segment is compressed, so this one cannot be the end of the log.
