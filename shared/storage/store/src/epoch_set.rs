@@ -200,6 +200,7 @@ impl EpochSet {
         if !shares_packs {
             self.clear_past();
         }
+        // Close the files that only cached snapshots of earlier epochs keep open.
         self.release_outdated();
         Ok(())
     }

@@ -134,6 +134,7 @@ pub(crate) fn keep(directory: DirectoryId, state: &OpenState) {
     };
     // Only the current index is worth keeping, so close the files of older history.
     state.epochs.clear_past();
+    // A forked child would inherit the idle files, and keep deleted segments on the disk.
     close_before_forks();
 
     let mut idle = IDLE.lock();

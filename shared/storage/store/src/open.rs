@@ -286,6 +286,7 @@ fn open_directory(
     options: OpenOptions,
 ) -> Result<idle::DirectoryId, StoreError> {
     if options.create {
+        // A framework may have created an empty file in the place of the new store.
         remove_placeholder(&**disk, path)?;
     }
     let stat = match disk.stat(path) {

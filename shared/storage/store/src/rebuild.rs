@@ -57,6 +57,7 @@ impl<'a> Rebuilder<'a> {
     }
 
     fn rebuild_locked(&self) -> Result<usize, StoreError> {
+        // Restore the missing manifests, and replace unreadable ones by their intact counterparts.
         let mut repaired = restore_catalog(self.log)? + repair_manifests(self.log)?;
 
         // Replace the corrupt checkpoints, unless some pages would be lost with them.

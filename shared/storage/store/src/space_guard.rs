@@ -228,7 +228,8 @@ impl<'a> SpaceGuard<'a> {
         let usage = || DiskUsage::read(self.log, &Manifest::read_all(self.log)?);
         let space = self.measure()?;
         let before = usage()?;
-        // History is not given up for a write that would not fit without it either.
+        // The headroom is the space that pruning must free for this write. History is not given up
+        // for a write that would not fit without it either.
         let headroom = if space.shortfall(bytes) <= before.history_bytes() {
             bytes
         } else {
@@ -239,6 +240,7 @@ impl<'a> SpaceGuard<'a> {
             total(&before).saturating_sub(total(after)) >= space.shortfall(bytes)
         };
         let prune = || {
+            // `Thorough` also removes recent checkpoints if their packs are large.
             Pruner::new(self.store.epochs(), self.store.limits())
                 .with_headroom(headroom)
                 .prune(Pruning::Thorough)?;

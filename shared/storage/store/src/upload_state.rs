@@ -286,6 +286,8 @@ impl<'a> UploadState<'a> {
         // same. A node that starts and sets the same bucket again must not reset the others'
         // progress.
         if adopted.is_none() || self.remote()?.as_ref() != remote {
+            // These are the time since which the bucket may hold unreferenced objects, its known
+            // corruption, and the time from which its next verification is scheduled.
             let UploadProgress {
                 orphans_ms,
                 corruption,
@@ -314,6 +316,7 @@ impl<'a> UploadState<'a> {
         // writer id.
         if let Some(stored) = remote.or(last.as_ref()).or(placeholder.as_ref()) {
             let mount = self.mount()?;
+            // The file records its own inode, by which a copy of it is recognized.
             let lines = |inode: u64| {
                 let mut lines = vec![
                     ("file", inode.to_string()),
@@ -325,6 +328,7 @@ impl<'a> UploadState<'a> {
                     ("serial", serial.to_string()),
                 ];
                 if remote.is_none() {
+                    // This line marks a destination that has been turned off.
                     lines.push(("over", "true".to_owned()));
                 }
                 lines
@@ -356,16 +360,19 @@ impl<'a> UploadState<'a> {
             time_ms: number("time") as i64,
             segment: Version(number("segment")),
             offset: number("offset"),
+            // This is the bucket's newest checkpoint, if that uses another node's packs.
             foreign: Some(Version(number("foreign"))).filter(|version| version.0 > 0),
             requests: number("requests"),
             bytes: number("bytes"),
             failures: number("failures"),
             error: lines.get("error").cloned(),
             orphans_ms: number("orphans") as i64,
+            // Uploads have stopped until the destination is set again.
             refused: number("refused") > 0,
             corruption: lines.get("corruption").cloned(),
             interval_ms: number("interval"),
             is_store_corrupt: number("store_corrupt") > 0,
+            // The bucket has another writer, or commits that the store lacks.
             is_fenced: number("fenced") > 0,
             verified_ms: number("verified") as i64,
             warning: lines.get("warning").cloned(),
@@ -378,6 +385,7 @@ impl<'a> UploadState<'a> {
     /// # Errors
     /// `Log` if the file cannot be written.
     pub fn set_progress(&self, progress: &UploadProgress) -> Result<(), StoreError> {
+        // Unlike `REMOTE`, this file does not record its inode, so the argument is ignored.
         let lines = |_| {
             let mut lines = vec![
                 ("version", progress.version.to_string()),

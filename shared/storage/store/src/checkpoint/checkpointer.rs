@@ -562,8 +562,8 @@ impl<'a> Checkpointer<'a> {
         if version == self.epochs.current().index.read().start() {
             return Ok(None);
         }
-        // Only an automatic checkpoint yields to the space that a followed file's application
-        // needs.
+        // The budget is the disk space that maintenance may use. Only an automatic checkpoint
+        // observes it, and so leaves room for the application of a followed file.
         let budget = if trigger == Trigger::Automatic {
             self.budget()?
         } else {
@@ -591,8 +591,9 @@ impl<'a> Checkpointer<'a> {
             let is_possible = page_size > 0
                 && [0, page_size].contains(&index.page_size())
                 && !index.has_unknown();
-            // A copy that starts with the first segment needs no checkpoint, so that segment must
-            // not get a bulk transaction. Always end the segment before one.
+            // `segment_bytes` is the size from which the active segment is ended below, and 0 ends
+            // it at any size. That is needed before a bulk transaction: a copy that starts with the
+            // first segment has no checkpoint, so that segment must not get one.
             let segment_bytes = if bulk.is_some() {
                 0
             } else {
@@ -623,6 +624,7 @@ impl<'a> Checkpointer<'a> {
         let moved = bulk
             .into_iter()
             .flat_map(|bulk| bulk.pages.packs().numbers());
+        // This guard removes the new packs if the checkpoint fails.
         let mut unreferenced = UnreferencedPacks {
             log: self.log,
             numbers: moved.chain(number..number + MAX_NEW_PACKS).collect(),
@@ -693,6 +695,7 @@ impl<'a> Checkpointer<'a> {
         };
         let is_full = trigger == Trigger::GarbageCollection;
         let copied = match bulk {
+            // The checkpoint of a bulk transaction is not compacted, so it copies no bytes.
             Some(_) => 0,
             None => compact(
                 &mut manifest,

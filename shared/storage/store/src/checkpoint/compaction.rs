@@ -156,9 +156,11 @@ pub(crate) fn compact(
         .iter()
         .map(|number| packs.length(*number))
         .collect::<Result<Vec<u64>, _>>()?;
+    // `live_bytes` is the result of the last scan, so this is the size that calls for another.
     let max_bytes = manifest
         .live_bytes
         .saturating_add(manifest.live_bytes / WASTE_DIVISOR + WASTE_ALLOWANCE_BYTES);
+    // These are the packs with another compression method, and the small ones if there are many.
     let rewritten = packs_to_rewrite(manifest, packs)?;
     if !full && rewritten.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
         return Ok(0);

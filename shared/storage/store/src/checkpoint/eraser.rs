@@ -154,6 +154,8 @@ impl<'a> Eraser<'a> {
                     header.version
                 ));
             }
+            // Note each fork, tag or merge of an erased version, which the kept checkpoints must
+            // pin.
             if let Some((branch, at)) = referenced_by(&entry)
                 .map_err(corrupt)?
                 .filter(|(_, at)| *at < first)
@@ -325,6 +327,7 @@ impl<'a> Eraser<'a> {
         // A dictionary and the two new checkpoints may need a pack each.
         let last_pack = scratch + kept.len() as u32 + 3;
         check_pack_number(last_pack, old.directory())?;
+        // This guard removes the listed packs when it is dropped, as after a failure.
         let mut unreferenced = UnreferencedPacks {
             log: self.log,
             numbers: (scratch..=last_pack).collect(),

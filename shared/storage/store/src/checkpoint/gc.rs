@@ -114,13 +114,16 @@ impl<'a> GarbageCollector<'a> {
             let is_outdated = checkpoints
                 .last()
                 .is_none_or(|newest| newest.version < head);
-            // In these cases a real collection writes a checkpoint, so plan as if it existed.
+            // A real collection writes a checkpoint if the head has none, if packs are sparse, or
+            // if the newest one keeps an unneeded segment alive. Plan as if that checkpoint
+            // existed.
             if is_outdated || !sparse.is_empty() || self.pins_obsolete_segment()? {
                 let next = self.next_checkpoint(head, checkpoints.last(), &sparse);
                 checkpoints.retain(|checkpoint| checkpoint.version < head);
                 checkpoints.push(next);
             }
 
+            // `Complete` has no grace period for recent checkpoints.
             let plan = self.pruner.plan(&checkpoints, Pruning::Complete)?;
             let (kept, end) = self.log.with_appends_blocked(|| {
                 let kept = self.pruner.retained_set(&checkpoints, &plan)?;

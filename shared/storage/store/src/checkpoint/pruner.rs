@@ -153,6 +153,7 @@ impl<'a> Pruner<'a> {
             let removed_copies = self.remove_checkpoints(&checkpoints, &kept.checkpoints)?;
             Ok::<_, StoreError>((removed_copies, kept))
         })?;
+        // An idle store has no commits whose times could confirm a later reading of the clock.
         self.record_clock()?;
         let removed_files = self.remove_obsolete(&kept)?;
         Ok([removed_copies, removed_files].concat())
@@ -519,6 +520,8 @@ impl<'a> Pruner<'a> {
         checkpoints: &[Manifest],
         pruning: Pruning,
     ) -> Result<PruningPlan, StoreError> {
+        // The grace period keeps recent checkpoints, because another program may be copying the
+        // store.
         let grace_ms = if pruning == Pruning::Complete {
             0
         } else {
@@ -527,10 +530,12 @@ impl<'a> Pruner<'a> {
         // `expired`, `oversized` and `uploaded` each count checkpoints from the oldest one.
         let expired = self.expired(checkpoints, grace_ms)?;
         let usage = DiskUsage::read(self.log, checkpoints)?;
+        // This is the largest history, in bytes, that satisfies the size limits.
         let allowance = self.allowance(&usage);
 
         let has_large_packs = usage.old_pack_bytes() > TOLERATED_PACK_BYTES;
-        // Give up the grace period if the history is too large, or space is wanted and can be won.
+        // Give up the grace period if the history is too large. `Thorough` also gives it up if the
+        // packs that only older checkpoints need are large.
         let keeps_recent = usage.history_bytes() <= allowance
             && !(pruning == Pruning::Thorough && has_large_packs);
         let kept_ms = if keeps_recent { grace_ms } else { 0 };

@@ -273,6 +273,7 @@ impl<'a> Appender<'a> {
             epoch,
             entries,
             truncations,
+            // This is set only if a cluster reports the newest entry as committed ahead of time.
             is_acknowledged: false.into(),
         };
         Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, overlay))

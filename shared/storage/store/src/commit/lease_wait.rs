@@ -73,6 +73,8 @@ impl LeaseWait {
         now: impl Fn() -> Duration,
         request: impl FnOnce(Duration, Duration) -> Result<Option<Lease>, StoreError>,
     ) -> Result<Option<Lease>, StoreError> {
+        // A refusal in the place of a sleep does not reach SQLite. It is reported only once the
+        // retry has its snapshot, and asks for the write lock.
         let (sleep, waited, is_reported) = match attempt {
             LeaseAttempt::InsteadOfSleep(sleep) => (sleep, Duration::ZERO, false),
             LeaseAttempt::AfterSnapshot(waited) => (Duration::ZERO, waited, true),
@@ -101,6 +103,7 @@ impl LeaseWait {
             _ => return outcome,
         };
         let at = now();
+        // The overrun is the time that requests have taken and the busy handler has not counted.
         let overrun = match last {
             None => Duration::ZERO,
             // Without a sleep in between, this may be a new statement, which inherits no overrun.

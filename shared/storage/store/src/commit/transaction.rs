@@ -390,6 +390,7 @@ impl Transaction {
     /// # Errors
     /// `Log` if a page cannot be read.
     pub fn changed(&mut self) -> Result<Vec<PageNo>, StoreError> {
+        // Write zeroes to the new pages that SQLite has skipped, so that no old image reappears.
         self.fill_gaps()?;
         let mut changed = Vec::with_capacity(self.pages.len());
         let mut same = Vec::new();
@@ -404,6 +405,7 @@ impl Transaction {
             }
             // A difference is allowed only if it follows the branch's own recent copy of the page
             // in the log.
+            // `verified` may have a copy from when SQLite read the page, which saves verifying it.
             let (before, allows_difference) = self
                 .base
                 .stored_before(no, self.verified.take(no))
@@ -431,6 +433,7 @@ impl Transaction {
                 // the first few are kept.
                 let before = match before {
                     StoredPage::Assembled(page) => Some(page),
+                    // The page was decrypted or decompressed, so it is a copy already.
                     StoredPage::Opened(page) => Some(page.into()),
                     StoredPage::Mapped(page) if compared.len() < VerifiedPages::MAX => {
                         Some(shared_page(page))

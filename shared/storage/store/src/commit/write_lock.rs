@@ -235,6 +235,7 @@ impl WriteLock {
         self.lease.set(None);
         self.file.unlock(writer(self.branch));
 
+        // Give up the place in the queue, and wake the next writer.
         self.ticket.leave();
         self.ticket.released();
     }

@@ -125,6 +125,8 @@ impl QueueTicket {
                 .is_ok_and(|held| !held)
         };
 
+        // `OUT` lets the others skip this slot until the busy handler retries. `AWAKE` tells them
+        // that this writer is about to take the lock.
         let mut final_state = OUT;
         loop {
             let left = Duration::from_nanos(deadline.saturating_sub(disk.monotonic_ns()));
@@ -146,6 +148,7 @@ impl QueueTicket {
                 break;
             }
             if slot.state.load(SeqCst) == GRANTED {
+                // The previous holder has woken this writer.
                 final_state = AWAKE;
                 break;
             }
@@ -157,8 +160,8 @@ impl QueueTicket {
                 break;
             }
             let interval = if follows_slice(&self.store, self.branch, ticket) {
-                // Index that writer's commits now instead of under the lock. Ignore an error: the
-                // refresh under the lock reports it.
+                // The only writer ahead has a time slice. Index its commits now instead of under
+                // the lock. Ignore an error: the refresh under the lock reports it.
                 let _ = self.store.refresh();
                 SLICE_POLL_INTERVAL
             } else if is_first {
@@ -328,6 +331,7 @@ impl QueueTicket {
         for (n, slot) in head.slots().iter().enumerate() {
             let state = slot.state.load(SeqCst);
             let idle = now.saturating_sub(slot.since.load(SeqCst));
+            // `CLAIMED` means that another writer is initializing the slot.
             let is_available = state == FREE || (state != CLAIMED && idle > ABANDONED_NS);
             if !is_available
                 || slot

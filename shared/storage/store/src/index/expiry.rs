@@ -25,6 +25,7 @@ impl Index {
     /// Removes the records that no merge can need from `draft`, the manifest of this index's last
     /// version. The local history starts at `oldest`.
     pub(crate) fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
+        // Neither the disk nor a bucket retains history before this version.
         let horizon = self.horizon(oldest);
         let is_expired = |id: BranchId| {
             // The branch existed before the oldest checkpoint, and was dropped or forgotten by

@@ -229,6 +229,8 @@ impl Index {
                 }
                 _ => Version(0),
             };
+            // `heads` has each page's newest frame. Frames are numbered in log order, so this takes
+            // the pages that were written after `shared`.
             pages.extend(
                 state
                     .heads

@@ -542,6 +542,7 @@ impl Index {
         let header = &entry.header;
         self.check_branch(header.branch)?;
         let start = self.start;
+        // This is true if the start of the log is missing, and no checkpoint replaces it.
         let lacks_base = self.lacks_base();
         let has_checkpoint = self.has_checkpoint;
         // The branch is forgotten, so the transaction has no effect.

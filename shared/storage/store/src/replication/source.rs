@@ -143,6 +143,7 @@ impl<'a> ReplicationSource<'a> {
             piece.last = version;
             piece.time_ms = entry.header.time_ms;
         }
+        // Drop the scanned log from this process's resident memory.
         log_reader.release();
         pieces.push(piece);
 

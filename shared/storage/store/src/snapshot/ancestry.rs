@@ -55,6 +55,7 @@ impl Snapshot {
                     .check_remembered(&epoch.index.read(), *point)?;
             }
             let points = epoch.index.read().merge_bases(ours, &theirs);
+            // This is true if `merged` has no commits of its own that this snapshot lacks.
             let is_up_to_date = theirs
                 .iter()
                 .all(|point| epoch.index.read().is_up_to_date(ours, *point));

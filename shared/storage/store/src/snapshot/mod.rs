@@ -184,6 +184,7 @@ impl Snapshot {
         // Fail if the branch was dropped so long ago that its record is gone.
         store.epochs().check_remembered(&index, (existing, at))?;
         let page_lineage = index.page_lineage(existing, at);
+        // `depth` is the number of steps of the page lineage that a lookup must search.
         let (depth, origin) = index.origin(&page_lineage);
         let newest = index.newest_commit(&page_lineage[..depth]);
         let version = newest.unwrap_or_else(|| index.version_at(existing, at));
@@ -371,6 +372,7 @@ impl Snapshot {
             .index
             .read()
             .differing(&self.page_lineage, &newer.page_lineage);
+        // Add the pages that the index cannot compare: those in an overlay, or in a checkpoint.
         self.with_unindexed(pages, newer)
     }
 
