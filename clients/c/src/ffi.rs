@@ -294,6 +294,7 @@ pub(crate) unsafe extern "C" fn maniac_next_transaction(
         };
         // The consumer keeps the entry, because the pointers below refer to its buffers.
         let entry = consumer.entry.insert(entry);
+        // `reported` counts the unreadable tables that `maniac_next_change` has returned.
         consumer.reported = 0;
         let reasons: Vec<&str> = entry
             .unreadable
@@ -341,6 +342,7 @@ pub(crate) unsafe extern "C" fn maniac_next_change(
             };
             maniac_op::MANIAC_UNREADABLE
         } else if let Some(row) = consumer.inner.next_row()? {
+            // `shadow_of` names the virtual table whose storage the row belongs to, if any.
             consumer.texts = ChangeTexts {
                 table: c_text(row.table),
                 key: Some(c_text(row.key)),
