@@ -150,6 +150,8 @@ impl Config {
                     ));
                 }
                 publish.args.store = source.directory().map_err(|failure| failure.message)?;
+                // A `[[database]]` with a `file` records that file in the store, so the publisher
+                // will wait for the store's first commit.
                 publish.is_followed_here = source.file.is_some();
             }
         }

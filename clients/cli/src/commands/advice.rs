@@ -114,6 +114,7 @@ pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Previe
     if attempt.succeeds {
         return print_command(given, &attempt);
     }
+    // There is a remedy if a conflict comes from different schemas: to migrate a branch first.
     if let Some(remedy) = attempt.conflicts.remedy() {
         return print_paragraph(&format!(
             "A merge cannot run a migration on the other branch's rows, so {remedy}."

@@ -40,6 +40,7 @@ pub(crate) fn sql(context: &Context, args: Sql) -> Result {
     while let Some(statement) = statements.next().map_err(|error| session.explain(error))? {
         // Refuse a statement that would read an index which this SQLite cannot evaluate.
         indexes.check(&session, &statement)?;
+        // `routed` replaces a large query by one that may run in a mirror.
         session.run(context.output, routed(&session, statement)?)?;
     }
     if !session.connection().is_autocommit() {

@@ -308,6 +308,7 @@ impl Ownership {
             result: comparison,
         });
 
+        // A store continues the prefix if it is `Equal` or `Ahead`.
         if !comparison.continues() {
             // The root is read after the comparison, so that it covers all that was compared.
             return match self.lease(session, LeaseAction::Check)?.root {
@@ -426,6 +427,8 @@ impl Ownership {
             status = self.lease(session, LeaseAction::Acquire)?;
         }
         match (status.lease, status.root) {
+            // `Taken` means that the other holder has renewed the lease or uploaded. With
+            // `Waiting`, the lease only names it, and it may have ended.
             (Lease::Taken { by }, _) => return Err(self.loss(&by)),
             (Lease::Waiting { by }, _) => return Err(self.doubt(&by)),
             (_, RootState::Outdated) => {

@@ -35,6 +35,8 @@ pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> R
             Ok(comparison) => Some(comparison),
             // An earlier version may be intact, so proceed as if the store equaled the bucket.
             Err(failure) if args.at.is_some() && failure.is(Kind::Corrupt) => Some("equal".into()),
+            // `not_empty` turns `NotFound` into `Unavailable`, so that a missing local file does
+            // not pass for an empty bucket.
             Err(failure) => return Err(not_empty(failure)),
         }
     } else {
@@ -54,6 +56,7 @@ pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> R
         Some("equal" | "ahead") if args.at.is_some() => {
             bucket.restore_version(args.at.as_deref(), None)
         }
+        // A drill must check the bucket's content, so the local store cannot stand in for it.
         Some("equal") if bucket.is_drill() => bucket.restore_version(None, None),
         Some("equal") => restore_from_store(context, store, &args.target),
         Some("ahead") => {

@@ -288,6 +288,8 @@ impl MirrorSettings {
         ] {
             arguments.insert(name.to_owned(), value);
         }
+        // If only commands read the mirror, each waits for the newest commit anyway, so frequent
+        // batches would make no answer newer.
         if self.is_read_on_demand() {
             arguments.insert("batch_interval".to_owned(), json!(ON_DEMAND_BATCH_INTERVAL));
         }

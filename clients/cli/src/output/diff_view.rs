@@ -189,6 +189,7 @@ impl DiffView {
             let width = available(name).min(MAX_VALUE_WIDTH);
             match old.get(name).zip(new.get(name)) {
                 Some((old, new)) => {
+                    // Both excerpts start shortly before the first byte that differs.
                     let start = common_bytes(old, new).saturating_sub(CONTEXT_BYTES);
                     spans.push((
                         Style::Red,

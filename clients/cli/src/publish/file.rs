@@ -107,6 +107,7 @@ impl Lines {
             return Ok((lines, SinkState::Empty));
         }
 
+        // Such a path names an open descriptor, and has no directory that could hold a record.
         let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
             .iter()
             .any(|prefix| path.starts_with(prefix));
@@ -122,6 +123,7 @@ impl Lines {
                 format!("{} has other content than events", path.display()),
             )
         };
+        // `recover` returns `None` if the file has something other than events.
         let mut state = lines
             .recover()
             .map_err(at_path(path))?

@@ -209,8 +209,8 @@ impl<'a> Publisher<'a> {
             .connection()
             .prepare_cached(EVENTS)
             .map_err(explain)?;
-        // A position knows its format, unlike the version, time or tag that `--after` may give.
-        // Without one, pass the default format.
+        // A position begins with `e2:` and includes its format, unlike the version, time or tag
+        // that `--after` may give. Pass the default format only if there is no such position.
         let has_format = position
             .as_ref()
             .is_some_and(|text| text.starts_with("e2:"));

@@ -86,6 +86,8 @@ impl Parent<'_> {
         check_ports(&config)?;
         let mut application = Application::start(&args.command, hidden_variables(&config))?;
         self.assignment.has_started = true;
+        // The preparation is over, so a later worker inspects the stores only if a corrupt one
+        // may have ended its predecessor.
         self.assignment.checks_stores = false;
         // If the worker has died, the next one learns of the start from its assignment.
         let _ = started.send(());
@@ -124,6 +126,7 @@ impl Parent<'_> {
                     outcome?;
                     return Ok(None);
                 }
+                // `is_fault` is false if the worker was killed.
                 Some(WorkerEvent::Died { failure, is_fault }) => {
                     deaths += 1;
                     if deaths == MAX_DEATHS {

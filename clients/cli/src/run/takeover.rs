@@ -215,6 +215,7 @@ impl Takeover {
         };
         self.retry(|| {
             match compare()? {
+                // If this disk lacks commits, download the store now, while the owner still runs.
                 Some(is_behind) => {
                     if is_behind && is_handover {
                         self.stage()?;
@@ -258,6 +259,7 @@ impl Takeover {
                 ));
                 Ok(None)
             }
+            // The file and its store were put back to an earlier state of their folder.
             Err(failure) if failure == self.put_back() => {
                 rebuilder.require(&failure.message);
                 Ok(None)
@@ -437,6 +439,7 @@ impl Takeover {
         let local_copy = if self.has_store() {
             self.judge_local_copy()?
         } else {
+            // Without a store, there are no local commits that a replacement could lose.
             LocalCopy::IsInBucket
         };
         if matches!(local_copy, LocalCopy::Continues) {
@@ -509,6 +512,7 @@ impl Takeover {
             Err(failure) if continues && failure.is(Kind::Full) => None,
             recorded => recorded?,
         };
+        // A version `before` of 0 means that this was the file's first copy, which is no surprise.
         if let Some(version) = recorded
             && continues
             && version != before
@@ -526,6 +530,8 @@ impl Takeover {
             Comparison::Unrelated if !self.ownership.is_in_replaced_history(&store)? => {
                 Err(self.unrelated())
             }
+            // The file and its store are an earlier state of their folder. Only the operator knows
+            // whether that is meant to undo the later commits.
             _ if self.may_be_put_back(&store)? => Err(self.put_back()),
             // The history that has the file's commits will expire, so keep the file.
             Comparison::Unrelated => Ok(LocalCopy::MayBeUnique),

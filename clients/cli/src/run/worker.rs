@@ -71,6 +71,8 @@ impl Worker {
     fn work(&self, parent: &Link, args: &Run) -> Result {
         let mut assignment: Assignment = parent.call(ToParent::Assignment, Duration::MAX)?;
         let mut config = assignment.config(args)?;
+        // `trusts_file` is the operator's declaration that the file is current, `checks_store` asks
+        // for an inspection of the store, and `is_owner` says that this instance writes the bucket.
         let mut options = RebuildOptions {
             trusts_file: args.rebuild_store,
             checks_store: assignment.checks_stores,
@@ -100,8 +102,8 @@ impl Worker {
                 ..options
             };
             if options.checks_store {
-                // This precedes the other services, which could die of the same page. After a
-                // failure, the database's service tries again and reports it.
+                // Rebuild now, because a corrupt page could end this process as soon as another
+                // service reads it. After a failure, the database's service tries again.
                 let rebuild =
                     || DatabaseService::new(&self.context, service.clone())?.rebuild_if_needed();
                 service.rebuild.checks_store = self.stop.enter(rebuild).is_err();
@@ -126,6 +128,7 @@ impl Worker {
             .stop
             .enter(|| serve::run_observed(&self.context, config.clone(), publish));
 
+        // Warn about each file that the application has exited without creating.
         if let Ok(takeovers) = self.takeovers(&config) {
             for takeover in &takeovers {
                 takeover.warn_if_unused();

@@ -371,6 +371,7 @@ impl DatabaseService {
         };
         let status = describe(session, &self.service.directory()?)?;
         let follows = self.service.file.is_some();
+        // `explains` returns true if an inspection finds that a defective store causes the errors.
         if let Some(rebuilder) = &mut self.rebuilder
             && rebuilder.explains(store_errors(&status))?
         {
@@ -422,7 +423,8 @@ impl DatabaseService {
         let missing = self.service.missing_file();
         let has_file = service.file.is_some() && missing.is_none();
         let has_store = service.directory()?.exists();
-        // There is nothing to record or upload.
+        // There is nothing to record or upload. `is_match` says that a pattern has matched the
+        // file, whose deletion is then no error.
         if !has_file && !has_store && (self.session.is_none() || service.is_match) {
             return Ok(());
         }
@@ -450,6 +452,7 @@ impl DatabaseService {
             },
         };
 
+        // The store has lost its bucket's settings, or the bucket has lost what was written to it.
         let has_lost_bucket = match &self.ownership {
             Some(ownership) => !has_bucket(&session)? || ownership.has_lost_writes(&session),
             None => false,
@@ -636,8 +639,8 @@ fn check_history(
     if !rebuilder.knows_file() {
         return Ok(());
     }
-    // A store that has its bucket's settings is not a new one, so only the operator's
-    // `--rebuild-store` makes it worth a comparison.
+    // A store that has its bucket's settings is not a new one. It is compared only if the
+    // operator has declared with `--rebuild-store` that the file is current (`trusts_file`).
     if has_bucket(session)? && !rebuilder.trusts_file() {
         return Ok(());
     }
@@ -646,6 +649,7 @@ fn check_history(
         Ok(Comparison::Unrelated) if !has_bucket(session)? => {
             Err(require_rebuild(rebuilder, "the store has lost its history"))
         }
+        // A store that was put back is an earlier state of its own folder, such as an old copy.
         Ok(Comparison::Behind | Comparison::Diverged)
             if rebuilder.trusts_file() && ownership.is_put_back(session)? =>
         {

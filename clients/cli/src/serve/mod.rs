@@ -64,6 +64,8 @@ pub(crate) fn follow(context: &Context, args: Follow) -> Result {
         remote_options: options,
         replaces: replace,
         enables_wal: enable_wal,
+        // `--rebuild-store` declares that the file is current, and asks for an inspection of the
+        // store. This instance has not become the writer of a bucket yet.
         rebuild: RebuildOptions {
             trusts_file: rebuild_store,
             checks_store: rebuild_store,
@@ -156,6 +158,7 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
         .flat_map(|(service, listing)| listing.files.iter().map(|file| service.for_match(file)));
     for service in named.chain(matched) {
         let is_new_file = files.insert(service.file.as_deref().map(location));
+        // `is_match` is true if the service comes from a pattern.
         if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
             services.push(Box::new(DatabaseService::new(context, service)?));
         }
@@ -170,6 +173,7 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
     for publish in &config.publish {
         services.push(Box::new(PublishService::new(context, publish.clone())));
     }
+    // A pattern whose files cannot be listed gets a service that reports that failure.
     for (service, listing) in patterns {
         if let Some(pattern) = &service.file
             && let Some(failure) = &listing.failure

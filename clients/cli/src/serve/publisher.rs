@@ -168,8 +168,8 @@ impl Supervised for PublishService {
     }
 
     fn start(&mut self) -> Result {
-        // The snapshot must follow the file's first copy, so wait for that. The database's own
-        // service reports why it is late.
+        // If a `[[database]]` records a file in this store (`is_followed_here`), wait for the
+        // file's first copy, so that the snapshot has its rows. That service reports any delay.
         while self.config.is_followed_here && !self.has_commit().unwrap_or(false) {
             signals::sleep(POLL_INTERVAL)?;
         }

@@ -107,7 +107,8 @@ impl Supervised for Schedule {
     }
 
     fn start(&mut self) -> Result {
-        // The store that was verified longest ago decides.
+        // Each store has a marker file, whose modification time is that of its last successful
+        // verification. The store that was verified longest ago decides.
         let success = self
             .markers()
             .filter_map(|marker| marker.metadata().ok()?.modified().ok())

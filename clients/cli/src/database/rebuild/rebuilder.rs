@@ -197,10 +197,12 @@ impl Rebuilder {
             // rebuild from.
             if !has_file || has_new_store || has_new_file || has_expired {
                 self.defect = None;
+                // `dismissed` has the errors that have already caused an inspection.
                 self.dismissed.clear();
             }
         }
 
+        // `checks_store` asks for one inspection before the store is opened.
         if self.options.checks_store && has_file && store.is_some() && self.defect.is_none() {
             self.inspect()?;
         }
@@ -275,8 +277,9 @@ impl Rebuilder {
 
         // A store that has lost its files needs no inspection.
         let has = |name| self.store().join(name).exists();
-        // `maniac_follow(NULL)` also removes SOURCE, so only the operator can declare it lost.
         // The file `REMOTE` has the bucket's settings, and `SOURCE` the path of the followed file.
+        // `maniac_follow(NULL)` removes `SOURCE` on purpose, so it counts as lost only if the
+        // operator has declared that the file is current (`trusts_file`).
         let has_lost_source = self.options.trusts_file && has("REMOTE") && !has("SOURCE");
         if self.defect.is_none() && self.knows_file() && (!has("log") || has_lost_source) {
             let reason = if has("log") {
