@@ -71,6 +71,7 @@ pub fn first_difference(
         let needs_comparison = |no: &u32| {
             suspects.as_ref().is_none_or(|pages| pages.contains_key(no)) && !skipped.contains(no)
         };
+        // Page 1 has the header, and is left out.
         for no in (2..=head.page_count()).filter(needs_comparison) {
             if no % PAGES_PER_REPORT == 0
                 && !progress(format.offset(no), format.offset(head.page_count()))

@@ -136,6 +136,7 @@ fn tree_links(
             return Err(malformed("the rowids are out of order"));
         }
         match cell.overflow {
+            // The number is that of the pages which follow `first` in its chain.
             Some(first) => links.push((first, Role::Overflow(overflow_pages(db, &cell) - 1))),
             None => check(cell.local).map_err(malformed)?,
         }

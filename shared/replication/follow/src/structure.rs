@@ -139,6 +139,8 @@ impl Structure {
         };
         let mut rest = &mut structure.nodes[1..];
         while !rest.is_empty() {
+            // Each run of equal nodes starts with a tag. Its lowest bit says that a length follows,
+            // and the other bits are the role.
             let tag = read()?;
             let length = if tag & 1 == 0 {
                 1

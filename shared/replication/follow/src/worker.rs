@@ -215,6 +215,7 @@ impl Worker {
             self.next_check = Instant::now() + CHECK_INTERVAL;
         }
 
+        // Notice a waiting reader before the poll, whose commits would end its wait.
         self.look_for_reader();
         let request = self.reporter.status.last_request()?;
         // A caller waits, and its request is not yet being served.
@@ -223,6 +224,7 @@ impl Worker {
             return Ok(Next::After(delay.min(CHECK_INTERVAL)));
         }
         if self.session.is_none() {
+            // This step begins a session, so remember the newest request that precedes it.
             self.reporter.attempted = request;
         }
 
@@ -431,6 +433,7 @@ impl Worker {
         {
             recorder.set_access(&self.location.path, stat.access)?;
         }
+        // Prune history if the disk is full, and notice a repair of a corrupt file.
         recorder.maintain()?;
 
         let start = Instant::now();
@@ -484,6 +487,7 @@ impl Worker {
 
     /// Answers a request once its transactions are recorded, and returns the time of the next step.
     fn serve(&mut self, poll: Poll, request: u64) -> Result<Next> {
+        // The backlog is the number of polls after which the queued transactions are recorded.
         let backlog = self.backlog();
         let reporter = &mut self.reporter;
         if let Some(pending) = &mut reporter.pending {

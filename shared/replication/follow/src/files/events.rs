@@ -155,6 +155,7 @@ impl FileEvents {
             Ok(subscription) => self.subscription = Some((subscription, identity)),
             Err(error) => {
                 // Warn only when the capture changes to polling, and not on each restart.
+                // `is_reported` is `Some(false)` if the kernel has already failed to report.
                 if self.is_reported != Some(false)
                     && error.kind() != std::io::ErrorKind::Unsupported
                 {
@@ -272,11 +273,14 @@ impl FileEvents {
         // without events, because opening the log as root changes that too.
         let database = is_silent(self, Role::Database).then_some(Role::Database);
         let is_written = |role: &Role| {
+            // A log that was changed within the clock tick of the last check may have been written
+            // again without a new change time.
             let was_recent =
                 |stat: Stat| self.is_polled() && !time_to_next_tick(&stat, old_ms).is_zero();
             let is_changed = database.is_some()
                 || is_silent(self, *role)
                 || old[*role as usize].is_some_and(was_recent);
+            // `is_reported` is `Some(true)` if the kernel has reported the newest change.
             self.is_reported != Some(true) && new[*role as usize].is_some() && is_changed
         };
         let logs: Vec<Role> = [Role::Wal, Role::Journal]

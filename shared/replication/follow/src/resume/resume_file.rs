@@ -80,6 +80,9 @@ impl ResumeFile {
         self.verified_hour = verified_hour;
         let stamp = FileStamp([next()?, next()?, next()?, next()?, next()?]);
 
+        // The file and the branch have the pages up to `last` in common, apart from those in
+        // `except`, which the branch has from WAL frames that may not be checkpointed.
+        // `backfilled` is the number of frames that were checkpointed.
         let mut next_u32 = || u32::try_from(next()?).ok();
         let last = next_u32()?;
         let backfilled = next_u32()?;

@@ -77,7 +77,8 @@ impl Verifier {
             // The reserved bytes at the end of a page are not compared.
             let content = &page[..format.usable_size];
             let suspect = self.suspect.take();
-            // A rollback does not restore the content of free pages, so skip those too.
+            // The pages in `except` came from WAL frames, which the file may not have yet. Free
+            // pages are skipped too, because a rollback does not restore their content.
             let is_skipped = common.except.contains(&no)
                 || recorder
                     .structure()

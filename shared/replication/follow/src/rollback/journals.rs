@@ -258,6 +258,7 @@ impl Journals {
             .zip(bytes.chunks_exact_mut(size))
             .zip(is_stored)
         {
+            // `applied` counts the journals before the target state, so this undoes all later ones.
             if !self.undo(self.applied, *no, page, is_stored)? {
                 lost.push(*no);
             }

@@ -191,6 +191,7 @@ impl RollbackReader {
         let is_wal = self.recorded.is_some_and(|header| header.is_wal)
             && self.journals.later().next().is_none();
         require(!is_wal, CHANGING)?;
+        // `doubt` returns a reason if the transaction of the remaining journal may be committed.
         Ok(self.journals.doubt()?.map_or(Poll::Current, Poll::Unproven))
     }
 
@@ -302,7 +303,8 @@ fn read_target(
     // that of the file.
     let page_count = header.page_count.or(original_pages).unwrap_or(stored_pages);
 
-    // SQLite reuses the leaves of the first trunks, so the search need not read the whole freelist.
+    // `pending.leaves` has the former freelist leaves, which must be read unless they are still
+    // free. SQLite reuses the leaves of the first trunks, so only those trunks are searched.
     let mut free = BTreeSet::new();
     let mut trunk = header.first_trunk;
     let mut misses = 0;

@@ -160,8 +160,9 @@ impl WalCursor {
         // Events are taken only when these have been applied, so that the watcher's limit holds.
         if events.is_empty() {
             events.refresh();
-            // A read-only connection closes its database without an event, so stop expecting one
-            // once the files are quiet.
+            // `closing` counts the processes that have closed the index, but not yet the database.
+            // A read-only connection does that without an event, so reset the count once the files
+            // are quiet.
             if events.is_empty() && events.idle_time() >= CLOCK_TICK {
                 self.files.evidence.closing = 0;
             }
@@ -289,6 +290,7 @@ impl WalCursor {
         }
         while self.position.end != end {
             if queue.is_full() {
+                // Release the read lock until the next poll if the WAL has grown beyond the limit.
                 self.release_beyond(end, LAGGING_WAL_LIMIT)?;
                 return Ok(Some(Poll::Deferred));
             }
@@ -375,6 +377,7 @@ impl WalCursor {
     /// Proves that no commit lies between the position and the frames up to `end`.
     fn continue_at(&mut self, end: End, header: Option<IndexHeader>) -> Attempt<()> {
         let read = self.position.end;
+        // A new cursor has read no frame and no page, so it may start anywhere.
         if std::mem::take(&mut self.is_new) {
             // Start after the checkpointed frames. SQLite ignores them too, which matters after the
             // file was overwritten.
@@ -483,7 +486,8 @@ impl WalCursor {
     ) -> Attempt<()> {
         let old = std::mem::replace(&mut self.last_header, header);
         let evidence = &mut self.files.evidence;
-        // A checkpoint whose process was killed has written pages, and has left no new state.
+        // A write is explained if the index shows a checkpoint since the last poll. A running or
+        // killed checkpoint shows only in `attempted`, the frames that it aims to have copied.
         let is_explained = header.is_none_or(|header| {
             Some(backfill_of(header)) != old.map(backfill_of)
                 || header.attempted > header.backfilled
@@ -529,6 +533,7 @@ impl WalCursor {
     /// that is not in use is unlocked, because the recovery of old releases needs its read locks.
     fn locked_header(&mut self) -> Result<Option<IndexHeader>> {
         let header = self.trusted_header()?;
+        // The last connection has deleted a final index, so its header can no longer change.
         if self.files.is_index_final {
             return Ok(header);
         }
@@ -608,6 +613,7 @@ impl WalCursor {
             return Ok(());
         };
         index.keep(Hold::Checkpoints)?;
+        // Fail if the file was overwritten after the checkpoint of the frames that were read.
         self.verify_checkpoint(&safe)?;
 
         // The events so far concern frames that have been read, unless another checkpoint has run.

@@ -117,6 +117,8 @@ impl WalFiles {
                 Event::Removed(Role::Wal) => self.presence = Presence::Removed,
                 Event::Removed(Role::Index) => self.is_index_final = true,
                 Event::Written(role) => self.note_write(role)?,
+                // `closing` counts the processes that have closed the index, but not yet the
+                // database.
                 Event::Closed(Role::Index) => {
                     self.evidence.closing = self.evidence.closing.saturating_add(1)
                 }

@@ -222,6 +222,7 @@ impl WalFile {
             .try_into()
             .expect("eight bytes");
         let magic = u32_at(&header, header_at::MAGIC);
+        // The lowest bit of the magic gives the byte order of the words in the checksums.
         let word = if magic & 1 == 1 {
             u32::from_be_bytes
         } else {
