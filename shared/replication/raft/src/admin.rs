@@ -344,6 +344,7 @@ impl Admin {
 
         self.check_leads()?;
         self.probe(id, &address.0)?;
+        // A single node may have been restarted at another address, which the new one must learn.
         self.update_own_address(should_continue)?;
         self.change(should_continue, |raft| async move {
             // `false` does not wait for the learner, which is done below with cancellation.

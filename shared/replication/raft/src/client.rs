@@ -387,7 +387,8 @@ impl Cluster for Client {
         // The wait is in short parts, because nothing wakes it if the node ends or is replaced.
         loop {
             check_in_place(store)?;
-            // Waiting cannot help. A failure of `check_confirmed` is reported in preference.
+            // The node was refused or stopped, or the store is a copy, so waiting cannot help.
+            // `check_confirmed` reports first if it is a copy that may hide commits.
             if let Some(reason) = self.final_obstacle(store) {
                 store.cluster_node().check_confirmed()?;
                 return Err(not_current(reason.to_string(), true));
@@ -462,6 +463,7 @@ impl Cluster for Client {
 
         loop {
             let requested_at = Instant::now();
+            // Fail if another directory has taken the store's path.
             check_in_place(store)?;
             match catch_up() {
                 Ok(()) => {

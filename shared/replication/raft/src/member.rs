@@ -289,6 +289,7 @@ pub(crate) fn run(
         let raft = Raft::new(id, settings, network, log, machine)
             .await
             .map_err(io::Error::other)?;
+        // A restarted leader campaigns at once, instead of waiting for the election timeout.
         seek_reelection(&node, &raft)
             .await
             .map_err(io::Error::other)?;

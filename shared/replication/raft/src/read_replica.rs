@@ -597,6 +597,7 @@ impl ReplicaWriter {
             time_ms,
             with_history,
         };
+        // `saved` is the last position that `save_position` has recorded, as the purge point.
         let saved = log
             .replica()
             .state()?

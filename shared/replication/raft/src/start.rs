@@ -78,6 +78,7 @@ fn run_or_stand_by(
     config: &Config,
     should_continue: ShouldContinue<'_>,
 ) -> Result<u64, StoreError> {
+    // This fails in a forked child of the process that opened the store.
     store.check_process()?;
     let deadline = Instant::now() + config.timeout();
     loop {
@@ -169,6 +170,8 @@ fn enter(
     lock: TaskLock,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(), StoreError> {
+    // Fail if another directory has taken the store's path. `attach` then routes this process's
+    // commits through Raft.
     check_in_place(&store)?;
     attach(&store);
     if has_cluster(&store)? {

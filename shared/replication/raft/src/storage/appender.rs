@@ -201,6 +201,7 @@ impl LeaderAppender {
             term,
             version: state.end,
         };
+        // If too many entries are uncommitted, make the writer wait for its commit.
         let durability = if state.waiters.len() < MAX_AHEAD {
             durability
         } else {
@@ -233,6 +234,7 @@ impl LeaderAppender {
                 // The writer is not waiting, and in a burst more entries are likely to follow.
                 Durability::Off => state.waiters.len() == 1,
             };
+        // A deferred batch becomes urgent when the batch in flight commits.
         state.is_deferred =
             is_batch_complete && (state.is_deferred || durability == Durability::Full);
         state.is_urgent |= is_urgent;

@@ -118,6 +118,7 @@ impl<R: AsyncRuntime> RaftStateMachine<TypeConfig<R>> for StateMachine<R> {
                 })
                 .await?;
             }
+            // An entry that creates a branch or a tag refers to a version of a branch.
             referenced.extend(referenced_version(&entry.payload.0));
             responders.extend(responder.map(|responder| (at.version, responder)));
             newest = Some(at.version);

@@ -522,6 +522,7 @@ impl Proposer {
         durability: Durability,
         on_acknowledged: impl Fn(Version),
     ) -> Result<Option<Version>, Status> {
+        // A new branch or tag refers to a version, which every node must have.
         if let Some((branch, at)) = referenced_version(&entry)
             && self.leads()
         {

@@ -473,6 +473,7 @@ impl Handler {
                     tracing::warn!(error = status.message(), "invalid append request")
                 };
                 let batch = batch.validate().inspect_err(log_invalid).ok()?;
+                // `check_term` rejects a term that is implausibly far ahead of this node's.
                 handler
                     .check_term(batch.vote.leader_id.term)
                     .inspect_err(log_invalid)
@@ -636,6 +637,7 @@ impl Handler {
         let first = pieces.message().await?.and_then(|piece| piece.header);
         let header = first.ok_or_else(|| Status::invalid_argument("the snapshot has no header"))?;
         let empty = header.empty;
+        // `reused` lists the checkpoint's packs that this node has already, which are not sent.
         let reused = header.reused.clone();
         let (vote, meta) = header.validate()?;
         self.check_term(vote.leader_id.term)?;
