@@ -69,10 +69,13 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         // A partly downloaded store names its bucket in the file `ORIGIN`.
         None => origin::read(&host_disk(), log.path())?.map(|origin| origin.bucket),
     };
+    // Otherwise use the bucket from which the store was restored, if that can be read.
     let Some(bucket) = bucket.or_else(|| reachable_source(log.path())) else {
         return Ok(receive(Archived::StartsAt(oldest, oldest_ms))?);
     };
     let should_continue = || !is_interrupted() && !bucket.is_silent_for(TIMEOUT);
+    // Another writer may have replaced the history, so `precedes` checks that it leads to the
+    // store's oldest checkpoint.
     let state =
         BucketState::read(&bucket, &should_continue)?.filter(|state| precedes(state, request));
     let Some(mut state) = state else {

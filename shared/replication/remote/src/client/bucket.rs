@@ -330,6 +330,7 @@ impl Bucket {
         };
         match self.wait(READING, read, should_continue)? {
             Ok(object) => Ok(Some(object)),
+            // Servers report a missing bucket like a missing object, so tell the two apart first.
             Err(error) if lacks_bucket(&error) => Err(self.request_error("reading", name, &error)),
             Err(Error::NotFound { .. }) if seen.0.is_some() => Err(RemoteError::Empty {
                 url: self.url().to_owned(),

@@ -135,6 +135,7 @@ impl Download<'_> {
                 Err(Failure::Remote(_)) if self.rest.is_empty() => return Ok(()),
                 // An attempt that made progress does not count towards `MAX_ATTEMPTS`.
                 Err(Failure::Remote(_)) if self.rest.start > start => continue,
+                // Only a denied request is retried, because renewed credentials may help.
                 Err(Failure::Remote(error)) if attempts == MAX_ATTEMPTS || !is_refusal(&error) => {
                     return Err(self.explain(&error).await);
                 }

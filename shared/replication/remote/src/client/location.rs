@@ -167,6 +167,7 @@ fn parse_with(
     // Build the client for the URL's scheme.
     install_tls_provider();
     let mut folder = None;
+    // `server` gets the endpoint or the account, which the URL itself does not name.
     let mut server = String::new();
     let retry = RetryConfig {
         retry_timeout: TIMEOUT,

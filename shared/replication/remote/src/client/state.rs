@@ -194,6 +194,7 @@ impl BucketState {
             return Ok(Some(false));
         }
 
+        // `root.last` has the last eight bytes of the bucket's log.
         let mut last = [0; 8];
         let offset = end.offset.saturating_sub(last.len() as u64);
         match store

@@ -104,6 +104,7 @@ impl Root {
         out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
         put_pieces(&mut out, &self.pieces);
+        // `tail_sent` counts the compressed bytes that all uploads of this tail have sent.
         out.put_u32_le(self.tail_sent);
         match &self.tail {
             // A length of 0 says that there is no tail.

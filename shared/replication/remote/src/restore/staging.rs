@@ -173,6 +173,7 @@ pub(crate) fn restore_from(
             key: key.as_ref(),
             fetch,
             follows,
+            // If a checkpoint is lost, only opening the store shows whether the log can replace it.
             needs_key: loss.is_some() && earlier.is_none(),
         };
         let error = match assemble(
@@ -277,6 +278,7 @@ pub(crate) fn restore_from(
 
     // Publish the store.
     if !follows {
+        // Record in the store from which bucket it was restored.
         origin::write_source(&staging, bucket)?;
     }
     disk.rename(&staging, target)
@@ -385,6 +387,7 @@ fn read_or_salvage(
         Err(error) if corruption.is_none() => Err(error),
         // There is no root and no log. Distinguish an empty prefix from a wrong one.
         Ok(None) if corruption.is_none() && !follows => {
+            // `precedes_root` accepts the objects that may exist before the first root does.
             let other = bucket
                 .list(should_continue)?
                 .into_iter()
@@ -528,6 +531,7 @@ fn assemble(
     // Write the files that are not objects of their own.
     // A read replica needs `ORIGIN` even without partial packs, because later checkpoints add some.
     if !fetches_all && (follows || !packs.is_empty()) {
+        // Let the restored store use this connection and its credentials in this process.
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
     }
@@ -726,6 +730,7 @@ fn finish(
         Ok(store) => {
             store.refresh()?;
             let start = store.replication_source().log_start()?;
+            // This is the oldest version that the log refers to, and that the checkpoint lacks.
             let reference = store.replication_source().oldest_unpinned_reference();
             // A log that starts at the beginning has every version that it refers to.
             let oldest_reference = if start > Version(0) { reference } else { None };

@@ -225,6 +225,7 @@ fn start_uploads(
     record_warnings(store, &warnings)?;
     drop(lock);
     record_diverged(&bucket, store.path(), should_continue);
+    // The store of a node is uploaded only by the process that runs the node.
     if has_bucket_duty(store) {
         // `true` replaces an upload that still has the previous setting.
         start_thread(store, remote, uploader, true);
@@ -361,6 +362,7 @@ pub fn wait(
                 path: store.path().display().to_string(),
             });
         }
+        // Start this process's upload thread, unless it is running.
         resume(store)?;
         let progress = store.upload_state().progress()?;
         if let Some(reason) = progress.corruption {
@@ -1001,6 +1003,7 @@ impl Upload {
         let totals = UploadProgress {
             requests: before.requests + requests_after - requests_before,
             bytes: before.bytes + bytes_after - bytes_before,
+            // This is the checkpoint of another node onto which the next one would be rebased.
             foreign: if sent.is_ok() {
                 uploader.foreign(store)
             } else {
@@ -1040,6 +1043,8 @@ impl Upload {
                         "upload finished"
                     );
                 }
+                // `orphans_ms` is the time since which interrupted uploads may have left
+                // objects behind, or 0 if there are none.
                 let since_ms = before.orphans_ms;
                 let orphans_ms = if writes {
                     collect_orphans(since_ms, store, uploader, should_continue)

@@ -284,7 +284,8 @@ impl Ownership {
             (Reply::Root { root, uploaded }, _) => self.on_root_read(root, uploaded.as_ref(), now),
             (Reply::Failed, request) => {
                 self.lease.interrupt();
-                // A root that cannot be read does not make the next renewal more urgent.
+                // `is_calm` is false if the next round is needed soon. A root that cannot be read
+                // does not make the next renewal more urgent.
                 if request != Request::ReadRoot {
                     self.is_calm = false;
                 }
@@ -374,8 +375,9 @@ impl Ownership {
             {
                 true
             }
-            // If the bucket went back, the instance that held the lease gets time to repair it.
-            // A released or missing lease has a timeout of zero.
+            // If the bucket went back, the instance that held the lease gets time to repair it:
+            // `displaced_timeout` is the timeout of the lost record. A released or missing lease
+            // has a timeout of zero.
             _ => self.lease.unchanged_for >= self.lease.timeout() + self.lease.displaced_timeout,
         };
         if is_free {
@@ -511,6 +513,7 @@ impl Ownership {
         };
         // Another process of the same directory may have set the bucket again, with a new id, so
         // the id in the directory's record counts as well.
+        // `is_standalone` is true if the root's writer is that directory, outside a cluster.
         let uploaded = uploaded.filter(|record| WriterId(record.writer).is_standalone(root.writer));
         let is_own_writer =
             uploaded.is_some() || WriterId(own_root.writer).is_standalone(root.writer);

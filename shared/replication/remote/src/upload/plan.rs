@@ -51,6 +51,8 @@ impl UploadPlan {
         if change == LogChange::Appended && (newest.last, newest.segment) == (version, segment) {
             return None;
         }
+        // A piece in the root is sent again with each upload while it grows. `sent_of` counts those
+        // bytes, and beyond a limit the piece becomes an object.
         let inline = pieces.pop_if(|piece| {
             piece.end - piece.start <= MAX_INLINE_BYTES
                 && state.root.sent_of(piece) < MAX_INLINE_SENT_BYTES

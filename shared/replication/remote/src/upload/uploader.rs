@@ -109,6 +109,7 @@ impl Uploader {
         writer: u128,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
+        // A cluster's bucket needs conditional writes, because its leaders may overlap.
         self.check_cluster(store)?;
         let mut state = self.read_continuable(store, should_continue)?;
         // The cluster's leader takes over with its next upload, so no root is written here.
@@ -240,6 +241,7 @@ impl Uploader {
             }
             // Another node of the cluster has the same commits, although in other files.
             Some(state) if store.is_replica() && is_node(state.root.writer) => state,
+            // This directory has written the root itself, outside a cluster.
             Some(state) if self.writer.is_standalone(state.root.writer) => {
                 // This fails if the log has diverged, but allows for a key rotation.
                 self.has_other_files(store, &state, &checked_key_file(store)?)?;
@@ -643,6 +645,7 @@ impl Uploader {
                 return Err(RemoteError::ConcurrentUpload { url });
             }
             let remote_version = state.root.end.version;
+            // The root must be this directory's, or that of another node of its cluster.
             if !self.may_overwrite(store, &state.root) {
                 return Err(RemoteError::Fenced {
                     url,
@@ -684,6 +687,7 @@ impl Uploader {
         checkpoint: Option<Version>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<LogVisibility, RemoteError> {
+        // `key` is the content of the store's key file, which is empty without encryption.
         let key = checked_key_file(store)?;
         // Another node's segment may end with the same bytes, yet be encrypted with another salt,
         // so a takeover always counts as other files.

@@ -261,6 +261,7 @@ fn reconstruct(
     let mut state = match salvage(bucket, should_continue)? {
         Some(salvaged) => salvaged.state,
         None => BucketState {
+            // Neither the store nor the writer is known, and there is no key file.
             root: Root::first(0, 0, Vec::new()),
             index: Index::default(),
             seen: ObjectVersion::ABSENT,
@@ -389,6 +390,7 @@ fn upload_again(
         bucket.overwrite_file(&expected.object, content, should_continue)?;
         Ok(true)
     };
+    // An object that is no log piece is a pack or a manifest, and has a local file of its own.
     let Some(piece) = piece else {
         let Ok(file) = LocalFile::open(store, expected.path.clone()) else {
             return Ok(false);
