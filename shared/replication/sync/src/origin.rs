@@ -182,6 +182,7 @@ impl<'a> Origin<'a> {
     pub fn fetch(&self) -> Result<Tracking> {
         let mut position = self.tracking()?.position;
         if position.sequence > 0 {
+            // Fail unless the origin still has the commit that was fetched last.
             self.check_has(position)?;
         }
 
@@ -201,6 +202,7 @@ impl<'a> Origin<'a> {
                 position = self.apply(position, &object)?;
             }
             if position.sequence < end {
+                // Remove the tags of the pushes that are recorded or can no longer succeed.
                 self.remove_tags(position)?;
                 return self.tracking();
             }
@@ -242,7 +244,8 @@ impl<'a> Origin<'a> {
         if parent.sequence == 0 && writer.head().page_count() > 0 {
             return Err(self.unrelated());
         }
-        // Any other commit with this store's prefix comes from a copy of the store.
+        // The upper half of a commit's id identifies the store that pushed it, and a copy of a
+        // store shares it. This store did not push this commit, so a tag records that a copy did.
         if header.position.id >> 32 == self.id_prefix() && !self.has_commits_of_copy()? {
             self.store
                 .refs()

@@ -101,6 +101,8 @@ impl Snapshots<'_> {
             is_snapshot: true,
             ..self.0.header(&tracking.snapshot, tracking.position, 0)
         };
+        // `data` is the size that a new snapshot would have, and `cost` is what a new clone must
+        // download now.
         let data = self.0.measure(&tracking.snapshot, header)?;
         let mut cost = self.cost(&listed, sequence)?;
 
