@@ -371,7 +371,7 @@ impl DatabaseService {
         };
         let status = describe(session, &self.service.directory()?)?;
         let follows = self.service.file.is_some();
-        // `explains` returns true if an inspection finds that a defective store causes the errors.
+        // `explains` inspects the store after a new error, and returns true if it is defective.
         if let Some(rebuilder) = &mut self.rebuilder
             && rebuilder.explains(store_errors(&status))?
         {
