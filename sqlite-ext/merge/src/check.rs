@@ -141,6 +141,7 @@ impl Check<'_> {
             let misplaced = misplaced(db, [ours, theirs], &plan, policy)?;
             plan.refusals.extend(missing_modules);
             plan.refusals.extend(misplaced);
+            // `planned` starts the result with the conflicts that are known before any write.
             *applied = planned(&plan, policy);
             if applied.rolled_back || !plan.source_changed {
                 return Ok(plan.source_changed);
@@ -150,6 +151,7 @@ impl Check<'_> {
             let trial = Savepoint::begin(db)?;
             self.atomic.hide_temp_triggers()?;
             if let Some(matching) = &self.sides.matching {
+                // `relocate` moves rows to other ids, together with the references to them.
                 // `ours` may be a draft in which the rows have moved, but `db` has the stored
                 // version.
                 let stored = &matching.sides[OURS].snapshot;

@@ -135,7 +135,8 @@ impl Matching {
         let mut aligned_base = identities.relocated(&base.node.snapshot, &alignment.base)?;
         let mut disputes = None;
         if let Some(rival) = &base.rival {
-            // The rival must have the same ids as the base, and may have further rows in the way.
+            // The rival must have the same ids as the base. `with_displaced` gives unused ids to
+            // those of its further rows that are in the way.
             let ids = alignment.base.clone().with_displaced(&rival.snapshot)?;
             disputes =
                 Disputes::between(&aligned_base, &identities.relocated(&rival.snapshot, &ids)?)?;

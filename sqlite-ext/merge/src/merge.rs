@@ -132,6 +132,7 @@ pub(crate) fn merge_rows(
         if matches!(source, Incoming::Origin) {
             keep_for_review(db, ours, &merged.applied.conflicts)?;
         }
+        // The commit records which version it restores, or which one it merges.
         match source {
             Incoming::Revert { before, .. } => atomic.commit_undo(before)?,
             _ => atomic.commit_merge(&sides.theirs)?,

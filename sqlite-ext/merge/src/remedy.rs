@@ -46,7 +46,8 @@ pub(crate) fn add(
     };
     for conflict in conflicts {
         let comes_from_schema = match conflict.kind {
-            // A conflict that suggests a rule, as for a search index, is about rows.
+            // These are an object that both branches changed, and an invalid merged schema. One
+            // that suggests a rule, as for a search index, is about rows.
             Kind::Schema | Kind::Broken => conflict.rules.is_empty(),
             // Under equal constraints, a violation comes from the rows, and no migration helps.
             Kind::Constraint => {

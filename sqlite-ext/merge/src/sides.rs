@@ -260,6 +260,7 @@ impl<'m> Sides<'m> {
         // If the sides have upgraded their schema, derive a base that has the upgrade too.
         let stored = [&base.node.snapshot, &self.ours, &self.theirs];
         let policy = self.options.policy;
+        // The keeper is the side whose rows keep their ids.
         let keeper = self.keeper;
         let upgrade = UpgradeOptions {
             policy,

@@ -65,6 +65,7 @@ pub fn apply(
         // The last argument asks for the rebuilds that are needed only after a conflict.
         virtual_tables::finish(db, schema, &translated.indexes, !conflicts.is_empty())?;
     }
+    // `repair` rebuilds the inconsistent indexes, and returns a conflict for each that it cannot.
     let refused = indexes.repair(&torn, rolled_back)?;
     rolled_back |= !refused.is_empty();
     conflicts.extend(refused);

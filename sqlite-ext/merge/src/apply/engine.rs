@@ -192,6 +192,7 @@ impl<'c> Engine<'c> {
                         continue;
                     }
 
+                    // For an undo, `rowids` has the rowid that an inserted row had before.
                     let rowid = match self.rowids {
                         Some(rowids) if change.op == Op::Insert => {
                             rowids.of(&header, change.keyed())?
@@ -210,6 +211,7 @@ impl<'c> Engine<'c> {
                     let outcome = if appends {
                         self.write_or_defer(step)
                     } else {
+                        // With `true`, an insert may wait if its key exists in another spelling.
                         self.apply_change(step, true)
                     };
                     outcome.map_err(with_table_name)?;
@@ -262,6 +264,7 @@ impl<'c> Engine<'c> {
                 self.respelled.push(Deferred::new(step));
                 return Ok(());
             }
+            // A row with the inserted key exists already.
             (Op::Insert, Some(_)) => Some(Kind::Conflict),
             (_, None) => Some(Kind::NotFound),
             // The rebuild may have converted the row's values, so they are not compared.
@@ -275,6 +278,7 @@ impl<'c> Engine<'c> {
             {
                 None
             }
+            // The row has other values than the change expects.
             (_, Some(_)) => Some(Kind::Data),
         };
 
@@ -388,7 +392,7 @@ impl<'c> Engine<'c> {
             .current(&mut self.statements, step.change.keyed())?;
         // An appended row gets a new rowid, so the row at its old rowid is unrelated.
         let current = if step.appends { None } else { current };
-        // Try once more, to get SQLite's message for the report.
+        // Try once more, without OR REPLACE, to get SQLite's message for the report.
         let violation = match self.write(&step, false) {
             Err(error) if is_constraint(&error) => error.to_string(),
             written => return written,

@@ -46,11 +46,11 @@ pub(crate) fn misplaced_rows(
     let mut conflicts = Vec::new();
     for row in references(loser, &plan.collisions)? {
         let collision = &plan.collisions[row.collision];
-        // An id that SQLite has chosen on each side names two different parents. Their children
-        // are then different rows too, even if they have one key and equal values.
-        // If the winner has the same referring row, it already belongs to the winning parent. A row
-        // that is a conflict itself is decided by the policy.
+        // If the winner has the same referring row, it already belongs to the winning parent. That
+        // does not hold for an id that SQLite has chosen on each side: it names two different
+        // parents, whose children are different rows even if they have one key and equal values.
         let is_on_both_sides = winning.contains(&row) && !collision.is_automatic_id;
+        // A row that is a conflict itself is decided by the policy.
         if is_on_both_sides || conflicting.contains(&(&row.table, &row.key)) {
             continue;
         }

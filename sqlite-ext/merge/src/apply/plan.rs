@@ -49,9 +49,10 @@ pub(crate) fn execute_plan(
     tables.extend(changes.tables());
 
     // Choose how to check foreign keys: by resolving violations, by watching the changed rows, or
-    // by comparing all violations before and after.
-    // Resolving a conflict can remove a row that others refer to, also where keys are not enforced.
+    // by comparing all violations before and after. A policy can remove a row that others refer
+    // to, so under one the keys are checked even if the connection does not enforce them.
     let checks_keys = guard.foreign_keys() || policy != Policy::Abort;
+    // `resolves_constraints` is set only if both sides have the same constraints.
     let resolves = checks_keys
         && plan.resolves_constraints
         && (policy != Policy::Abort || invalid_keys(db, &plan.tables, &tables)?.is_empty());
@@ -99,6 +100,7 @@ pub(crate) fn execute_plan(
         } = statement;
         let mut outcome = db.execute_batch(sql);
         // `otherwise` has the same effect by other means, as when a TEMP table hides the table.
+        // A refusal is SQLite's rejection of the statement itself, and no error of I/O or locking.
         if outcome.as_ref().is_err_and(is_refusal) && !otherwise.is_empty() {
             outcome = execute_all(db, otherwise);
         }
@@ -126,8 +128,10 @@ pub(crate) fn execute_plan(
     for ((changes, appended, policy), rowids) in passes.into_iter().zip(&plan.rowids) {
         let mut engine = Engine::new(db, "main", policy);
         engine.rowids = rowids.as_ref();
+        // The rows of these tables may differ from the old values in the changesets.
         engine.reshaped = plan.reshaped.clone();
         engine.our_unique_indexes = &plan.our_unique_indexes;
+        // Collect the changes that a constraint rejects, for `Integrity` to resolve below.
         if resolves && policy != Policy::Abort {
             engine.rejected = Some(&mut rejected);
         }
@@ -187,7 +191,8 @@ pub(crate) fn execute_plan(
     if checks_keys {
         applied.unchecked = invalid_keys(db, &plan.tables, &tables)?;
     }
-    // Resolving one of these conflicts may have removed a row that others refer to.
+    // Resolving a row that both sides changed, or a violated constraint, may have removed a row
+    // that others refer to.
     let has_lost_rows = applied
         .conflicts
         .iter()

@@ -522,6 +522,7 @@ impl<'c> CheckedUpdates<'c> {
         let (Some(old), Some(new)) = (change.old, change.new) else {
             return Ok(false);
         };
+        // Updates with the same defined fields share a statement, which is cached under this mask.
         self.mask.clear();
         self.mask.extend(
             new.fields()

@@ -161,6 +161,7 @@ impl SyncCheck<'_> {
 
     /// Warns of an integer key that two clones can assign to different rows.
     fn primary_key(&mut self, table: &Table) {
+        // With the rule 'renumber', a merge gives one of two colliding rows another id.
         if self.rules.renumbers(&table.name) {
             return;
         }

@@ -172,6 +172,8 @@ impl Counters {
                 let (table, column) = name;
                 let Counter { sources, names, .. } = counter;
                 let tables = || sources.iter().chain([table]);
+                // A counter is affected by a conflict in its table or in one that it counts, and by
+                // a doubtful counter that its trigger reads.
                 let is_affected = (!sources.is_empty()
                     && tables().any(|name| affected.contains(name)))
                     || doubtful

@@ -84,6 +84,7 @@ impl Aligner<'_> {
         self.check_renames()?;
         let [ours, theirs] = self
             .sides
+            // The second result of `changes`, whether the schemas differ, is not needed here.
             .map(|side| changes(&self.base.snapshot, &side.snapshot));
         let changes = [ours?.0, theirs?.0];
         let schema = schema_of(&self.base.snapshot)?;
@@ -296,7 +297,8 @@ impl Alignment {
                 quote_identifier(merged_name)
             ))
         };
-        // A record whose two ids are equal says that the row has stayed.
+        // Note the rows that the origin has deleted and that this pull keeps, so that other clones
+        // do not take them for new ones. A record with two equal ids says that the row has stayed.
         for (table, ids) in &self.deleted {
             let mut lookup = lookup(OURS, table)?;
             let event = keep_event(ours.store(), theirs.version());
@@ -321,9 +323,13 @@ impl Alignment {
         ];
         for (side, ids) in new_ids.iter().enumerate() {
             let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);
+            // Record the ids that this side has freed and the other one uses, so that the deletion
+            // of their rows is known without the log.
             for (table, id) in &self.freed[side] {
                 ledger::record(db, &RecordKey::new(&event, table, *id), None)?;
             }
+            // Record the rows that both sides have restored as staying, so that a later merge does
+            // not take one whose values have lost for replaced.
             for (table, id) in &self.restored[side] {
                 ledger::record(db, &RecordKey::new(&event, table, *id), Some(*id))?;
             }

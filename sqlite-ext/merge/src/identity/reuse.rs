@@ -152,6 +152,7 @@ pub(crate) fn record_reused_ids(
     let base = head.merge_bases(&tracking.snapshot)?.newest;
     // These ids may have been reused in a part of the log that is pruned.
     let doubtful = doubtful_ids(&Node::stored(&base), head)?;
+    // `may_have_deleted` is false if the log rules out both a reused id and a returned row.
     if doubtful.is_empty() && !may_have_deleted(&base, head)? {
         return Ok(false);
     }

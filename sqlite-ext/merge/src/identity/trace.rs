@@ -282,6 +282,7 @@ impl<'t> Tracer<'t> {
         }
         // Enter the search before it starts, so that a nested one does not repeat it endlessly.
         self.detours.borrow_mut().insert(detour.clone(), None);
+        // `None` means that a merge base of the two is no longer stored.
         let Some(bases) = stored_bases(base, other)? else {
             return Ok(None);
         };
@@ -461,6 +462,7 @@ impl<'t> Tracer<'t> {
         }
         let before = self.rows_at(any_snapshot, (entry.base, entry.branch))?;
         let after = self.rows_at(any_snapshot, (entry.version, entry.branch))?;
+        // `kept_by` returns the deleted rows that this commit of the origin has brought back.
         let kept = if is_origin(any_snapshot, entry.branch) {
             self.kept_by(any_snapshot, entry)?
         } else {
@@ -730,6 +732,7 @@ impl<'t> Tracer<'t> {
         };
         let parent_ids = |side: usize| Ok(parent_fates(side)?.as_deref().map(ids_of));
         let merged = self.rows_at(any_snapshot, at)?;
+        // The kind is `None` if the merge is no longer in the log.
         let kind = merge_kind(any_snapshot, at)?;
 
         // Read the ids that the merge has changed on each side.

@@ -66,6 +66,7 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Merg
     for object in &plan.objects {
         add(&object.kind, &object.name, object.sql.clone().into_bytes());
     }
+    // These are header fields, such as `user_version`, by the names of their pragmas.
     for (name, number) in plan.numbers.iter().chain(&plan.conflicting_numbers) {
         add("pragma", name, number.to_le_bytes().to_vec());
     }

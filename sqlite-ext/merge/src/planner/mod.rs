@@ -249,7 +249,8 @@ fn plan_undo(
 
     let mut decided = Decided::new(matched, &LocalTables::default(), options, &mut plan)?;
 
-    // Only the increments add up, because they alone notice a second run.
+    // With `may_repeat`, the merge of rows sums no values. Only the increments do, because they
+    // alone notice if the undo runs a second time.
     decided.merge_rows(
         &omitted,
         MergeOptions {

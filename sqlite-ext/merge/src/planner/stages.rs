@@ -135,6 +135,7 @@ impl<'s> Decided<'s> {
         );
         // No table with the rule 'local' may be refilled with their rows.
         local.protect(&lineages, &mut decisions, plan);
+        // These tables get a definition other than the preferred side's, which may reject its rows.
         plan.redefined_by_loser = tables::redefined_by_loser(&lineages, &decisions, policy);
         // Only their rows can violate such an index.
         if !edited.there.is_empty() {
@@ -455,6 +456,8 @@ impl<'s> Decided<'s> {
                     content.insert(n, table.clone());
                 }
             }
+            // Documents can have moved only if the base is a draft, or has reached this side by a
+            // merge, since that renumbers them.
             let may_have_moved =
                 !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
             moves::Documents {

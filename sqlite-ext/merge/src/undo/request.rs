@@ -103,6 +103,7 @@ impl Undo {
             );
         }
         options.scope = Some(Scope {
+            // In a followed file, a value that was changed and changed back is a conflict too.
             checks_each_version: is_of_file,
             is_revert: reverted.is_some(),
             is_forced: options.is_forced,

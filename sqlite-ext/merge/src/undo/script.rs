@@ -65,6 +65,7 @@ impl Undo {
         // The plan is not executed, so only the conflicts that it lists itself are known.
         let mut applied = planned(&plan, policy);
         applied.conflicts.append(&mut plan.superseded);
+        // The numbers are header fields, such as `user_version`.
         if policy == Policy::Theirs {
             plan.numbers.append(&mut plan.conflicting_numbers);
         }
@@ -168,6 +169,7 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         .iter()
         .find(|index| index.step == IndexStep::Reread)
         .map(|index| &index.table);
+    // `overwritten` lists the tables that are dropped or refilled, or lose a column.
     if let Some(table) = plan.overwritten.first().or(raw) {
         return Err(MergeError::BadArgument(format!(
             "this undo drops or replaces data of {table} as a whole, so a script could lose the application's next \

@@ -142,8 +142,8 @@ impl<'u> Attribution<'u> {
         let edits = versions.edits;
         let is_inserted = edits.iter().flatten().any(|edit| edit.before.is_none());
         let base = match &versions.upgraded {
-            // Equal rows that both have inserted may come from the upgrade, and so belong to the
-            // base.
+            // `is_exact` is false if an edit may be a step of an upgrade. Equal rows that both have
+            // inserted may then come from the upgrade, and so belong to the base.
             [Some(ours), Some(theirs)] if ours == theirs && is_inserted && !self.is_exact() => {
                 Some(ours.clone())
             }
@@ -180,7 +180,8 @@ impl<'u> Attribution<'u> {
                 [Some(_), None] => rows[THEIRS].clone(),
                 [None, Some(_)] => rows[OURS].clone(),
                 // No edit explains the row. That is expected only in a new table whose rows the
-                // rule 'identified by' matches.
+                // rule 'identified by' matches. In a shifted table, a rowid may mean another row on
+                // each side, so the next arm applies.
                 [None, None] if !self.table.is_shifted() => {
                     let is_lookup = upgrades.rules.identity(&layout.table).is_some()
                         && upgrades.sides[OURS].created.contains(&layout.table);

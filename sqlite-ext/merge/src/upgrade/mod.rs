@@ -232,6 +232,7 @@ fn may_have_found_no_rows(
     if old.stamp.migrations == new.stamp.migrations {
         return Ok(false);
     }
+    // `is_data` selects the application's tables whose rows are synced.
     let definitions = |version: &SchemaVersion| {
         let rows = version
             .schema
@@ -286,6 +287,7 @@ pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Sn
             .iter()
             .filter(|table| rules.is_local(&table.name) && !earlier.is_local(&table.name))
         {
+            // The rows of a table that is not tracked, such as a virtual one, are in no changeset.
             if !table.is_tracked() || count_rows(state, table, 1)? > 0 {
                 return Ok(Vec::new());
             }

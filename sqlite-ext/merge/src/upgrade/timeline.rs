@@ -45,6 +45,7 @@ impl Timeline {
         let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
         // The log may begin later, if its start has been pruned.
         let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
+        // With `local`, the pruned entries are not read from the store's bucket.
         for entry in head
             .store()
             .entries(head.branch(), kept)?
@@ -129,6 +130,7 @@ impl TimelineBuilder {
         } else if commit.phase == Phase::Upgrade && !stands_alone {
             let is_recorded =
                 before.stamp != self.version.stamp && !self.version.stamp.is_unfinished;
+            // `open` is the period that has begun an upgrade which is not recorded yet.
             match self.open {
                 // The upgrade is complete, and includes everything since its first step.
                 Some(first) if is_recorded => {

@@ -44,6 +44,7 @@ pub(crate) fn inserts(
 
 /// Reads the entries of an R-Tree.
 pub(crate) fn entries(snapshot: &Snapshot, table: &VirtualTable) -> Result<Entries, HistoryError> {
+    // `coordinates` is their number in each entry. With `integers`, they are not floating-point.
     let Content::Entries {
         coordinates,
         integers,

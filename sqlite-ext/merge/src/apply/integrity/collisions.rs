@@ -69,6 +69,7 @@ impl<'m> Resolver<'m> {
                 for row in self.children_of_lost(key, &lost)? {
                     // A reference in a generated column cannot be assigned.
                     let is_writable = !key.from.iter().any(|&n| row.relation.is_generated(n));
+                    // `redirect` returns false if changing the reference could go on forever.
                     let is_redirected = match &values {
                         Some(values) if is_writable => {
                             self.redirect(&mut edits, key, &row, values.clone())

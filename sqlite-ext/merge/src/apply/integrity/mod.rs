@@ -76,6 +76,7 @@ impl Integrity<'_> {
         for changes in [changes, &plan.appended] {
             suspects.add_changes(&model, &merged, changes)?;
         }
+        // `take_orphans` looks the suspects up, and returns the rows that lack their parent.
         let orphans = suspects.take_orphans(&model, &merged)?;
         if orphans.is_empty()
             && plan.collisions.is_empty()

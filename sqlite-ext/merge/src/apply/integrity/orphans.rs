@@ -123,10 +123,12 @@ impl<'m> Resolver<'m> {
     /// In that case, returns what [`Resolver::follow`] needs to take the action.
     fn examine(&mut self, orphan: &Orphan<'m>) -> Result<Option<OrphanCase<'m>>> {
         self.propagate()?;
+        // `None` means that the writes so far have left nothing to resolve for this row.
         let Some(orphan) = self.refreshed(orphan)? else {
             return Ok(None);
         };
         let Orphan { key, ref row } = orphan;
+        // `None` means that the row to which the orphan has referred cannot be kept.
         let Some((side, parent)) = self.former_parent(&orphan)? else {
             self.detach(&orphan, "is not in the merge")?;
             return Ok(None);
@@ -140,6 +142,7 @@ impl<'m> Resolver<'m> {
         };
 
         // If another row stands for the parent now, the orphan follows that row.
+        // For a deleted parent, that is the new row which a rule identifies with it.
         let successor = match &changed {
             Some(changed) if key.on_update == Cascade => Some(changed.clone()),
             Some(_) => None,
@@ -272,6 +275,7 @@ impl<'m> Resolver<'m> {
                     queue.extend(children.into_iter().map(|row| (Orphan { key, row }, true)));
                 }
             } else if let Some(reset) = self.reset(&orphan, action)? {
+                // `reset` has followed SET NULL or SET DEFAULT, and no constraint has forbidden it.
                 self.report_orphan(&orphan, case.side, Some(&reset), event)?;
             } else {
                 blockers.push(orphan);
@@ -311,6 +315,7 @@ impl<'m> Resolver<'m> {
         // stays away if its own parent has lost its key to another row.
         let may_restore = self.restored.insert((key.id, parent.key()))
             && (*side == self.winner || !self.refers_to_any(parent, &self.collided)?);
+        // The inner error of a write is a violated constraint, which `ok` turns into `None`.
         let restored = match changed {
             _ if !may_restore => None,
             Some(changed) => self

@@ -162,6 +162,7 @@ impl<'m> Resolver<'m> {
         rejected: &Row<'m>,
         violation: &str,
     ) -> Result<Option<Row<'m>>> {
+        // The 0 skips none of the identifying keys, so the primary key counts too.
         let survivor = self.merged.identical(rejected, 0)?;
         // Their version of a row without a key is unknown after VACUUM, but ours is valid too, so
         // fall back to ours.
@@ -233,6 +234,7 @@ impl<'m> Resolver<'m> {
 
     /// Inserts a row of the winning side. The rows that have its unique keys are placed again.
     pub(crate) fn impose(&mut self, row: &Row<'m>) -> Result<Option<Row<'m>>> {
+        // `visit` makes the merge fail if the resolution keeps returning to this row.
         if !self.visit(row) {
             return Ok(None);
         }

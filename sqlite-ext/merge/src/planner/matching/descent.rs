@@ -210,6 +210,7 @@ fn trace(
     // Replay the schema changes, and remember the tables that each one drops.
     let mut dropped = Vec::new();
     let entries = side.store().entries(side.branch(), since).ok()?;
+    // With `local`, pruned entries are an error, and are not read from the store's bucket.
     for entry in entries.local().up_to(side.version()).transactions() {
         let entry = entry.ok()?;
         // An entry without stored changes may have changed the schema too, unless it has the
@@ -436,6 +437,8 @@ fn origins(
         Some(origin) if Arc::ptr_eq(&origin.table, old) => Some(origin.columns.clone()),
         // The log shows that the table was created under its new name.
         _ if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
+        // Otherwise compare the two versions directly. In an undo the side precedes the base, and
+        // `None` accepts values that contradict a column's name.
         _ if is_reverted(base, side) => prove(base, side, pair, None)?,
         _ => prove(base, side, pair, Some(renames))?,
     };

@@ -383,6 +383,7 @@ impl<'m> Rows<'m> {
                     changes.iter().all(|(_, change)| change.op == Op::Insert)
                 })
             };
+            // `is_document` is true for a full-text table that is merged by its documents.
             if !self.sides.replaced.is_document(part.lineage)
                 && is_inserted(&theirs)
                 && is_inserted(&ours)

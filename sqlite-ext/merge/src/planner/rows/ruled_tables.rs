@@ -37,6 +37,7 @@ impl LocalTables {
         [base, ours, theirs]: [&Snapshot; 3],
         [our_changes, their_changes]: [&mut Spool; 2],
     ) -> Result<LocalTables> {
+        // Unlike `Rules::read`, this skips unknown rules, which a later version may have removed.
         let earlier = Rules::known(base)?;
         let mut local = LocalTables::default();
         let mut published = HashSet::new();
@@ -52,6 +53,7 @@ impl LocalTables {
             if names().any(|name| rules.is_local(&name)) || (was_local && lineage.theirs.is_none())
             {
                 local.names.extend(names());
+                // The count stops at 1, because it only matters whether the table has any row.
                 if let Some(here) = &lineage.ours
                     && scan::count_rows(ours, &here.table, 1)? > 0
                 {

@@ -505,6 +505,8 @@ impl Merge<'_> {
             }
             Content::External { table, .. } => {
                 let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
+                // An index is not copied if an undo leaves out changes of its table, or if the plan
+                // becomes a script, which may run much later.
                 let may_copy = !self.omitted.has(table) && !self.is_script;
                 // Their index fits the merged table only if that gets exactly their rows and
                 // rowids. Otherwise the index is rebuilt.

@@ -422,7 +422,9 @@ fn both(lineage: &Lineage, encoding: Encoding, has_their_order: bool) -> Result<
         }
         _ => return Ok(taken_over(lineage)),
     };
+    // The flag of `Decision::both` says whether our table is rebuilt before it gets their changes.
     let alike = same_statement(&ours.table.sql, &theirs.table.sql);
+    // `same_rows` is true if both sides still have the ancestor's table with its key.
     if !same_rows(lineage) {
         // Both sides have created the same table, so it gets the rows of both.
         if alike && ours.columns.is_none() && theirs.columns.is_none() {

@@ -99,6 +99,7 @@ impl LaterWrites {
             records_amounts: increments.rows() > 0 && !scope.is_forced,
         };
         if !scope.ignores_foreign_keys {
+            // Also count the columns that have no foreign key, but are named like references.
             writes.reused.guess_references(&schemas.theirs);
         }
         if !scope.is_forced {
@@ -122,7 +123,8 @@ impl LaterWrites {
             writes.add_all(&reverted, &schemas.base, base.version())?;
         }
 
-        // The log is always read for the reused keys, which the net changes do not show.
+        // The log is always read for the reused keys, which the net changes do not show. Its writes
+        // count too with `checks_each_version`, where a value that was changed back is a conflict.
         writes.records_writes = scope.checks_each_version;
         let is_logged = writes.add_log(base, ours)?;
         if !is_logged {
@@ -176,6 +178,7 @@ impl LaterWrites {
                 Err(StoreError::HistoryPruned { .. }) => return Ok(false),
                 entry => entry?,
             };
+            // A `derived` entry omits its changesets, and `references` are only positions of rows.
             if entry.schema.is_empty() && !entry.derived && entry.references.is_none() {
                 self.add(&entry.changeset, &schema, entry.version)?;
                 continue;

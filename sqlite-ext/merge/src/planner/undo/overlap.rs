@@ -154,6 +154,7 @@ impl Overlap<'_> {
             .theirs
             .table(header.name)
             .is_some_and(|table| table.rowid_alias.is_some());
+        // A change is misdirected if it would write to another row, or give a child to one.
         let misdirected = self.misdirected(&id, has_ids, header, change);
         let is_misdirected = misdirected.is_some();
         let Some(conflict) =
