@@ -82,7 +82,8 @@ pub(crate) fn effect(
         let changes = ChangeFinder::new(cutover[BEFORE].clone())?.advance(head)?;
         Ok(changes.is_some_and(|changes| changes.is_empty()))
     };
-    // The findings are distinct and sorted, so `Kept` comes first if there is one.
+    // The findings are distinct and sorted, so `Kept` (as the script wrote it) comes first if there
+    // is one. `Restored` means as before the cutover, and `Missing` that a thing is still absent.
     Ok(match Vec::from_iter(findings).as_slice() {
         [Finding::Restored] if is_as_before()? => Effect::Undone,
         all if all.contains(&Finding::Restored) => Effect::Unknown,

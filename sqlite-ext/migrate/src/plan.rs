@@ -99,6 +99,7 @@ impl Plan {
         let foreign_keys = CheckedKey::all(source, &scratch, &analysis.enforced)?;
         roll_back(&scratch)?;
 
+        // `detached` are the shadow tables of the virtual tables that the script creates or drops.
         let Analysis {
             tables,
             sources,

@@ -179,6 +179,7 @@ impl<'r> Replay<'r> {
                 self.count_result(source, &overlap)?
             };
 
+            // Run the script on the slice. If it fails, `blame` finds the row that is the cause.
             let migrated = Migrated::new(self.plan, source, &rows)
                 .map_err(|error| self.blame(source, &rows, error))?;
             for table in self.plan.outputs.values() {
@@ -260,6 +261,7 @@ impl<'r> Replay<'r> {
             }
             match kind {
                 Pass::InsertNew => {
+                    // `pass` runs the INSERT with the values of the row.
                     pass(row, &mut write)
                         .map_err(|error| rejected(error.into(), layout, &layout.describe(row)))?;
                 }

@@ -207,7 +207,8 @@ impl Undo<'_> {
                 &mut insert
             };
             let parameters = params_from_iter(key.iter().map(sql_value));
-            // Ignore a constraint's error, because the verification finds the row that it rejected.
+            // `pass` runs the write with the selected values. Ignore a constraint's error, because
+            // the verification finds the row that it rejected.
             if let Err(error) = select.query_row(parameters, |row| pass(row, write))
                 && !is_constraint(&error)
             {

@@ -113,6 +113,7 @@ impl Analysis {
                 let lineage = self.change(db, statement, from)?.clone();
                 self.tables.remove(from);
                 self.tables.insert(to.clone(), lineage);
+                // `enforced` lists the tables that are written while foreign keys are enforced.
                 if self.enforced.contains(from) {
                     self.enforced.insert(to.clone());
                 }
@@ -387,7 +388,8 @@ impl Analysis {
             return Err(statement.refuse(USES_RANDOM));
         }
 
-        // The rows of a written table may now depend on any of the pinned rows.
+        // The rows of a written table may now depend on any of the pinned rows. They are *free*,
+        // which means that they belong to no single row of the source.
         let origins = Vec::from_iter(sources.into_iter().map(|source| Origin {
             source,
             ..Origin::default()
@@ -404,6 +406,8 @@ impl Analysis {
                 ..Lineage::default()
             };
         }
+        // Remember the tables of an INSERT of constants, in case the next statement reads its
+        // effect with changes() or last_insert_rowid().
         self.last_insert = is_constant.then_some(program.opened);
         Ok(())
     }

@@ -179,7 +179,8 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
                 .is_some_and(|id| columns.contains(&id.name)),
             _ => *event == Event::Delete,
         };
-        // A replay raises such a counter to the largest id in the table, which must still be there.
+        // A counter is partial if it depends on copied rows that a run may lack. A replay raises it
+        // to the largest id in the table, which must therefore still be there.
         if loses_ids && lineage.has_partial_counter {
             return Err("the AUTOINCREMENT counter depends on copied ids that it removes");
         }
