@@ -257,6 +257,7 @@ impl Decision {
         Request {
             query,
             version: self.version.0,
+            // A pinned result must include no version after that one, as in a read transaction.
             is_pinned: holds_snapshot(router.db) || router.is_at_fixed_version,
             max_wait,
             is_dry_run,
