@@ -200,6 +200,7 @@ impl<'s> Scratch<'s> {
         let disk = store.disk();
         let path = store.path().join("VERIFY");
         let lock = disk.locks(&path).map_err(StoreError::io(&path, "open"))?;
+        // Drills exclude each other by a lock on byte 0 of this file.
         while !lock.try_lock(0).map_err(StoreError::io(&path, "lock"))? {
             check_interrupt(report(0, 0))?;
             disk.sleep(LOCK_INTERVAL);

@@ -69,14 +69,19 @@ pub(crate) fn lease(call: &Call<'_>) -> VfsResult<String> {
         LeaseState::Released => json!({"state": "released"}),
         LeaseState::Held => json!({"state": "held"}),
         LeaseState::Requested(by) => json!({"state": "requested", "by": by}),
+        // Another process holds the lease for the same store directory.
         LeaseState::Shared => json!({"state": "shared"}),
+        // The lease names an instance that has not yet shown that it runs.
         LeaseState::Waiting(by) => json!({"state": "waiting", "by": by}),
         LeaseState::Taken(by) => json!({"state": "taken", "by": by}),
     };
     let root = match status.root {
+        // This process has not become the prefix's writer, so it has no root to compare with.
         RootState::Unclaimed => "unclaimed",
         RootState::Own => "own",
+        // The root is missing, unreadable or older than the last one that this process wrote.
         RootState::Outdated => "outdated",
+        // Another writer has replaced the root.
         RootState::Foreign => "foreign",
     };
     let status = json!({

@@ -72,6 +72,7 @@ pub(crate) fn import(call: &Call<'_>) -> VfsResult<i64> {
     let import_error = |error| with_context("the import of", path, error);
     to.busy_timeout(timeout.min(MAX_BUSY_WAIT))
         .map_err(import_error)?;
+    // On a failure, report the VFS's own message instead of SQLite's general I/O error.
     with_vfs_message(id_of(&to), || {
         copy(&from, &mut to, timeout, &call.should_continue())
     })

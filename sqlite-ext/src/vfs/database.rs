@@ -258,6 +258,7 @@ impl Database {
     pub(crate) fn open(store: Arc<Store>, request: &Request) -> VfsResult<Database> {
         let mut level = match &request.maniac_read {
             Some(value) => parse_read_level(value).map_err(VfsError::on_opening)?,
+            // By default, a node must be current, which it confirms in the background.
             None => ReadLevel::Bounded,
         };
         let mut replica = request.url().map(|_| Replica {
@@ -265,7 +266,7 @@ impl Database {
             freshness: Freshness::new(replica_staleness(level)),
         });
         if replica.is_some() {
-            // The replica enforces the bound instead of the connection.
+            // The replica enforces the bound, so the connection reads whatever its store has.
             level = ReadLevel::Local;
         }
 

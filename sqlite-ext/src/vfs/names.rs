@@ -127,5 +127,6 @@ pub(crate) unsafe extern "C" fn full_pathname(
         std::ptr::copy_nonoverlapping(result.as_ptr(), out.cast::<u8>(), result.len());
         Ok(code)
     };
+    // `contain` converts an error or a panic to a result code, and records its message.
     contain(ErrorSlot::of_thread, call)
 }

@@ -76,6 +76,7 @@ pub(crate) unsafe extern "C" fn open(
         // Decide whether the file is ours, and note the start of a commit over several databases.
         // A file without a name is temporary.
         let mut forwards = name.is_null() || flags & STORE_FILES == 0;
+        // `contain` converts an error or a panic to a result code, and records its message.
         let code = contain(ErrorSlot::of_thread, || {
             if flags & NEW_SUPER_JOURNAL == NEW_SUPER_JOURNAL && !name.is_null() {
                 PROCESS.open_group(CStr::from_ptr(name).to_bytes());
@@ -131,6 +132,7 @@ pub(crate) unsafe extern "C" fn open(
             (*handle).connection = connection;
             (*handle).was_busy = false;
             (*handle).busy_handler = BusyHandler::NONE;
+            // This count differs in a forked child, which can thus recognize an inherited file.
             (*handle).forks = Os.forks();
             let journal_name = if is_database {
                 Some(JournalName::register(name, file, flags))

@@ -147,6 +147,7 @@ impl Request {
             has_no_locks,
             read_only,
             create,
+            // With this, a new store accepts no commit before it has joined its cluster.
             is_joining: parameter("_maniac_joining").is_some(),
             key,
             cache_dir: parameter("cache_dir"),
