@@ -515,6 +515,8 @@ impl Mirror {
             self.confirm_report(deadline)?;
         }
 
+        // Ask the worker to reach the version without delay. `since` is the number of its latest
+        // attempt, by which earlier failures are told from later ones.
         let since = self.expedite(version);
         let timeline = self.source.timeline();
         // A version of an earlier timeline may be another commit with the same number.
@@ -540,7 +542,8 @@ impl Mirror {
                     )));
                 }
                 MirrorState::Detached => return Err(refuse("it was detached")),
-                // The worker has yet to read a later commit, which may make the source readable.
+                // `stuck` is the newest version that the worker had seen when it met an unreadable
+                // commit. It has yet to read a later one, which may make the source readable.
                 MirrorState::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
                 MirrorState::Error if report.may_have_recovered(since) => {}

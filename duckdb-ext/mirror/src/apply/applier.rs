@@ -271,6 +271,7 @@ impl Applier {
         loop {
             let (outcome, draft) = self.try_commit(|cx| work(cx, &failed_mappings));
             let Err(error) = outcome else { return outcome };
+            // If a materialized view has caused the error, this has it recomputed or stopped.
             let has_view_failed = self.blame_view(draft, &error);
             // `table` is the source table to stop, if the error concerns only one that may stop.
             let table = error
@@ -386,6 +387,8 @@ impl Applier {
             ))
         })?;
 
+        // `Configuration` means that the failed transaction may have changed the mappings or the
+        // views, which the version would not show.
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.

@@ -269,7 +269,8 @@ pub(crate) fn write(
         &mapper_before,
         at,
     )?;
-    // If a table has appeared, disappeared or changed its definition, the views are planned again.
+    // `unlike` yields the tables that are missing or different in its argument. If a table has
+    // appeared, disappeared or changed its definition, the views are planned again.
     let reshaped = cx.state.tables.unlike(&tables_before).next().is_some()
         || tables_before.unlike(&cx.state.tables).next().is_some();
     let has_recreated_view =
@@ -277,7 +278,8 @@ pub(crate) fn write(
             .views
             .finish(&mut *cx.sink, &cx.state.tables, reshaped, at)?;
 
-    // Record the new version, and the metadata that has changed.
+    // Record the new version, and the metadata that has changed. `take_created` is true if this
+    // batch has created the rejects table, which is a schema change too.
     stats.altered = cx.rejects.take_created()
         || altered
         || reshaped
@@ -404,6 +406,7 @@ fn apply_schema_changes<'c>(
             &mut changes,
             recovery.failed_mappings(),
         )?;
+        // A new or renamed table must not take the name of another object, such as a history.
         reserve_existing_names(cx.sink, &mut cx.state.tables, &changes);
 
         // The rejects table contains table and column names, which a reload brings up to date.

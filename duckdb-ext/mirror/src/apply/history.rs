@@ -103,6 +103,7 @@ pub(crate) fn record(
     let Some(definition @ History { name, has_versions }) = table.history() else {
         return Ok(());
     };
+    // `ended` is the column that stays NULL for as long as a history row is current.
     let (ended, _) = end_of(definition);
     let Connection {
         session, target, ..
@@ -160,6 +161,8 @@ pub(crate) fn record(
 
     // End the current versions of those keys, and insert their new ones.
     let same = has_same_key(&table);
+    // `repeats` holds if a new row is the soft-deleted one come back. SQLite reuses rowids, so a
+    // row with such a key must also repeat the deleted row's values.
     let repeats = repeats_values(&table);
     let time = time_of(sink.connection(), &state.mapper, at)?;
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");

@@ -173,6 +173,8 @@ impl RowVersions {
             let time_ms = commit.time_ms.max(mapper.resynced_ms());
             for (key, net) in changes {
                 let ordinal = versions.keys.len() as i64;
+                // These fill the ordinal, `_maniac_version`, `_maniac_time` and `_maniac_is_new`.
+                // The ordinal later joins the key to its row.
                 let numbers = [
                     ordinal,
                     commit.version.0 as i64,
@@ -350,6 +352,7 @@ fn find_changes(
 ) -> Result<()> {
     let projected = delta::columns_of(table);
     let key = table.key_list();
+    // `ended` is the column that stays NULL for as long as a history row is current.
     let (ended, _) = end_of(history);
     upsert::of_keys(
         session,
@@ -411,6 +414,8 @@ fn find_changes(
 fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
     let projected = delta::columns_of(table);
     let same = has_same_key(table);
+    // `repeats` holds if a new row is the soft-deleted one come back. SQLite reuses rowids, so a
+    // row with such a key must also repeat the deleted row's values.
     let repeats = repeats_values(table);
     // A history table ends each key's last version at its first change, and gets all new versions.
     // A soft-delete table drops the rows that return, marks those that were deleted, and gets the

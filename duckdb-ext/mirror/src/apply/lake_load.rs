@@ -58,6 +58,7 @@ pub(crate) fn load_from_lake(
     // copy the table from the source.
     if changes.write_pieces(cx, difference, &mut WriteStats::default())? != Outcome::Applied {
         cx.rejects.delete(cx.sink.connection(), &table.name)?;
+        // The `true` lets other branches' mirrors keep any rows that they share with this table.
         cx.sink.drop_table(&table.name, true)?;
         return Ok(None);
     }

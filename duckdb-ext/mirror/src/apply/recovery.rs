@@ -61,6 +61,7 @@ impl Recovery {
         let is_new_finding = match (error, error.stopped_table()) {
             // The mirror has a row that it should not have, so the next attempt reloads that table.
             (Error::DuplicateKey { table, .. }, _) => self.drifted.insert(table.clone()),
+            // A batch with a schema change among several commits is split before any table stops.
             _ if self.must_split_first => false,
             // The error concerns one table's mapping, so the next attempt stops that table.
             (_, Some(table)) => self

@@ -45,6 +45,7 @@ pub(crate) fn apply_mappings(
     let former_mappings = std::mem::replace(cx.state.mapper.mappings_mut(), mappings);
     let mut to_load = Vec::new();
     let sources = cx.selected_tables(cx.state.version)?;
+    // The lineage begins with the mirror's first mapping, and is cleared after its last one.
     start_lineage(cx, cx.state.version)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &sources)?;
 
@@ -71,6 +72,8 @@ pub(crate) fn apply_mappings(
                     after,
                     until: None,
                 }));
+            // Record the table's present columns in the lineage, as those that the new mapping is
+            // for.
             cx.state.mapper.accept(&source);
         } else if cx.state.tables.position(&key).is_some() {
             continue;

@@ -113,6 +113,8 @@ impl RowChanges {
             at,
             keeps_schema,
         } = self;
+        // Note the columns in which a number is first read as a time, since the status warns of
+        // them.
         find_numeric_times(cx, index, changes);
         let table = &cx.state.tables[index];
         let on_mismatch = cx.options.on_mismatch;

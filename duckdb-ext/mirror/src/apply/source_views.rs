@@ -218,6 +218,7 @@ impl SourceViews {
         if !std::mem::take(&mut self.is_stale) {
             return None;
         }
+        // Leave alone the placeholders that a user has replaced with a translation of their own.
         self.release_replaced(sink.connection());
 
         let schema = match sink.connection().source.schema(state.version) {

@@ -147,6 +147,7 @@ impl MirrorState {
                 let keeps_names = table.source.eq_ignore_ascii_case(&table.name)
                     && column.source.eq_ignore_ascii_case(&column.name);
                 let is_renamed = is_visible && !keeps_names;
+                // `narrower` lists the types that the column had before it was widened.
                 let is_widened = !column.narrower.is_empty();
                 if is_widened || is_renamed {
                     altered.push(AlteredColumn {

@@ -137,6 +137,8 @@ impl ViewProfiles {
                 if let Some(value) = row.new_value(*index) {
                     profile.add(value);
                 }
+                // The overwritten or deleted value may have been the last one in another format,
+                // which only a new scan can show.
                 if !profile.is_lossless() && row.removes(*index) {
                     self.rescan.schedule();
                 }

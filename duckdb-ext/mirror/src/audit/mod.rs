@@ -131,6 +131,7 @@ impl Audit {
             }
             audit.pending.push(subject);
         }
+        // `step` takes the subjects from the end, so put the cheapest one there.
         audit.pending.reverse();
         Ok(audit)
     }

@@ -284,6 +284,8 @@ pub(crate) fn reattach(
             let has_lost_files = inspection
                 .as_ref()
                 .is_ok_and(|inspection| !inspection.missing.is_empty());
+            // This withdraws the lake's list of files from the hot tier, which then checks the
+            // snapshots that its views read.
             link.record_loss(has_lost_files);
         }
         let inspection = inspection?;
@@ -324,6 +326,7 @@ pub(crate) fn reattach(
 
     // Restore the views that the lake has lost, and restart the rest of the pipeline.
     if !applier.state().views.has_same_definitions(&former.views) {
+        // The empty name singles out no view, so the change is retried if any view fails.
         applier.change_views("views restored", "", |cx| {
             cx.state.views.replace(&mut *cx.sink, &former.views)
         })?;
@@ -379,6 +382,7 @@ impl Bootstrap<'_> {
             session, target, ..
         } = cx.sink.connection();
         if options.iceberg == Some(true) && target.lake {
+            // Check that the lake can be published to Iceberg, and choose its Parquet version.
             prepare_lake(cx.sink.connection())?;
         }
 
@@ -483,6 +487,7 @@ impl Bootstrap<'_> {
         let mut prepared = Ok(());
         if options.iceberg == Some(true) && applier.connection().target.lake {
             let _lake = self.lake_lock.map(Mutex::lock);
+            // Check that the lake can be published to Iceberg, and choose its Parquet version.
             prepared = prepare_lake(applier.connection());
         }
         let load = InitialLoad {

@@ -115,6 +115,7 @@ pub(crate) fn check_not_superseded(
     if definition.version < version.0 {
         return Ok(());
     }
+    // `revealed` finds a column that the other mirror conceals and this one would show.
     let Some(column) = definition
         .lineage
         .revealed(&definition.mappings, mapper.mappings())
@@ -180,6 +181,7 @@ pub(crate) fn adopt_backup(applier: &mut Applier, progress: LoadObserver) -> Res
     let lake_views = std::mem::take(&mut cx.state.views);
     inherit_views(cx.sink, cx.state, &backup.views)?;
     cx.state.views.reserve_names(&mut cx.state.tables);
+    // The empty name singles out no view, so the change is retried if any view fails.
     applier.change_views("hot tier adopted", "", |cx| {
         lake_views.clone().clear(&mut *cx.sink)?;
         cx.sink.drop_table(BACKUP_TABLE, true)?;

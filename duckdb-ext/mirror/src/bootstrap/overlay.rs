@@ -82,6 +82,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         .map(|table| (**table).clone())
         .collect();
 
+    // The forks stay alive while this token does, which is until their overlays exist.
     let pin = Arc::new(());
     let forked = applier.transaction(|cx| {
         // Writing the unchanged version fails if another process has taken the mirror over.

@@ -180,6 +180,7 @@ pub(crate) fn replace_tables(
     let successors = remap::follow_missed_migrations(cx, at)?;
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
+    // The `false` lets a failing mapping stop its table instead of failing the reload.
     let tables = plan_tables(cx, at, failed_mappings, false)?;
     // The `true` says that the rows are right, so overlays that share them may keep them.
     for table in std::mem::take(&mut cx.state.tables).iter() {
@@ -199,6 +200,7 @@ pub(crate) fn replace_tables(
         at,
     )?;
     if keeps_views {
+        // The `true` plans the views again, because their tables may have other columns.
         cx.finish_views(true)?;
     }
     Ok(copied)

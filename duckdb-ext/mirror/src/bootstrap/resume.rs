@@ -78,6 +78,8 @@ pub(crate) fn resume(
         return salvage::rebuild(applier, inspection, progress);
     }
     take_ownership(applier, state)?;
+    // DuckDB may have damaged an index while the mirror was detached. Such indexes are dropped
+    // here, and created again below.
     let trusted_indexes = drop_untrusted_indexes(applier)?;
     let inlined = if inspection.missing.is_empty() {
         upgrade::replace_inlined_tables(applier)?
@@ -101,6 +103,7 @@ pub(crate) fn resume(
             outcome => outcome?,
         }
     }
+    // An older release has left the state row open, so store the applied version in it.
     if state.open_since.is_some() {
         applier.transaction(|cx| {
             state::write_version(cx.sink.connection(), cx.state.version)?;
@@ -109,6 +112,7 @@ pub(crate) fn resume(
     }
 
     // Reload the tables that have drifted, have lost files, or have inlined rows.
+    // Auxiliary tables that lack files, such as those of views, are dropped and computed again.
     salvage::drop_derived_tables(applier, &inspection.missing)?;
     let cx = applier.context();
     let mut drift = cx.sink.find_drift(&cx.state.tables, cx.state.version)?;

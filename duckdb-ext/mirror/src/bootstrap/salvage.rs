@@ -212,6 +212,7 @@ pub(crate) fn rebuild(
         // Without the column metadata, assume the tables that the source has now, so that they are
         // replaced.
         if !knows_tables {
+            // The `false` lets a failing mapping stop its table instead of failing the rebuild.
             cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed_mappings, false)?;
         }
         reload::replace_tables(cx, None, failed_mappings, progress)

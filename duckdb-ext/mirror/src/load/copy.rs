@@ -247,7 +247,8 @@ pub(crate) fn widen(
     for (index, profile) in columns.iter().zip(profiles) {
         let column = &table.columns[*index];
         let wider = match column.column_type {
-            // An expression that was written for strings, such as a hash, must keep its meaning.
+            // `is_read` says that an expression of the mapping reads the column. If it was written
+            // for strings, as a hash is, it must keep its meaning.
             ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
             _ => profile.next_type(column, target.has_hugeint()),
         };

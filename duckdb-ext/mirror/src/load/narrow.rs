@@ -76,8 +76,10 @@ pub(crate) fn narrowed(
         ..table.columns[index].clone()
     };
     let mut reader = source.scan(at, &table.source)?.reader(&[index]);
-    // An untyped column of texts is a VARCHAR either way, so only numbers are worth a reload.
+    // The profile gathers the statistics of the values, from which `next_type` chooses a type.
     let mut profile = ValueProfile::of(column_type, None).under(OnMismatch::Widen, table, index);
+    // An inferred column declares no type, and takes that of its values. If they are texts, it is a
+    // VARCHAR either way, so only numbers are worth a reload.
     let mut fits = !column.is_inferred();
     let is_text = table.columns[index].column_type == ColumnType::Varchar;
     reader.read_while(&mut |rows| {

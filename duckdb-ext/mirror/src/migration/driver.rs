@@ -273,7 +273,9 @@ impl Migration {
         let Some(evolution) = due_evolution(applier).cloned() else {
             return Ok(false);
         };
-        // A background copy is obsolete if the table has since been reloaded or remapped.
+        // `is_copy` marks an evolution that the mirror has started itself, to replace a large
+        // overlay with a full copy. It is obsolete if the table has since been reloaded or
+        // remapped.
         let is_wanted = || {
             records::is_overlay(applier.sink(), &applier.state().tables, &evolution.table)
                 && applier.state().mapper.mapping_of(&evolution.table) == evolution.mapping
@@ -370,6 +372,7 @@ impl Migration {
                     cx.state
                         .views
                         .backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
+                    // The `false` keeps the plans of the views, because no table has changed.
                     cx.finish_views(false)
                 })?;
                 return Ok(false);
@@ -397,6 +400,7 @@ impl Migration {
             cx.state
                 .views
                 .swap(&mut *cx.sink, &evolution.table, &shadow, kept_as.as_deref())?;
+            // The `true` plans the views again, because the swapped one may have other columns.
             cx.finish_views(true)?;
             Ok(())
         })?;
@@ -474,6 +478,7 @@ impl Migration {
             }
             remap::record_renames(cx.sink, cx.state, &stored, [(source, source)])?;
             cx.write_tables(&stored)?;
+            // The `true` plans the views again, because the table may have other columns.
             cx.finish_views(true)?;
             Ok(())
         })
@@ -574,6 +579,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
 
     let mut mappings = Mappings::default();
     mappings.set(table, mapping.clone());
+    // Refuse a mapping under which the table might reveal a concealed column.
     if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {
         return Err(Error::HeldBack {
             table: source.name,

@@ -163,7 +163,8 @@ impl Shadow {
         match input.phase {
             Phase::Empty => {
                 rejects.delete(sink.connection(), &self.table.name)?;
-                // An earlier attempt may have left a table with this name.
+                // An earlier attempt may have left a table with this name. The `true` lets other
+                // branches' mirrors keep any rows that they share with it.
                 sink.drop_table(&self.table.name, true)?;
                 sink.create_table(
                     &self.table,

@@ -248,6 +248,7 @@ impl ServerState {
                 receiver.recv_timeout(HEARTBEAT_INTERVAL / 10),
                 Err(RecvTimeoutError::Timeout)
             ) {
+                // The test accepts any statement, whatever its label and its duration.
                 activity.interrupt_if(|_, _| true);
             }
             drop(worker.join());

@@ -352,6 +352,8 @@ impl CombinedViews {
             )
         };
         let mut selects: Vec<Sql> = inputs.iter().map(select).collect();
+        // A failed tenant gets an input that fails each query whose filter does not exclude that
+        // tenant.
         selects.extend(self.failed.iter().map(|tenant| refusal(tenant)));
 
         while selects.len() > MAX_UNION_INPUTS {
@@ -359,6 +361,8 @@ impl CombinedViews {
                 |selects: &[Sql]| sql!("FROM ({})", selects.iter().joined(" UNION ALL BY NAME "));
             selects = selects.chunks(MAX_UNION_INPUTS).map(nested).collect();
         }
+        // If a tenant turns one of these columns into VARCHAR, queries fail until the view is
+        // replaced.
         let typed = types
             .iter()
             .filter(|(_, common)| common.as_ref().is_some_and(|common| common != "VARCHAR"));

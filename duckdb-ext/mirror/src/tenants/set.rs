@@ -378,6 +378,8 @@ impl TenantSet {
     /// Attaches a tenant, and records the outcome in its entry. The caller holds `scanning`.
     fn attach(&self, tenant: &Tenant, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
         let name = &tenant.address.name;
+        // Schemas ignore case, so refuse a name that differs only in case from an attached
+        // tenant's.
         let attached = match self.check_name(name) {
             Ok(()) => self
                 .host

@@ -106,6 +106,8 @@ impl LakeTier {
             tables.insert(table.source.to_ascii_lowercase(), lake);
         }
 
+        // A user's call evaluates the tiering rules without the planner's cached ranges, and a
+        // flush does not evaluate them at all.
         if trigger == InventoryTrigger::Call {
             self.planner = TierPlanner::default();
         }

@@ -96,6 +96,7 @@ impl BoundQuery for PastQuery {
                     answer.rename(call, name);
                 }
                 // The result cannot change if the query reads nothing but tables of the past.
+                // Marking it as final lets the call's first execution reuse it.
                 if read.len() == references.len() {
                     answer.mark_final();
                 }

@@ -129,7 +129,8 @@ impl Scheduler {
             return Action::Sleep(left.min(LAKE_POLL_INTERVAL));
         }
 
-        // Do not wait for a new commit if a flush, a retry or a step of an evolution is due.
+        // Do not wait for a new commit if a flush, a retry or a step of an evolution is due. A
+        // stuck mirror has met an unreadable commit, and can flush only after a later one.
         let flushes = work.flush_in.is_some() && !health.is_stuck;
         let timeout = if flushes || health.failures > 0 || work.has_migration_step {
             Duration::ZERO

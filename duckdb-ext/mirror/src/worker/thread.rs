@@ -125,6 +125,8 @@ impl Worker {
 
         let at = applier.version();
         let state = mirror.initial_state(at);
+        // This collects the status of the tables, and returns a function that stores it in a
+        // report.
         let update_tables = report_tables(applier);
         let source_views = applier.source_views().list();
         report_views(mirror, applier);
@@ -381,6 +383,8 @@ impl Worker {
         // The repair pauses other mirrors, so it must not run under `with_duckdb`'s work guard.
         {
             let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+            // Keep the database open, and delay the exit of the process, until the repair has
+            // ended.
             let _open = sessions.upgrade().zip(busy()).ok_or(Abort::Shutdown)?;
             let _watch = mirror.watch_for_stalls();
             lake_watch.repair(pipeline, mirror, reason)?;
@@ -540,8 +544,9 @@ impl Worker {
             }
         }
 
-        // Read the batch. It is useless if the source has changed its timeline meanwhile.
+        // Resolve a transaction that may have committed, run the due refreshes, and repair drift.
         self.prepare_tables()?;
+        // Read the batch. It is useless if the source has changed its timeline meanwhile.
         let batch = self.reader.read(
             &self.pipeline.applier,
             mirror.settings().batch_size,
@@ -645,9 +650,13 @@ impl Worker {
         let mirror = &self.mirror.clone();
         let start = Instant::now();
         let cpu_before = thread_cpu_time();
+        // A hot tier that needs a large table from its lake waits for the lake tier, and tries
+        // again.
         let outcome = self.with_lake_tier(|applier| applier.apply(commits));
         self.scheduler
             .record_batch(start, thread_cpu_time().saturating_sub(cpu_before));
+        // Reading the batch again, row by row, lets the mirror stop exactly before the transaction
+        // that has introduced a bad value.
         if let Err(Abort::Failed(error)) = &outcome
             && self.reader.should_reread(commits, error)
         {
@@ -674,6 +683,8 @@ impl Worker {
         if stats.altered || commits.iter().any(|commit| commit.schema.is_some()) {
             self.pipeline.applier.context().source_views.invalidate();
         }
+        // This is true if the new values change how a view is translated, as a timestamp in another
+        // format can.
         let has_new_formats = self
             .pipeline
             .applier
@@ -893,6 +904,8 @@ impl Worker {
             let _watch = mirror.watch_for_stalls();
             let detach = || -> Result<()> {
                 pipeline.detach()?;
+                // A recovery from the write-ahead log can lose index entries, so request a
+                // checkpoint.
                 checkpoints::persist_indexes(&pipeline.applier, wal.as_ref());
                 Ok(())
             };
