@@ -170,6 +170,7 @@ pub fn plan(
                 if let Some(before) = before
                     && before.projection.is_none()
                 {
+                    // The reloaded table probably still has the values that needed the wider types.
                     keep_widened(before, &mut table);
                 }
                 table

@@ -184,6 +184,8 @@ impl ValueProfile {
             (_, T::Decimal { width, scale }) => {
                 Vec::from_iter(self.decimal(u32::from(width - scale), u32::from(scale)))
             }
+            // The family says which wider types the column can take. Without one, only VARCHAR is
+            // left.
             _ if self.family != Family::None => {
                 let steps = [T::Boolean, T::BigInt, T::Double, T::HugeInt];
                 // A type that is not in this list counts as BOOLEAN, and so continues with BIGINT.
