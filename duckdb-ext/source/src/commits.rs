@@ -111,7 +111,9 @@ impl Commits for LocalCommits {
     fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>> {
         let source = self.source.clone();
         let to_error = |error| source.of_history(error);
-        // The reader asks this if it must derive the entry's changes from its pages.
+        // The reader calls this for each table if it must derive the entry's changes from its
+        // pages. `filtered_name` gives a shadow table the name of its virtual table, or `None` to
+        // skip it.
         let mut wanted = |version, table: &Table, extent| {
             filtered_name(table, extent, &*self.wanted)
                 .is_some_and(|name| follows(version, name, extent))

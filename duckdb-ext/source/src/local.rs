@@ -81,6 +81,7 @@ impl Source for LocalSource {
     }
 
     fn catch_up(&self, timeout: Duration) -> Result<()> {
+        // Fail if the store was moved, deleted or replaced, since new commits would go unnoticed.
         self.check_location()?;
 
         // The capture of a plain file writes only to `main`.

@@ -262,10 +262,12 @@ impl Reader for PageReader {
         };
         let mut rows = 0;
         while rows < limit {
+            // This reader's run is used up, so take the next one that no other reader has.
             if self.page >= self.end {
                 let Some(pages) = scan.take() else { break };
                 self.page = pages.start;
                 self.end = pages.end;
+                // `only` is the cell of a single-row scan. Any other scan starts at the first cell.
                 self.cell = scan.only.unwrap_or(0);
             }
             let no = scan.pages[self.page];

@@ -175,6 +175,7 @@ impl VirtualTables {
             };
             match rows {
                 Some(rows) if rows.is_empty() => {}
+                // The key of a virtual table is always its first column.
                 Some(rows) => commit.tables.push(TableChanges {
                     table: name.clone(),
                     key: vec![0],

@@ -205,7 +205,8 @@ impl DefinitionBuilder<'_> {
         let count = coordinates.len();
         let is_integer = self.call.module == "rtree_i32";
         for (index, column) in coordinates.iter().enumerate() {
-            // A node is `(nodeno, data)`.
+            // `shadow` finds the table with this suffix, and checks that it has at least this many
+            // columns. A node has two, `(nodeno, data)`.
             let location = ColumnStorage::Coordinate {
                 nodes: self.shadow("node", 2)?,
                 index,
