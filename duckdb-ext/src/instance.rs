@@ -240,9 +240,11 @@ impl Instance {
     fn release(&self, is_alone: impl FnOnce() -> bool) -> bool {
         tracing::info!("the database was closed; stopping all mirrors");
         self.servers.stop_all();
+        // Close the store that was kept open for the next scan, however recently it was used.
         self.close_idle(Duration::ZERO);
 
         // The threads of a set may be waiting for a lease, so they stop before the pool does.
+        // `workers` are DuckDB's own threads, which may be parked for a slow call.
         self.workers.release();
         self.route_servers.stop_all();
         for set in self.tenant_sets().iter() {
@@ -326,7 +328,9 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
         polls = polls.wrapping_add(1);
         instance.close_idle(KEEP_OPEN);
 
-        // Count the connections to the database.
+        // Count the connections to the database. A thorough poll first waits for the mirrors'
+        // transactions to end, because those in a lake hold connections that would count as a
+        // user's.
         let is_thorough = polls.is_multiple_of(REAPER_QUIET_EVERY);
         let quiet = if is_thorough {
             instance.sessions.try_pause_writers(REAPER_TIMEOUT)

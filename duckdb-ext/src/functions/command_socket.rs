@@ -279,6 +279,7 @@ fn cancellable<T>(
                 break;
             }
         }
+        // Interrupt the statement, whatever its label and its duration, until it has ended.
         while activity.current().is_some() {
             activity.interrupt_if(|_, _| true);
             thread::sleep(RETRY_INTERVAL);

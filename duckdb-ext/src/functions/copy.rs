@@ -30,6 +30,7 @@ fn copy(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let number = args.integer_at(0);
     // A time-travel query registers a table, which starts a new job for each scan.
     if let Some(past) = number.and_then(|number| instance.handles.get::<PastTable>(number)) {
+        // `scanned` lists the table's columns, followed by the row's key if the table is mapped.
         let columns = past.table.scanned();
         let start = move |projection: &[usize]| Ok(scan(past.read()?, projection.to_vec()));
         return Ok(ScanPlan {

@@ -108,6 +108,7 @@ impl InstanceObserver {
         let targets: BTreeMap<&str, &Target> = targets
             .map(|mirror| (mirror.target.catalog.as_str(), &mirror.target))
             .collect();
+        // There is no guard if the process is exiting, and DuckDB must then not be called.
         let _busy = busy()?;
         let instance = self.instance.upgrade()?;
         let session = instance.sessions.lease().ok()?;
@@ -164,6 +165,7 @@ impl Observer for InstanceObserver {
     fn storage(&self) -> Vec<StorageRow> {
         // The request that finds the sizes outdated measures them. Others do not wait for it.
         let cache = self.storage.lock();
+        // The measuring thread holds a second reference to the cache for as long as it runs.
         let is_being_measured = Arc::strong_count(&self.storage) > 1;
         if is_being_measured
             || cache

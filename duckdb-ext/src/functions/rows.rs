@@ -26,6 +26,7 @@ fn rows(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
         let job = number.and_then(|number| handles.get::<RowsJob>(number));
         job.ok_or_else(|| Error::input("_maniac_rows is an internal function"))
     };
+    // `scanned` lists the table's columns, followed by the row's key if the table is mapped.
     let columns = job()?.table.scanned();
     let bound = columns.clone();
     // Look up the handle on each execution, because a cached plan is reused with other rows.

@@ -37,6 +37,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let name = args.text_at(1, "the table to read")?;
     // The `None` says that this source keeps no capture of a plain file running.
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
+    // Keep the store open for the next query, because reopening it must rebuild its page index.
     instance.keep_open(&source);
     let at = match args.text("at") {
         Some(version_ref) => Some(source.resolve(&version_ref)?),

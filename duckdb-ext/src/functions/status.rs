@@ -163,6 +163,7 @@ const MAX_COUNTED_LAG: usize = 10_000;
 /// Returns the row of a running mirror.
 pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
     let report = mirror.report();
+    // Failing maintenance or publishing counts as `Error` here, although batches continue.
     let (mut state, mut retry_ms) = report.visible_state();
     let mut last_error = report.last_error_kind.zip(report.last_error.clone());
 
@@ -177,6 +178,7 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
             last_error = lake.last_error_kind.zip(lake.last_error.clone());
         }
     }
+    // Starvation means that another writer of the lake keeps the mirror from committing.
     let starvation = match &lake {
         Some((_, lake)) => lake.starvation(),
         None => report.starvation(),

@@ -217,6 +217,7 @@ fn attach_again(set: Arc<TenantSet>, requested: &TenantDefinition) -> Result<Arc
         ));
     }
     set.scan(Scan::Complete)?;
+    // Attach the tenants again that `maniac_detach` has stopped, or that have given up.
     set.reattach_stopped();
     set.refresh_views()?;
     Ok(set)

@@ -124,6 +124,8 @@ impl Existing {
         candidates.retain(|candidate| {
             candidate.attachment.is_none() || candidate.generation() == last_generation
         });
+        // A native schema and one in a lake may be the two tiers of one mirror. Among independent
+        // mirrors, the call must choose by naming a database.
         if !is_one_mirror(&candidates) {
             let all = Vec::from_iter(
                 candidates
@@ -152,6 +154,8 @@ impl Existing {
         let origin = readable.unwrap_or(&candidates[0]);
         let mut attachment = origin.attachment.clone().unwrap_or_default();
         attachment.generation = last_generation;
+        // The databases may be attached under other aliases now, so update their names in the
+        // options.
         locate(&mut attachment.options, &candidates);
 
         let databases = candidates.iter().map(|candidate| &candidate.database);

@@ -50,6 +50,7 @@ impl Plan {
     /// Plans a call of `maniac_attach`, which resumes the mirror that it names if there is one.
     pub(crate) fn of_call(instance: &Instance, call: Call) -> Result<Plan> {
         let session = instance.sessions.lease()?;
+        // List the schemas of newly attached database files now, so that `maniac_status` need not.
         instance.directory.scan_new_files(&session)?;
         let mut options = call.options();
         let finder = MirrorFinder {
@@ -141,6 +142,8 @@ impl MirrorFinder<'_> {
             Some(name) => self.by_name(name)?,
             None => self.by_source()?,
         };
+        // If the call names the store of a plain file that the mirror follows, open that file
+        // instead, because the store might otherwise get no more commits.
         let file = match &existing {
             Some(existing) if self.given.mirror.store_dir.is_none() => {
                 followed_file(first, existing)

@@ -292,6 +292,7 @@ fn load_and_start(
         None => maniac_mirror::start(&instance.sessions, mirror, pipeline)?,
     }
     reservation.is_kept = true;
+    // The companions are the lake tier, the configured views and the server for routed queries.
     if let Err(error) = start_companions(instance, mirror, plan, lake_tier, version) {
         mirror.stop();
         instance.remove(mirror);
