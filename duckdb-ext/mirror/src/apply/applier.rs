@@ -387,8 +387,7 @@ impl Applier {
             ))
         })?;
 
-        // `Configuration` means that the failed transaction may have changed the mappings or the
-        // views, which the version would not show.
+        // `Configuration` means that the state may have changed although the version has not.
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.
