@@ -16,6 +16,7 @@ pub(super) unsafe fn values_of(value: ffi::duckdb_value) -> Vec<(String, Value)>
     // SAFETY: guaranteed by the caller; a value's type lives as long as the value, and children are
     // destroyed by `take_value`.
     unsafe {
+        // Without this test, a NULL struct or list would be asked for its children.
         if ffi::duckdb_is_null_value(value) {
             return vec![(String::new(), Value::Null)];
         }

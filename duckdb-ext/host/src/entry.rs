@@ -93,6 +93,7 @@ unsafe fn try_load(
             .duckdb_library_version
             .ok_or("maniac: this DuckDB does not tell its version")?;
         let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
+        // This refuses a version of DuckDB that the extension does not support.
         check_host(&version)?;
         // Fill the function table through which all other calls of `ffi` go.
         ffi::duckdb_rs_extension_api_init(info, access, "v1.2.0").map_err(str::to_string)?;

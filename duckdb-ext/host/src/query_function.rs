@@ -158,7 +158,8 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             }
 
             let columns = answer.columns.clone();
-            // Any other result may lack rows or become stale, so it is dropped.
+            // `is_final` means that the result has all its rows and cannot change, so that the
+            // first execution can reuse it. Any other result is dropped.
             let answer = Mutex::new(answer.is_final.then_some(answer));
             let bound = BindData {
                 query,

@@ -363,6 +363,7 @@ unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckd
 
             let filled = producer(limit, &mut Columns(columns))?;
             if filled > limit {
+                // The error must name a column, so the first one stands for all.
                 return Err(invalid_cell(0, filled, "more rows than there is room for"));
             }
             ffi::duckdb_data_chunk_set_size(output, filled as u64);

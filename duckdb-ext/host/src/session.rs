@@ -228,6 +228,7 @@ impl Session {
         if self.plans.borrow().len() == PLANS {
             self.forget_plans();
         }
+        // After `RUNS_PER_PLAN` runs, the plan is dropped, and the next run makes a new one.
         plan.runs += 1;
         if plan.runs < RUNS_PER_PLAN {
             self.plans.borrow_mut().insert(text, plan);
