@@ -114,6 +114,7 @@ impl Commit {
             .filter(|entry| !kept.contains(&entry.file))
             .cloned()
             .collect();
+        // No snapshot is needed if the files, the schema and the lake's table are all the same.
         let old = self.state.history.table.as_ref();
         let is_same_table =
             |old: &Table| old.schema == table.schema && old.lake_table == table.lake_table;

@@ -108,6 +108,7 @@ impl Builder<'_> {
         footer: &Footer,
     ) -> Result<Entry> {
         let columns = footer.columns(fields);
+        // The file is used as it is if Iceberg readers would get the right values from it.
         // A column that the file lacks has no stored form to misread. `fits` checks its default.
         let is_readable =
             |field: &Field| footer.name_of(field).is_none() || footer.is_readable(field);

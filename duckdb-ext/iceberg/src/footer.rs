@@ -110,6 +110,7 @@ pub(crate) fn read(session: &Session, paths: &[&str]) -> Result<HashMap<String, 
             max: row.optional()?,
         });
 
+        // A file is exotic if a column has an encoding or a codec that some readers lack.
         let encodings: String = row.get()?;
         let codec: String = row.get()?;
         footer.is_exotic |= !encodings

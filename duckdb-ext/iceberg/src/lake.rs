@@ -164,6 +164,8 @@ impl Lake {
             let path = read_path(&mut row, &directory)?;
             let rows = row.get()?;
             let bytes = row.get()?;
+            // A file is foreign if DuckLake reads it through a mapping of column names, or if its
+            // delete file is not Parquet. Such a table is published as a copy.
             table.has_foreign_files |= row.get::<bool>()?;
             let deletes = match row.optional::<String>()? {
                 Some(path) => Some(resolve(&directory, &path, row.get()?)?),

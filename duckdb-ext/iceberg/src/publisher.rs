@@ -199,6 +199,8 @@ status.errors += 1;
             session,
             lake: &state.lake,
         };
+        // If a published file is missing, all records are reset, so that the next publication
+        // starts over.
         if state.lacks_files(&files) {
             tracing::warn!("published files are missing; publishing all tables again");
             in_transaction(connection, || {
@@ -265,6 +267,7 @@ impl Published {
                 Ok(Some(commit)) => {
                     commits.push((name.to_string(), storage.version_hint(), commit))
                 }
+                // The table has nothing new to commit.
                 Ok(None) => {}
                 Err(error) => {
                     failures.push(Error::with_kind(
