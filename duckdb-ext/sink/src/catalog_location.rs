@@ -59,6 +59,7 @@ impl CatalogLocation {
             has_remote_files,
         };
 
+        // Verify the location: it must list the lake's current snapshot, or a later one.
         let snapshot = session.value(&sql!(
             "SELECT id::VARCHAR FROM {}.main.current_snapshot()",
             ident(lake)

@@ -161,12 +161,14 @@ impl NumberSet for KeySet {
                     marks[index] = true;
                 }
             }
+            // The set also has every number from `tail` on.
             if let Some(tail) = self.tail {
                 marks[numbers.partition_point(|number| *number < tail)..].fill(true);
             }
             return;
         }
 
+        // Otherwise each number is looked up. A Bloom filter spares most of the binary searches.
         for (number, mark) in numbers.iter().zip(marks) {
             let index = hash(*number) >> self.shift;
             let passes_bloom_filter = (self.bits[(index / 64) as usize] >> (index % 64)) & 1 == 1;

@@ -688,6 +688,7 @@ pub fn write_tables(
     before: &Tables,
     tables: &Tables,
 ) -> Result<()> {
+    // `unlike` returns the tables that the other list lacks, or has with another definition.
     let outdated: Vec<Sql> = before
         .unlike(tables)
         .map(|table| literal(&table.source))

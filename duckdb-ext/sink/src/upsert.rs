@@ -179,6 +179,7 @@ pub(crate) fn apply_with(
     } else {
         complete(connection, table, &patches)?
     };
+    // Each patch must have found exactly one row. `of_count` classifies any other number.
     if completed != patches.len() as u64 {
         return Ok(Outcome::of_count(table, completed, patches.len()));
     }
@@ -240,6 +241,8 @@ pub(crate) fn append<'r>(
             .map(Value::bytes)
             .sum::<usize>()
     };
+    // A few rows of a native table are inserted by a statement with a cached plan, which reads them
+    // from memory while `_handle` lives. All others go through DuckDB's appender.
     if !target.lake && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
         let (_handle, from) =
             register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
@@ -270,6 +273,7 @@ pub(crate) fn delete_by(
     search: Search,
     keys: &[&[Value]],
 ) -> Result<u64> {
+    // A locator suits a table unless its key is a single integer, or a column is named `rowid`.
     if !keys.is_empty() && Locators::suit(table) {
         return locators.delete(session, target, table, keys);
     }

@@ -145,7 +145,8 @@ pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
     // Deltas come first, because compacting a key range may empty them.
     let (cold, warm): (Vec<&DataFile>, _) = deltas.into_iter().partition(|file| file.is_cold());
     for mut deltas in [cold, warm] {
-        // A mostly deleted delta is always rewritten. The others wait until they form a run.
+        // A mostly deleted delta is always rewritten. The others wait until they form a run:
+        // files that fit into one, of which none has more than half of the bytes.
         let mut chosen: Vec<&DataFile> = deltas
             .extract_if(.., |file| file.deleted > file.live())
             .collect();
@@ -278,6 +279,7 @@ impl Compaction {
                     is_in(paths)
                 )
             }
+            // This selects the base file's rows, and those of its deltas that sort within it.
             Compaction::Around(base, deltas) => {
                 let base = std::slice::from_ref(base);
                 let in_base = is_in(base);

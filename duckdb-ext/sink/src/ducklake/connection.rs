@@ -71,7 +71,8 @@ impl LakeConnection {
     /// Commits or rolls back. Nothing has changed after the error `Starved`, or after an error with
     /// the cause `SnapshotTaken`.
     pub(crate) fn end(&mut self, commit: bool) -> Result<()> {
-        // Turn off DuckLake's retries. If that fails, the transaction is rolled back.
+        // Turn off DuckLake's retries, except for an initial load, which only inserts. If that
+        // fails, the transaction is rolled back.
         let prepared = if commit && !self.is_insert_only {
             self.connection.session.set("ducklake_max_retry_count", 0)
         } else {
@@ -98,6 +99,7 @@ impl LakeConnection {
             self.contention.record_end(&self.connection);
         }
 
+        // Even a commit that has reported an error may have stored column statistics.
         self.may_have_stats |= commit;
         ended?;
         if let Err(error) = self.delete_column_stats() {

@@ -106,6 +106,7 @@ pub(crate) fn run(
     (tables, views): (&Tables, &[String]),
     version: Version,
 ) -> Result<Vec<StepReport>> {
+    // `deleting_batches` counts the batches that have deleted rows since the last rewrite.
     if request.steps.contains(&MaintenanceStep::Rewrite) && !request.dry_run {
         *deleting_batches = 0;
     }
@@ -130,6 +131,7 @@ pub(crate) fn run(
         reports: Vec::new(),
         is_starved: false,
     };
+    // `try_all` continues after a failed step, unless the lake itself cannot be verified.
     let outcome = run.try_all(&request.steps, |run, step| run.step(*step));
 
     // The completed work is logged even if a step has failed.
@@ -229,6 +231,7 @@ impl MaintenanceRun<'_> {
                 return Ok(());
             }
 
+            // Only the mirrored tables of a tiered mirror can get targeted compactions.
             if let Some(rules) = rules
                 && let Some(table) = table
                 && let Some(files) = tier_files.get(name)
@@ -509,6 +512,8 @@ fn plan_compactions(
     table: &MirrorTable,
     files: &[DataFile],
 ) -> Option<Vec<Compaction>> {
+    // A rewrite removes deleted rows from the files of which `dirty_ratio` is deleted. The other
+    // step merges small files.
     let is_rewrite = step == MaintenanceStep::Rewrite;
     let ratio = rules.dirty_ratio;
     if compaction::is_by_rowids(table) {

@@ -169,6 +169,7 @@ fn set_columns(
         }
     }
 
+    // A table must always have a column, so a placeholder stays while all others are replaced.
     if kept.is_empty() {
         alter(sql!("ADD COLUMN {PLACEHOLDER_COLUMN} BOOLEAN"))?;
     }

@@ -71,6 +71,7 @@ pub(crate) fn check(connection: &Connection) -> Result<()> {
         if option == ROW_GROUP_BYTES {
             session.set("preserve_insertion_order", false)?;
         }
+        // `OVERRIDES` lists the options that must have one value for the mirror's tables.
         let violated = OVERRIDES
             .iter()
             .find(|fixed| fixed.option == option && fixed.value != value);

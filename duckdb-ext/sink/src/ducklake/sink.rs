@@ -181,6 +181,7 @@ impl DuckLakeSink {
         changes: &NetTable,
         delete: DeleteKeys<'_>,
     ) -> Result<Outcome> {
+        // A text with a placeholder may break the commit, so its table is remembered.
         if changes.rows().flatten().any(has_placeholder) {
             self.with_placeholders.insert(table.name.clone());
         }
@@ -213,6 +214,7 @@ impl DuckLakeSink {
             let Some(part) = ranges.part_of(table, changes) else {
                 continue;
             };
+            // The table did not have the rows that the changes expect, and must be reloaded.
             if upsert(&part)? != Outcome::Applied {
                 return Ok(Outcome::Diverged);
             }

@@ -134,6 +134,7 @@ impl Forks {
             literal(&table.name)
         ))?;
 
+        // `kept` names the delta for the saved rows, and `unchanged` the view of the live table.
         delta::create(connection, table, &fork.kept())?;
         let names = delta::columns_of(table);
         let rows = sql!(

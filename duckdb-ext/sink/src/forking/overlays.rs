@@ -127,6 +127,7 @@ impl Overlays {
             fork.number,
             fork.rows
         ))?;
+        // `own` names the delta that holds this branch's changes.
         delta::create(connection, table, &fork.own())?;
         session.run(&sql!(
             "CREATE VIEW {} AS {}",

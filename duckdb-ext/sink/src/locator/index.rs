@@ -175,6 +175,8 @@ impl RowIndex {
                 .step_by(ROWS_PER_ANCHOR),
         );
 
+        // A run is a list of entries, sorted by hash, for one range of rowids. An entry stores only
+        // the lower bits of its rowid, so all rows of a run must agree in the upper ones.
         let ranges = rows.chunk_by(|one, next| one.rowid >> LOW_BITS == next.rowid >> LOW_BITS);
         for rows in ranges.flat_map(|rows| rows.chunks(MAX_RUN)) {
             let entries = rows.iter().map(|row| row.entry()).collect();
@@ -185,6 +187,7 @@ impl RowIndex {
                 tombstones: 0,
             };
             run.entries.sort_unstable();
+            // Merge with the preceding runs that are no larger, which keeps their number small.
             while let Some(mut older) = self.runs.pop_if(|older| older.can_merge(&run)) {
                 older.compact(i64::MAX);
                 run.entries = [older.entries, run.entries].concat();

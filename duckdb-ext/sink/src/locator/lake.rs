@@ -159,6 +159,7 @@ impl Lookup<'_> {
         // A compaction that inserts rows again leaves their former entries behind. Removing those
         // reads no column, so it is cheaper than comparing keys.
         let mut candidates = indexed.index.candidates(&hashes);
+        // `swept_len` is the size of the index when it last had no entries of deleted rows.
         let has_grown = indexed.index.len() > indexed.swept_len + indexed.swept_len / 2;
         if has_grown || candidates.values().any(|rowids| rowids.len() > 1) {
             self.remove_deleted_rows(indexed)?;
@@ -177,6 +178,7 @@ impl Lookup<'_> {
                 unproven.extend(same_hash);
             }
         }
+        // There is no filter if no candidate is left to compare.
         if let Some(filter) = KeyFilter::of_numbers(self.session, unproven) {
             let compared = self.scan(&filter.recurring(&Sql::new("t.rowid")), Purpose::Compare)?;
             rowids.extend(compared.matches);

@@ -144,11 +144,13 @@ impl RowFilter for Probe {
                 seen.matches.push(*row);
             }
         }
+        // An expected row is confirmed if its rowid still has a key with the same hash.
         seen.confirmed.extend(
             rows.iter()
                 .filter(|row| row.rowid < self.end && self.expected.binary_search(row).is_ok()),
         );
 
+        // Collect the committed rows from `end` on, which the index does not cover yet.
         let collected = self.end..=seen.max_rowid.unwrap_or(MAX_COMMITTED_ROWID);
         seen.new_rows
             .extend(rows.iter().filter(|row| collected.contains(&row.rowid)));

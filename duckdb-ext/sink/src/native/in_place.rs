@@ -57,6 +57,8 @@ impl<'c> Update<'c> {
             .key_columns()
             .map(|column| column.column_type)
             .eq([ColumnType::BigInt]);
+        // The UPDATE assigns the columns outside the key that some change sets. Their weights
+        // estimate its cost for one row, and a type without a weight rules it out.
         let indexes = (0..table.columns.len())
             .filter(|index| !table.in_key(*index) && !changes.unchanged.contains(index));
         let row_weight: u64 = indexes
@@ -176,8 +178,8 @@ impl<'c> Update<'c> {
             target.table(&table.name),
             assignments.iter().joined(", ")
         );
-        // The plan of a statement that reads the updated column must not be cached, so such a
-        // statement is planned each time.
+        // `Search::Recurring` caches the plan. That is not allowed for a statement that reads an
+        // updated column, so such a statement uses `Search::Scan`, and is planned each time.
         let reads_old_values = handles.iter().any(|(_, given)| given.is_some());
         let search = if reads_old_values && search == Search::Recurring {
             Search::Scan

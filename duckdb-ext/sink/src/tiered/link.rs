@@ -168,6 +168,7 @@ impl TierLink {
             return false;
         }
 
+        // A full queue does not grow. Its last entry then stands for this batch too.
         let is_full = exchange.unflushed.len() >= MAX_UNFLUSHED_BATCHES;
         match exchange.unflushed.back_mut() {
             Some(last) if is_full => {

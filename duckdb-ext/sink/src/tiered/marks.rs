@@ -51,7 +51,8 @@ pub(crate) fn write(
         "",
     )?;
 
-    // The number of deleted rows is not checked, because some rows exist only in the lake.
+    // The number of deleted rows is not checked, because some rows exist only in the lake. With
+    // `Search::Statistics`, a few keys become an IN list, by which DuckDB can skip row groups.
     let existing_keys = changes.keys(Net::was_there);
     upsert::delete_by(connection, hot, upsert::Search::Statistics, &existing_keys)?;
     // `mapped` is a relation with the new rows of a table that has a mapping.

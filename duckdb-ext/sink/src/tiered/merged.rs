@@ -356,8 +356,8 @@ impl MergedTable {
         name: &str,
         reads: Option<i64>,
     ) -> Result<()> {
-        // The view is the union of the hot rows, the lake's rows, and a probe without rows. This
-        // predicate is always true. It counts the positions of the rows that a query reads.
+        // The view is the union of the hot rows, the lake's rows, and a probe without rows.
+        // `counted` is always true. It counts the positions of the rows that a query reads.
         let counted = match (reads, self.position()) {
             (Some(reads), Some(position)) => sql!("{}({position}, {reads})", READ_FILTER.name),
             _ => Sql::new("true"),
@@ -458,6 +458,7 @@ impl MergedTable {
             .joined(", ");
         let table = lake.table(&self.lake_table);
         let snapshot = self.snapshot;
+        // The delta of a marked table only hides rows. Any other delta also supplies new ones.
         if let Some(marked) = &self.marked {
             let within = marked.within(ranges, |time| sql!("there.{}", time.in_lake));
             let key = marked.key.iter().map(|name| ident(name)).joined(", ");

@@ -222,13 +222,14 @@ impl TieredSink {
         at: Version,
     ) -> Result<MoveProgress> {
         let before = self.merged.get(&table.name).cloned();
-        // If the keys that the lake lacks are unknown, no row can move safely.
+        // `changed` has the keys that changed after the lake's version. If they are unknown, no
+        // row can move safely, and `shrink` only reclaims the space of evicted rows.
         let Some(changed) = self.recent.changed_after(&table.name, inventory.version) else {
             return self.shrink(table);
         };
 
-        // Find the ranges that should be read from the lake. While the inventory has no opinion,
-        // they stay as they are.
+        // Find the ranges that should be read from the lake. `lake` is `None` if no row may be.
+        // If the inventory lists no old ranges for the table yet, the ranges stay as they are.
         let lake = self.in_lake(inventory, table);
         let desired_ranges = match lake {
             Some((lake, _)) => {
@@ -245,6 +246,7 @@ impl TieredSink {
             Some(before) => before.clone(),
             None if !stays_merged => return Ok(MoveProgress::Finished),
             None => {
+                // A table cannot be merged if its keys may collide in the mirror's column types.
                 let Some(merged) = self.begin_merged(table, source, at)? else {
                     return Ok(MoveProgress::Finished);
                 };
@@ -262,7 +264,8 @@ impl TieredSink {
         let needs_pin = merged.ranges.is_empty() || merged.snapshot != inventory.snapshot;
         if needs_pin && let Some((lake, tiering_key)) = lake {
             merged.pin(connection, table, (inventory, lake, tiering_key), &changed)?;
-            // With marks, pinning also evicts the rows that the lake now has.
+            // With marks, pinning also evicts the rows that the lake now has. `bloated` lists the
+            // tables whose space `shrink` should then reclaim.
             if tiering_key != TieringKey::Rowid {
                 self.bloated.insert(table.name.clone());
             }
@@ -288,6 +291,7 @@ impl TieredSink {
             let slice = first_slice(to_fetch, inventory.table(&table.source), &merged);
             merged.fetch(connection, &self.link.lake, &slice)?;
         } else if !stays_merged {
+            // No row is read from the lake any more, so the hot table replaces the view.
             let hot = self.unmerge(&table.name)?.unwrap_or_default();
             self.native.alter(&Step::RenameTable {
                 from: hot,
@@ -364,6 +368,7 @@ impl TieredSink {
 
         for (table, column) in changed {
             if let Some(column) = tables[table].columns.get(column) {
+                // The `true` counts the access as a change, and not as a read.
                 tracker.lock().count_column(
                     &tables[table].source.to_ascii_lowercase(),
                     &column.name,
@@ -552,6 +557,7 @@ impl RowWriter for TieredSink {
             }
         }
 
+        // The changes outside the lake's ranges go to the hot table.
         if table.key_is_rowid
             && let Some(hot_changes) = merged.ranges.complement().part_of(table, changes)
         {
@@ -630,8 +636,10 @@ impl Sink for TieredSink {
     /// After an attach or a loss in the lake, also reports the tables whose snapshots are unusable.
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
         let mut drift = self.native.find_drift(tables, version)?;
+        // `losses` counts how often the lake has lost commits or files. A snapshot before
+        // `first_readable` may lack files.
         let (losses, first_readable) = self.link.losses();
-        // The snapshots have been checked since the lake last lost commits or files.
+        // Nothing is left to do if the snapshots have been checked since the last loss.
         if self.checked_at == Some(losses) {
             return Ok(drift);
         }
@@ -737,6 +745,7 @@ impl Tier for TieredSink {
         };
         // The marks of the changes that the caller writes next carry this version.
         self.at = at;
+        // `unmarkable` lists the tables whose keys may collide. A reload decides that anew.
         self.unmarkable.remove(&table.name);
 
         // Adopt the lake's column types, which may have been widened.
@@ -747,6 +756,8 @@ impl Tier for TieredSink {
                 column.has_numeric_times = lake_column.has_numeric_times;
             }
         }
+        // Rows may be read from the lake only if the table qualifies, and if its keys cannot
+        // collide. Otherwise the caller loads it from the source.
         let Some((_, tiering_key)) = self.in_lake(inventory, table) else {
             return Ok(None);
         };
@@ -773,6 +784,7 @@ impl Tier for TieredSink {
         );
         let rows = connection.session.count(&lake_table)?;
         self.native.filled(&hot, fetched)?;
+        // The keys that were recorded as changed belong to the table that this load replaces.
         self.recent.forget(&table.name);
         self.create_view(&table.name, Some(&table.source), merged)?;
         Ok(Some(rows))
