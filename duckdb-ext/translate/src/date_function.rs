@@ -44,7 +44,8 @@ pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> O
     let (time, modifiers) = arguments.split_first()?;
     let checked = range_check(time);
 
-    // A routed query reports how its version of SQLite behaves. A view follows current versions.
+    // `truncates` is true if SQLite caps a fraction at 0.999, so that it cannot round up to the
+    // next second. A routed query reports that of its SQLite. A view follows current versions.
     let truncates = routed.is_none_or(|query| query.truncates_times);
     // Without modifiers, SQLite's rounding to milliseconds can be reproduced. Otherwise, `evaluate`
     // makes a routed query fail where that rounding could matter.

@@ -124,6 +124,7 @@ impl Scope<'_> {
 
         let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
         let is_distinct = distinct == Some(Distinctness::Distinct);
+        // Newer versions of SQLite compensate for the rounding errors of a sum of reals.
         let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
         let aggregate_with = |tail, partition| {
             // With the rowid, a sum of reals can repeat SQLite's additions in their order.
@@ -429,6 +430,7 @@ fn scalar(name: &Sql, values: &[Value]) -> Outcome<Option<Value>> {
             let Some(digits @ 0..=15) = digits else {
                 return Ok(None);
             };
+            // `round_exactly` returns `None` where it cannot reproduce SQLite's rounding.
             if x.is_routed {
                 return Ok(round_exactly(x, digits as u32)?.map(|sql| Value::new(Class::Real, sql)));
             }

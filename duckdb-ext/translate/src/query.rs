@@ -312,8 +312,9 @@ impl Scope<'_> {
                 keys.push(value.sort_key()?);
             }
 
-            // SQLite may optimize a `min` or `max` away unless it is a result. A routed query
-            // therefore lets it choose a group's row only if that is certain.
+            // With a single `min` or `max`, SQLite takes ungrouped columns from the row that has
+            // that value, and `extreme` is the order that finds it. SQLite may optimize the call
+            // away unless it is a result, so a routed query uses that order only if it is certain.
             let is_decisive = role != Role::Exists
                 && !aggregates.is_extreme_ambiguous.get()
                 && !aggregates.has_window.get()
@@ -634,7 +635,8 @@ fn combine(
         };
     }
 
-    // UNION ALL returns one part after the other. The other operators sort by all columns.
+    // UNION ALL returns one part after the other. The other operators sort by all columns. The
+    // argument `false` of `then_by` means ascending order.
     let mut order = Order::default();
     if keeps_order && operator == CompoundOperator::UnionAll {
         for (index, (list, part)) in lists.iter_mut().zip([&left, right]).enumerate() {

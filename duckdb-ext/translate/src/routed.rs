@@ -37,6 +37,7 @@ impl RoutedQuery {
             )));
         }
         let outputs = values.clone().map(|value| match value.class {
+            // This class mixes integers and reals, so a second column says which one a row has.
             Class::Numeric => sql!(
                 "CAST({} AS DOUBLE), CAST({} AS BIGINT)",
                 value.sql,

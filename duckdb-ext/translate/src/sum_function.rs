@@ -55,7 +55,8 @@ impl Aggregation {
                 } else {
                     x.is_integer()
                 };
-                // The minimum is 0 if any input is a real, and otherwise 1 if any is unknown.
+                // A row ranks 0 for a real, 1 if its class is unknown, and 2 for an integer. The
+                // lowest rank then makes the flag of the sum false, NULL or true.
                 let rank = sql!(
                     "CASE WHEN {} IS NOT NULL THEN coalesce(2 * CAST({is_integer} AS INT), 1) END",
                     x.sql

@@ -65,6 +65,7 @@ pub fn relation_of(
         let value = match facts(index, is_ambiguous)? {
             ColumnFacts::Declared => declared,
             ColumnFacts::Stored(representation) => recovered_value(column, representation),
+            // The mirror lacks some of SQLite's values of this column, because it rejected them.
             ColumnFacts::HasRejects => Value {
                 class: Class::Incomplete,
                 ..declared
