@@ -94,6 +94,8 @@ impl ViewPlan {
         // all but those of the clock.
         let reads_clock =
             mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
+        // This is true if a refresh must replace all rows, because applying only their difference
+        // would lose their order or a collation.
         let replaces_all = replaces_all(planner, &statement, &whole.columns, foreign.is_some());
 
         let single = |plan| ViewPlan {
@@ -188,6 +190,8 @@ impl ViewPlan {
                 _ => error,
             })
         };
+        // If the view has a refresh interval, that takes the place of an incremental plan. A
+        // final error rules out a refresh too.
         match plan_incrementally() {
             Err(error) if mode == Mode::MayRefresh && !error.is_final => {
                 Ok(refreshed(Class::Whole, &error.message(sql)))

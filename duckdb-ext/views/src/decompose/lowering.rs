@@ -50,6 +50,7 @@ impl Lowering<'_> {
     ) -> PlanResult<Correlated> {
         let (mut join, links) = self.filtered_input(&mut select, outer)?;
         select.partition = links.iter().map(|link| link.inner.clone()).collect();
+        // A step has no order, so this refuses a function that depends on a subquery's ORDER BY.
         check_order(&join, &mut select)?;
 
         // Apply the other clauses in the order in which SQL evaluates them.
@@ -61,9 +62,11 @@ impl Lowering<'_> {
             self.join_subqueries(&mut join, result)?;
         }
         join = self.windows(join, &mut select)?;
+        // DISTINCT and `unnest` change the number of rows, so the select list needs a step.
         if select.is_distinct || !select.find(&|value| value.is(Operator::Unnest)).is_empty() {
             join = self.project(join, &mut select)?;
         }
+        // A query without ORDER BY inherits the order of its subquery.
         if select.order.is_empty() {
             select.order = take(&mut join.order);
         }
@@ -171,6 +174,7 @@ impl Lowering<'_> {
             Input::Subquery { id, mut select } => {
                 select.rewrite(&mut expanding(definitions));
                 let mut columns = self.join_lateral(join, *select)?;
+                // A literal adapts its type to the expression that reads it, and a column must not.
                 self.type_literals(&mut columns)?;
                 definitions.extend(define(id, columns));
                 return Ok(());
@@ -470,6 +474,7 @@ impl Lowering<'_> {
         }
         let Rows { join, mut columns } = if parts.len() == 1 {
             parts.remove(0)
+        // The rows of the grouping sets are combined by UNION ALL, which the `true` selects.
         } else {
             self.steps.union(&parts, true)?
         };
@@ -669,6 +674,7 @@ impl Lowering<'_> {
         keys: &[Expr],
         limit: Limit,
     ) -> PlanResult<Join> {
+        // A literal is the same in all rows, so it divides no partition.
         let keys: Vec<Expr> = keys
             .iter()
             .filter(|key| !key.is(Operator::Literal))

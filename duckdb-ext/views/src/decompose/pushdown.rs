@@ -21,6 +21,7 @@ pub(crate) fn push_down(select: &mut Select) {
 fn push_conditions(input: &mut Input, conditions: &mut Vec<Expr>) {
     match input {
         Input::Subquery { id, select } => {
+            // The subquery must be uncorrelated, and return each row that passes QUALIFY once.
             if !is_transparent(select) {
                 return;
             }

@@ -93,6 +93,8 @@ impl<'p> Steps<'p> {
                 relations: &self.relations,
                 ..*self.planner
             };
+            // With `Freedom::ReadClock`, a step may depend on the current time. It cannot be
+            // stored then, and runs on each read.
             let plan = if self.freedom == Freedom::ReadClock && self.reads_clock(&query)? {
                 planner.whole(&query).map(|plan| StepPlan {
                     class: Class::Query,
@@ -221,12 +223,14 @@ impl<'p> Steps<'p> {
         let freedom = self.freedom;
         let mut source = self.add(query, size, |planner, query| {
             let plan = planner.step(query)?;
-            // `Class::Whole` means that every change recomputes the step.
+            // `Class::Whole` means that every change recomputes the step. With `Freedom::None`,
+            // which is for a view with a refresh interval, all its inputs must then be aggregated.
             if plan.class == Class::Whole && freedom == Freedom::None {
                 check_recomputable(&join, &plan.reason)?;
             }
             Ok(plan)
         })?;
+        // The leading columns are the keys, which are unique together.
         source.unique_columns = Some(keys.len());
         Ok(source.rows())
     }
@@ -263,6 +267,7 @@ impl<'p> Steps<'p> {
                 "the partitions with changed rows are recomputed",
             ),
         };
+        // A step that every change recomputes is allowed only if all its inputs are aggregated.
         if keys.is_empty() {
             check_recomputable(&join, reason)?;
         }
@@ -284,6 +289,7 @@ impl<'p> Steps<'p> {
                     clauses,
                     keys: (0..keys.len()).collect(),
                 };
+                // The cost names what the work for a change grows with: all data, or one partition.
                 let cost = if keys.is_empty() {
                     Cost::Data
                 } else {

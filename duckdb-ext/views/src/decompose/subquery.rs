@@ -112,6 +112,7 @@ impl Lowering<'_> {
             SubqueryKind::Scalar => self.join_scalar(join, &inner),
             SubqueryKind::Any(operator) => {
                 let is_true = self.join_any(join, &inner, operator, &operands)?;
+                // A filter treats NULL as false. Only a value has to distinguish the two.
                 match usage {
                     SubqueryUse::Filter => Ok(is_true),
                     SubqueryUse::Value => self.any_or_null(join, &inner, &is_true, &operands[0]),

@@ -78,6 +78,7 @@ impl CostModel {
             return Ok(false);
         }
 
+        // The step is recomputed once the removed rows, times this factor, reach the table's size.
         let factor = if plan.is_aggregated() {
             AGGREGATED_FACTOR
         } else if self.can_replace(connection, plan, is_read)? {

@@ -208,6 +208,7 @@ impl MaterializedViews {
                 name: &step.name,
                 plan,
             };
+            // The step has no readers, so nothing of its change has to be captured for them.
             let rows = ViewTable::new(session, statements, Demand::Nothing);
             let table_delta = TableDelta {
                 target,
@@ -220,6 +221,7 @@ impl MaterializedViews {
 
             if is_applied {
                 step.incremental_updates += 1;
+                // The views that read this one and are recomputed at an interval are now stale.
                 self.invalidate_readers(&name);
             } else {
                 remaining.push(id);
@@ -266,6 +268,7 @@ impl MaterializedViews {
                 ..all
             };
 
+            // A step that is still being backfilled always applies the delta.
             if !step.is_stale && step.backfill.is_none() {
                 step.is_stale = self.costs.prefers_recomputing(
                     connection,
@@ -329,6 +332,7 @@ impl MaterializedViews {
                 (table, readers)
             } else {
                 let table = plan.as_table(name);
+                // This turns the step's delta into the view's, and returns false if it is empty.
                 if is_read && !project_delta(writer.connection(), name, plan)? {
                     continue;
                 }

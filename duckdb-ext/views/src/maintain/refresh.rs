@@ -274,6 +274,7 @@ impl Refresh {
     /// # Errors
     /// Fails if a statement fails.
     pub fn apply(&self, views: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
+        // The view may have been dropped, replaced or stopped while its query ran.
         let Some(index) = self.position(views) else {
             return Ok(());
         };

@@ -87,6 +87,7 @@ impl Resolver {
             clock_views: &clock_views,
         };
 
+        // The query may still use the former names of tables that have been renamed.
         let sql = self.renames.apply(connection, request.sql, |name| {
             relations
                 .iter()
@@ -193,6 +194,7 @@ impl Resolver {
         // A view must not read the views that depend on it. That rules out cycles.
         let mut dependents: Vec<&View> = Vec::new();
         let mut others: Vec<&View> = Vec::new();
+        // Nor may it read a replacement that is still being built, or a retained former view.
         for view in views.iter().filter(|view| !view.is_shadow_or_old()) {
             if view.is_named(request.name) || dependents.iter().any(|input| view.reads(&input.name))
             {

@@ -141,6 +141,8 @@ impl StepState {
             plan,
         };
         let table = ViewTable::new(session, statements, demand);
+        // Once most recomputed rows have differed from the stored ones, the next few updates write
+        // them without a comparison.
         let skips_comparison = self.comparisons_to_skip > 0;
         if skips_comparison {
             self.comparisons_to_skip -= 1;

@@ -65,8 +65,9 @@ impl<'v> ViewTable<'v> {
     pub(crate) fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
         let session = self.session;
         let statements = &self.statements;
-        // For ORDER BY with LIMIT, NULL means that no change reaches the kept rows. If one of them
-        // is removed, its successor can come only from the inputs.
+        // `top` is the step's ORDER BY with LIMIT, if it has one. Its `effect` is NULL if no change
+        // reaches the kept rows. If one of them is removed, the rows are recomputed, because its
+        // successor can come only from the inputs.
         if let Some(top) = statements.top() {
             let Some(is_removed) = session.value(&top.effect(changes))? else {
                 return Ok(false);
@@ -127,7 +128,7 @@ impl<'v> ViewTable<'v> {
         let different: u64 = net.get()?;
         let removed_copies: u64 = net.optional()?.unwrap_or(0);
 
-        // Write whichever is smaller.
+        // Write whichever is smaller: all computed rows, or only those that differ.
         if different > computed {
             self.most_rows_differ.set(computed >= MIN_ROWS);
             replace(&sql!("FROM {COMPUTED}"))?;
@@ -246,6 +247,7 @@ impl<'v> ViewTable<'v> {
             return Ok(false);
         };
         let has_removed = has_removed && affected.may_remove;
+        // `capturing` reads these rows before and after the merge, to give the readers a delta.
         let output = statements.affected_rows(&affected, &aggregation.positions);
         self.capturing(&output, || {
             self.merge_groups(aggregation, changes, affected, has_removed, has_index)

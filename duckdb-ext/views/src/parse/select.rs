@@ -114,7 +114,8 @@ pub(crate) fn read(
     }
 
     let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter).collect();
-    // A product of single rows is harmless.
+    // The query is a cross join if its conditions do not connect all tables. That is harmless if
+    // each of them has a single row.
     let is_cross_join = !reader.scope.is_connected(&conditions)
         && reader
             .scope

@@ -120,6 +120,7 @@ impl AffectedKeys {
             return AffectedKeys::find(executor, relation, types);
         }
 
+        // A group has shrunk if the delta removes more of its rows than it adds.
         let mut net_weights: HashMap<&[Option<String>], i64> = HashMap::new();
         for (weight, keys) in rows.iter().filter_map(|row| row.split_last()) {
             let weight = weight.as_ref().and_then(|weight| weight.parse().ok());

@@ -154,6 +154,8 @@ impl Planner<'_> {
             reason.push_str(scan);
         }
 
+        // The cost names what the work for a change grows with: all rows of an input, the rows of
+        // the changed groups, the rows that a join matches, or only the changed rows.
         let cost = match &shape {
             _ if scan.is_some() || class == Class::Whole => Cost::Data,
             Shape::Groups { .. } => Cost::Group,
@@ -388,6 +390,8 @@ impl Planner<'_> {
                     reads.push(relation.name);
                     Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
                 }
+                // The name is not one of the readable relations. A later view could form a cycle,
+                // and is refused. Any other table can still be read by a periodic refresh.
                 None => {
                     let full_name = format!("{prefix}.{name}");
                     let mirror = self.target.display_name();

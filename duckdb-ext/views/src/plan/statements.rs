@@ -427,6 +427,8 @@ pub(crate) fn verification_query(target: &Target, name: &str, plan: &StepPlan) -
         // Such a step is the result of running its query, so there is nothing to compare.
         return "SELECT 'true'".into();
     }
+    // A column is not compared if its value may depend on the order of the rows, as that of a
+    // floating-point sum does. `positions` and `keys` are the indexes of the group keys.
     let is_exact = |index: usize, data_type: &str| match &plan.shape {
         Shape::Rows | Shape::Top { .. } => true,
         Shape::Aggregation(aggregation) if aggregation.has_float_sums() => {

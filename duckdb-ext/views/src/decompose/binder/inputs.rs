@@ -247,6 +247,7 @@ impl<'p> Binder<'p> {
                 let on = if join_type == "SEMI" {
                     exists
                 } else {
+                    // A strict operator is one that returns NULL if an argument is NULL.
                     Expr::call(Operator::Strict, "NOT $0", &[&exists])
                 };
                 (
