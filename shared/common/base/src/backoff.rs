@@ -89,7 +89,9 @@ mod tests {
             (between(100, 100), [100; 4]),
             (Backoff::default(), [0, 250, 500, 1000]),
         ] {
-            assert_eq!(expected.map(|_| backoff.next_delay().as_millis()), expected);
+            let delays = expected.map(|_| backoff.next_delay().as_millis());
+
+            assert_eq!(delays, expected);
         }
     }
 
@@ -123,8 +125,11 @@ mod tests {
             (between(hour, 2 * hour), false, hour),
         ] {
             assert!(!backoff.take_due());
+
             backoff.schedule();
-            assert_eq!([backoff.take_due(), backoff.take_due()], [is_due, false]);
+
+            assert_eq!(backoff.take_due(), is_due);
+            assert!(!backoff.take_due());
             assert_eq!(backoff.remaining().is_none(), is_due);
             assert_eq!(backoff.next_delay(), Duration::from_millis(next_ms));
         }

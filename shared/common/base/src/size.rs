@@ -66,10 +66,8 @@ mod tests {
         for bytes in [(1 << 53) + 1, u64::MAX] {
             assert_eq!(parse(&format(bytes)), Ok(bytes));
         }
-        assert!(
-            ["", "5", "1.5", "5m", "-1 MB", "1 XB", "99999999999 TB"]
-                .iter()
-                .all(|text| parse(text).is_err())
-        );
+        for text in ["", "5", "1.5", "5m", "-1 MB", "1 XB", "99999999999 TB"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
     }
 }

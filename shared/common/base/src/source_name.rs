@@ -193,10 +193,9 @@ mod tests {
             ),
         ] {
             let reason = SourceName::parse(text).unwrap_err();
-            assert!(
-                reason.contains(advice) && !reason.contains("secret"),
-                "{reason}"
-            );
+
+            assert!(reason.contains(advice), "{reason}");
+            assert!(!reason.contains("secret"), "{reason}");
         }
     }
 }

@@ -110,6 +110,7 @@ mod tests {
         assert!(catch(|| panic!("on the host's thread")).is_err());
         assert_eq!(first_panic(), None);
 
+        // The work panics at its first attempt, and succeeds at its second.
         let mut attempts = 0;
         let (done, waiter) = std::sync::mpsc::channel();
         let work = restarting(move || {
@@ -119,11 +120,11 @@ mod tests {
         });
         spawn("timer", work).unwrap();
         assert_eq!(waiter.recv(), Ok(2));
+
+        // The report names the thread and the place, but not the message.
         let report = first_panic().unwrap();
-        assert!(
-            report.contains(concat!("\"timer\" has panicked at ", file!()))
-                && !report.contains("secret"),
-            "{report}"
-        );
+        let place = concat!("\"timer\" has panicked at ", file!());
+        assert!(report.contains(place), "{report}");
+        assert!(!report.contains("secret"), "{report}");
     }
 }

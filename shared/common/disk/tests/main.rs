@@ -25,18 +25,17 @@ fn many_foreign_files_are_closed_without_releasing_posix_locks() {
     for number in 0..200 {
         let path = directory.path().join(number.to_string());
         fs::write(&path, b"data").unwrap();
-        let own = File::options().read(true).write(true).open(&path).unwrap();
-        fcntl_lock(&own, FlockOperation::LockExclusive).unwrap();
+        let locked_file = File::options().read(true).write(true).open(&path).unwrap();
+        fcntl_lock(&locked_file, FlockOperation::LockExclusive).unwrap();
         let lock = || ForeignFile::open(&path).unwrap().other_lock(0..1).unwrap();
 
         let mut bytes = [0; 8];
-        assert_eq!(
-            ForeignFile::open(&path)
-                .unwrap()
-                .read(&mut bytes, 1)
-                .unwrap(),
-            3
-        );
+        let length = ForeignFile::open(&path)
+            .unwrap()
+            .read(&mut bytes, 1)
+            .unwrap();
+
+        assert_eq!(length, 3);
         assert_eq!(&bytes[..3], b"ata");
         assert_eq!(lock(), Some(LockMode::Exclusive), "file {number}");
 
@@ -100,7 +99,9 @@ fn a_hole_has_exactly_its_range() {
     let file = Os.create_unnamed(&std::env::temp_dir()).unwrap();
     let mut bytes = vec![7; 300_000];
     file.write_all_at(&bytes, 0).unwrap();
+
     file.punch_hole(1000..200_001).unwrap();
+
     let mut expected = bytes.clone();
     expected[1000..200_001].fill(0);
     file.read_exact_at(&mut bytes, 0).unwrap();
@@ -118,9 +119,13 @@ fn the_check_of_a_file_system_leaves_no_file() {
 #[test]
 fn a_process_and_a_boot_have_identities() {
     assert_ne!(Os.boot(), [0, 0]);
+
     let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
-    let running = process_start_time(child.id());
-    child.kill().and_then(|()| child.wait()).unwrap();
-    assert!(running.is_some() && running >= process_start_time(std::process::id()));
+    let child_start = process_start_time(child.id());
+    child.kill().unwrap();
+    child.wait().unwrap();
+
+    assert!(child_start.is_some());
+    assert!(child_start >= process_start_time(std::process::id()));
     assert_eq!(process_start_time(child.id()), None);
 }

@@ -119,6 +119,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let output = Output::open(Some(file.path())).unwrap();
         let subscriber = LineSubscriber::new(Filter::parse("info").unwrap().unwrap(), output);
+
         tracing::subscriber::with_default(subscriber, || {
             drop(tracing::error_span!("closed", mirror = "other").entered());
             let _span = tracing::error_span!("mirror", mirror = %"shop").entered();
@@ -126,6 +127,7 @@ mod tests {
             tracing::debug!("too detailed");
             tracing::error!(target: "h2", "another crate");
         });
+
         let text = std::fs::read_to_string(file.path()).unwrap();
         let (time, rest) = text.split_once(' ').unwrap();
         assert!(time.parse::<Timestamp>().is_ok(), "{time}");

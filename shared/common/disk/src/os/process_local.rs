@@ -121,9 +121,12 @@ mod tests {
     fn a_child_that_is_forked_under_the_locks_has_new_state_and_the_old_setting() {
         static STATE: ProcessLocal<Mutex<u32>> = ProcessLocal::new(Mutex::default);
         static SETTING: ProcessSetting<u32> = ProcessSetting::unset();
-        let (mut state, mut status) = (STATE.lock().unwrap(), -1);
+        let mut state = STATE.lock().unwrap();
+        let mut status = -1;
         *state = 7;
         SETTING.update(|value| *value = 1);
+
+        // The fork happens while both locks are held. The child reports through its exit status.
         SETTING.update(|value| {
             *value = 2;
             // SAFETY: the child uses only these statics and the allocator, and does not return.
@@ -136,6 +139,9 @@ mod tests {
                 libc::waitpid(child, &mut status, 0);
             }
         });
-        assert_eq!((status, *state, SETTING.get()), (0, 7, 2));
+
+        assert_eq!(status, 0);
+        assert_eq!(*state, 7);
+        assert_eq!(SETTING.get(), 2);
     }
 }

@@ -120,7 +120,10 @@ mod tests {
     fn a_backward_scan_requests_the_rest_of_each_region() {
         let requested = requests((0..320).rev());
 
-        let regions: Vec<usize> = requested.iter().map(|it| it.start / REGION_BYTES).collect();
+        let regions: Vec<usize> = requested
+            .iter()
+            .map(|range| range.start / REGION_BYTES)
+            .collect();
         assert_eq!(regions, [9, 8, 7, 6, 5, 4, 3, 2, 1, 0]);
     }
 }
