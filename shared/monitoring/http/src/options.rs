@@ -219,10 +219,9 @@ mod tests {
             ),
         ] {
             let error = options.validate().expect_err(reason);
-            assert!(
-                error.kind == Kind::Input && error.message.contains(reason),
-                "{options:?}: {error:?}"
-            );
+
+            assert!(error.kind == Kind::Input, "{options:?}: {error:?}");
+            assert!(error.message.contains(reason), "{options:?}: {error:?}");
         }
     }
 }

@@ -354,6 +354,7 @@ mod tests {
     use super::*;
     use crate::observation::{Failure, Query, StoreReader};
 
+    /// A store that has this one row for its bucket, and no rows for any other query.
     struct Bucket(Value);
 
     impl StoreReader for Bucket {
@@ -362,10 +363,10 @@ mod tests {
         }
 
         fn rows(&self, query: &Query<'_>) -> Result<Vec<Value>, Failure> {
-            Ok(matches!(query, Query::Remote)
-                .then(|| self.0.clone())
-                .into_iter()
-                .collect())
+            match query {
+                Query::Remote => Ok(vec![self.0.clone()]),
+                _ => Ok(Vec::new()),
+            }
         }
     }
 
@@ -381,13 +382,13 @@ mod tests {
             .collect()
         };
         assert!(components(vec![]).is_empty());
-        assert!(
-            threads::spawn("faulty", || panic!("injected"))
-                .unwrap()
-                .join()
-                .is_err()
-        );
+
+        // Without a store, the panic is a problem of the process.
+        let faulty = threads::spawn("faulty", || panic!("injected")).unwrap();
+        assert!(faulty.join().is_err());
         assert_eq!(components(vec![]), ["process"]);
+
+        // If a store reports the same panic, it is not listed a second time.
         let mut status = StoreStatus::read(&Bucket(json!(RemoteRow::default())));
         status.store = Some(StoreRow {
             thread_error: threads::first_panic().map(String::from),
