@@ -15,10 +15,13 @@ fn without_raft_a_node_is_never_written_as_a_local_store() {
         ..OpenOptions::default()
     };
     let store = Store::open(&directory.path().join("s.maniac"), options).unwrap();
+
+    // A local store is accepted.
     disabled::check_supported(&store).unwrap();
     disabled::attach(&store);
     assert!(disabled::ClusterUrl::parse("s.maniac").unwrap().is_none());
 
+    // Once the store is a node, each use of it is refused with the name of the missing feature.
     store
         .log()
         .replica()

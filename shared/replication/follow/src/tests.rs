@@ -29,6 +29,7 @@ fn open(role: Role, bytes: Vec<u8>) -> AppFile {
     AppFile::open(&database, role).unwrap().unwrap()
 }
 
+/// Returns the offset of a frame in the WAL. Frames are numbered from 1.
 fn frame(number: usize) -> usize {
     32 + (number - 1) * (24 + PAGE)
 }
@@ -70,14 +71,16 @@ fn a_wal_ends_at_its_last_valid_commit() {
             file: open(Role::Wal, edited(WAL, edit)),
             page_size: PAGE,
         };
-        let found = wal.recover(End::default()).unwrap();
+
+        let recovered = wal.recover(End::default()).unwrap();
+
         assert_eq!(
-            (found.end.frames, found.has_invalid_commit),
+            (recovered.end.frames, recovered.has_invalid_commit),
             (frames, has_invalid_commit),
             "{name}"
         );
         assert_eq!(
-            wal.count_commits(found.end).unwrap(),
+            wal.count_commits(recovered.end).unwrap(),
             Some(frames.saturating_sub(1)),
             "{name}"
         );
@@ -127,10 +130,11 @@ fn a_header_is_read_or_refused_with_a_reason() {
         (|page| page[100] = 77, "plaintext header"),
     ];
     for (edit, expected) in cases {
-        let found = DatabaseHeader::parse(&edited(&WAL[frame(1) + 24..], edit));
-        let found = found.map_or_else(str::to_owned, |header| {
-            format!("{} {:?}", header.page_size, header.page_count)
-        });
-        assert!(found.contains(expected), "{found}");
+        let outcome = match DatabaseHeader::parse(&edited(&WAL[frame(1) + 24..], edit)) {
+            Ok(header) => format!("{} {:?}", header.page_size, header.page_count),
+            Err(reason) => reason.to_owned(),
+        };
+
+        assert!(outcome.contains(expected), "{outcome}");
     }
 }

@@ -355,10 +355,9 @@ mod tests {
         };
         let options = r#""timeout": "1m", "election_timeout": "1.5s", "catch_up_size": "2 GB", "tls_key": "/k""#;
         let config = parse(options).unwrap();
+
         assert_eq!(Config::parse(&config.to_json().unwrap()).unwrap(), config);
-        assert_eq!(
-            (config.timeout().as_secs(), config.catch_up_bytes()),
-            (60, 2_000_000_000)
-        );
+        assert_eq!(config.timeout().as_secs(), 60);
+        assert_eq!(config.catch_up_bytes(), 2_000_000_000);
     }
 }

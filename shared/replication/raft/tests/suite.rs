@@ -107,13 +107,13 @@ impl StoreBuilder<Config, LogStore<TokioRuntime>, AppendingMachine, tempfile::Te
     ) -> Result<(tempfile::TempDir, LogStore<TokioRuntime>, AppendingMachine), StorageError<Config>>
     {
         let dir = tempfile::tempdir().unwrap();
-        let one = node(&dir.path().join("log"));
-        let other = node(&dir.path().join("machine"));
+        let log_node = node(&dir.path().join("log"));
+        let machine_node = node(&dir.path().join("machine"));
         let machine = AppendingMachine {
-            log: LogStore::new(other.clone()).unwrap(),
-            machine: StateMachine::new(other),
+            log: LogStore::new(machine_node.clone()).unwrap(),
+            machine: StateMachine::new(machine_node),
         };
-        Ok((dir, LogStore::new(one).unwrap(), machine))
+        Ok((dir, LogStore::new(log_node).unwrap(), machine))
     }
 }
 

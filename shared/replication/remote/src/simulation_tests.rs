@@ -62,12 +62,10 @@ fn commit(store: &Arc<Store>, version: Version) {
         changed: &changed,
         payload: &payload,
     };
-    assert_eq!(
-        store
-            .commit(&[commit], Durability::Normal, &mut |_, _| ())
-            .unwrap()[0],
-        version
-    );
+    let versions = store
+        .commit(&[commit], Durability::Normal, &mut |_, _| ())
+        .unwrap();
+    assert_eq!(versions[0], version);
 }
 
 fn assert_pages(store: &Arc<Store>, branch: &str, version: Version) {
@@ -222,9 +220,11 @@ fn restorable_version(url: &str) -> Version {
                 newest: Version(0), ..
             },
         ) => Version(0),
-        restored => restored
-            .inspect(|version| assert_restored(machine.disk, *version))
-            .unwrap(),
+        restored => {
+            let version = restored.unwrap();
+            assert_restored(machine.disk, version);
+            version
+        }
     }
 }
 
@@ -272,6 +272,8 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
             uploaded <= machine.source().head(),
             "the bucket has commits that the store lost"
         );
+
+        // Without a further crash, the upload completes.
         machine.count_calls(|machine| machine.run_workload(&mut acknowledged));
         assert_eq!(restorable_version(&machine.url), LAST);
         uploaded.0
@@ -308,11 +310,15 @@ fn a_crashed_compaction_keeps_every_version() {
     let mut segments = 0;
     let calls = first.count_calls(|machine| segments = compact(machine));
     assert!(segments > 1, "the workload must close several segments");
+
     let outcomes = each_seed("compaction", 20, |seed| {
         let machine = filled(seed, &format!("memory:///compaction-{seed}"));
         let mut compacted = None;
+
         machine.crash(calls, || compacted = Some(compact(&machine)));
         assert_eq!(restorable_version(&machine.url), LAST);
+
+        // A second compaction finishes the work, and earlier versions can still be restored.
         machine.count_calls(|machine| assert_eq!(compact(machine), segments));
         let other = Machine::new(seed, &machine.url);
         let version = Version(1 + seed % LAST.0);
@@ -340,10 +346,12 @@ fn a_crashed_restore_is_complete_or_absent() {
         let pick = || Version(1 + machine.world.below(2 * LAST.0)).min(LAST);
         let mut version = pick();
         let mut is_acknowledged = false;
+
         // A crash on a download thread reaches the caller as an error.
         machine.crash(calls, || {
             is_acknowledged = machine.restore(Some(version), FetchMode::Now).is_ok()
         });
+
         let is_complete = machine.has_target();
         assert!(
             is_complete || !is_acknowledged,
@@ -376,11 +384,14 @@ fn a_lazy_restore_stays_readable_through_a_crash() {
     let calls = Machine::new(0, url).count_calls(|machine| _ = download(machine).unwrap());
     let outcomes = each_seed("lazy restore", 100, |seed| {
         let machine = Machine::new(seed, url);
+
         machine.crash(calls, || _ = download(&machine));
+
         let is_visible = machine.has_target();
         if is_visible {
             assert_restored(restored_disk(Arc::new(machine.bucket()), false), LAST);
         }
+
         download(&machine).unwrap();
         assert_restored(machine.disk, LAST);
         is_visible.into()
@@ -395,10 +406,13 @@ fn a_restore_replaces_a_manifest_that_lost_its_trailer() {
     machine.restore(None, FetchMode::Now).unwrap();
     let staging = Path::new("/.target.maniac.restore");
     machine.disk.rename(Path::new(TARGET), staging).unwrap();
+
+    // Cut the end off each manifest in the staging directory.
     for path in files::list(&*machine.disk, &staging.join("catalog")).unwrap() {
         let file = machine.disk.open(&path, Open::Write).unwrap();
         file.set_length(file.stat().unwrap().length - 4).unwrap();
     }
+
     assert_eq!(machine.restore(None, FetchMode::Now).unwrap(), LAST);
     assert_restored(machine.disk, LAST);
 }
@@ -453,9 +467,13 @@ fn an_upload_that_panics_is_reported_and_starts_again() {
     .unwrap();
     let error = || store.upload_state().progress().unwrap().error;
     let timeout = std::time::Duration::from_secs(60);
+
+    // The panic ends the wait, and appears in the status.
     assert!(crate::wait(&store, Version(1), timeout, &|| error().is_none()).is_err());
     assert!(error().unwrap().contains("\"maniac-upload\" has panicked"));
     assert!(store.status().unwrap().thread_error.is_some());
+
+    // Once the cause is gone, the restarted thread uploads the commit and clears the error.
     PANICS.store(false, SeqCst);
     assert_eq!(
         crate::wait(&store, Version(1), timeout, &|| true).unwrap(),
@@ -495,10 +513,12 @@ fn restored_count(url: &str, at: Option<Version>, branch: &str) -> Result<u64, R
     let (_, snapshot) = store
         .newest_snapshot(store.refs().branch(branch).unwrap().id)
         .unwrap();
-    let has = |count: &u64| {
+    let has_pages_of = |count: &u64| {
         (1..=snapshot.page_count()).all(|no| snapshot.page(PageNo(no)).unwrap() == page(*count))
     };
-    Ok((0..9).find(has).expect("the pages are those of one commit"))
+    Ok((0..9)
+        .find(has_pages_of)
+        .expect("the pages are those of one commit"))
 }
 
 #[test]

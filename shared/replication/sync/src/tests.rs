@@ -135,7 +135,9 @@ fn a_clone_knows_what_to_pull_and_to_push() {
         ),
     ] {
         let world = World::new();
+
         world.run(steps).expect(steps);
+
         let store = world.store("b");
         let tracking = Tracking::read(&store).unwrap().unwrap();
         let sides = tracking
@@ -143,6 +145,7 @@ fn a_clone_knows_what_to_pull_and_to_push() {
             .unwrap();
         let author = |no| char::from(tracking.snapshot.page(PageNo(no)).unwrap()[0]);
         let pages: String = (2..=tracking.snapshot.page_count()).map(author).collect();
+
         assert_eq!(
             (
                 tracking.commits(),
@@ -178,6 +181,7 @@ fn histories_are_never_mixed() {
     ] {
         let world = World::new();
         world.run(steps).expect(steps);
+
         let message = world.run(refused).expect_err(steps).to_string();
         assert!(message.contains(expected), "{steps}: {message}");
     }
@@ -218,6 +222,8 @@ fn an_altered_commit_is_not_fetched() {
             1
         );
     }
+
+    // The original object is accepted.
     std::fs::write(&path, original).unwrap();
     world.run("b pull").unwrap();
 }

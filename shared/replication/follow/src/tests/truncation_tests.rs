@@ -68,6 +68,7 @@ fn compare(scenario: Scenario, polls: usize, pages: u32) -> (u32, Vec<u8>) {
     let mut session = Session::open(&store, &mut events, None, None).unwrap();
     while matches!(session.poll(&mut events, &mut recorder), Ok(Poll::Deferred)) {}
 
+    // Replace the file, and compare it with the branch in a new session.
     fs::write(&path, database(scenario, 2)).unwrap();
     if let Scenario::Wal(page_count) = scenario {
         fs::write(Role::Wal.path(&path), wal(page_count)).unwrap();
@@ -96,6 +97,7 @@ fn compare(scenario: Scenario, polls: usize, pages: u32) -> (u32, Vec<u8>) {
             break;
         }
     }
+
     let head = recorder.head();
     let mut fillers: Vec<u8> = (3..=head.page_count())
         .map(|no| head.page(PageNo(no)).unwrap()[0])

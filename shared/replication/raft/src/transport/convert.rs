@@ -497,18 +497,21 @@ mod tests {
         });
         let copy = membership::entry(EntryKind::BranchRenamed, &[b'a'; 4000]);
         let sent = Entry::new(&EntryOf::<Config>::new(at, Payload(copy.clone())), true);
+
         assert!(sent.bytes.len() < 400);
         assert_eq!(
             Entry::validate_all(vec![sent.clone()]).unwrap(),
             [(at, copy)]
         );
-        assert!(
-            Entry::validate_all(vec![Entry {
-                length: Some(100),
-                ..sent.clone()
-            }])
-            .is_err()
-        );
+
+        // An entry that expands beyond its declared length is refused.
+        let understated = Entry {
+            length: Some(100),
+            ..sent.clone()
+        };
+        assert!(Entry::validate_all(vec![understated]).is_err());
+
+        // So are entries that together expand beyond the size of a message.
         let error = Entry::validate_all(vec![sent; MAX_MESSAGE / 4000]).unwrap_err();
         assert!(error.message().contains("too large"), "{error}");
     }

@@ -50,6 +50,7 @@ fn write(store: &Arc<Store>, byte: u8) {
     lock.release();
 }
 
+/// Returns the byte that the latest visible call of `write` has written.
 fn read(store: &Arc<Store>) -> u8 {
     store
         .replication_target()
@@ -78,11 +79,14 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     // The second path is too long for a Unix socket.
     let first = open("first");
     let second = open(&"second".repeat(20));
+
+    // A store with data founds the cluster.
     write(&first, 1);
     let first_config = config(1, "");
     attach(&first);
     create(&first, &first_config).unwrap();
 
+    // The second node joins, and receives that data.
     let second_config = config(2, &format!(r#", "join": "{}""#, first_config.listen));
     start(&second, &second_config, &|| true).unwrap();
     let second = second.replacement().unwrap().unwrap();
@@ -94,6 +98,7 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     .unwrap();
     assert_eq!(read(&second), 1);
 
+    // A follower's commit reaches the leader and a read replica.
     write(&second, 2);
     assert_eq!(read(&first), 2);
     let url = format!(
@@ -109,10 +114,12 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     .unwrap();
     assert_eq!(read(&replica), 2);
 
+    // Commits continue under a new leader.
     change(&second, (ChangeKind::TransferLeader, 2, ""), &|| true).unwrap();
     write(&second, 3);
     assert_eq!([read(&first), read(&replica)], [3, 3]);
 
+    // Another process can lease the branch and commit through the node's socket.
     let socket = NodeFile::current(&second).unwrap().socket;
     assert!(!socket.starts_with(directory.path()));
     new_runtime(1).unwrap().block_on(async {
@@ -124,13 +131,14 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
             .unwrap()
             .unwrap();
         let blank = membership::entry(EntryKind::Blank, &[]);
-        assert!(
-            peer.commit(&blank, Durability::Full, timeout, |_, _| ())
-                .await
-                .unwrap()
-                > grant.written
-        );
+        let version = peer
+            .commit(&blank, Durability::Full, timeout, |_, _| ())
+            .await
+            .unwrap();
+        assert!(version > grant.written);
     });
-    assert!(stop(&first, false).unwrap() && stop(&second, false).unwrap());
+
+    assert!(stop(&first, false).unwrap());
+    assert!(stop(&second, false).unwrap());
     std::fs::remove_dir_all(socket.parent().unwrap()).unwrap();
 }

@@ -177,7 +177,8 @@ impl Client {
             return Ok(None);
         };
         let is_cut = |way| self.from != leader && self.links.lock().unwrap().cut.contains(&way);
-        let cut = (is_cut((self.from, leader)), is_cut((leader, self.from)));
+        let is_request_lost = is_cut((self.from, leader));
+        let is_reply_lost = is_cut((leader, self.from));
         sleep(Duration::from_micros(below(2_000))).await;
         let target = self
             .links
@@ -186,9 +187,13 @@ impl Client {
             .nodes
             .get(&leader)
             .map(|running| running.proposals.clone());
-        let Some(target) = target.filter(|_| !cut.0) else {
+        let Some(target) = target else {
             return Ok(None);
         };
+        if is_request_lost {
+            return Ok(None);
+        }
+
         let id = self.id;
         let durability = self.durability;
         let ledger = self.ledger.clone();
@@ -208,7 +213,7 @@ impl Client {
         })
         .await
         {
-            Ok(Ok(applied)) if !cut.1 => Ok(applied),
+            Ok(Ok(applied)) if !is_reply_lost => Ok(applied),
             _ => Err(()),
         }
     }
@@ -219,7 +224,7 @@ async fn deliver_receipts(links: Arc<Mutex<Links>>, leader: u64) {
     for _ in 0..20 {
         sleep(Duration::from_micros(below(1_000))).await;
         let links = links.lock().unwrap();
-        let Some(here) = links.nodes.get(&leader) else {
+        let Some(leader_node) = links.nodes.get(&leader) else {
             return;
         };
         for (id, other) in links
@@ -229,7 +234,7 @@ async fn deliver_receipts(links: Arc<Mutex<Links>>, leader: u64) {
         {
             let received = *other.node.appender.received.borrow();
             if let Some(at) = received {
-                here.node.appender.record_receipt(*id, at);
+                leader_node.node.appender.record_receipt(*id, at);
             }
         }
     }

@@ -38,7 +38,8 @@ pub(crate) struct Cluster {
     failed: Arc<Mutex<BTreeSet<usize>>>,
     ledger: Arc<Mutex<Ledger>>,
     settings: Arc<Settings>,
-    last: u64,
+    /// The id of the latest transaction.
+    last_id: u64,
     /// The first node starts with existing data, and the others are added to it.
     grows: bool,
     /// Only processes crash, not machines or disks, so unsynced writes on a quorum survive.
@@ -46,21 +47,23 @@ pub(crate) struct Cluster {
 }
 
 /// A disk worker that runs its jobs in order, after a random delay.
-#[derive(Default)]
-struct DelayedWorker(Arc<Mutex<VecDeque<Job>>>, usize);
+struct DelayedWorker {
+    jobs: Arc<Mutex<VecDeque<Job>>>,
+    host: usize,
+}
 
 impl Worker for DelayedWorker {
     fn submit(&self, job: Job) {
-        self.0.lock().unwrap().push_back(job);
-        let jobs = self.0.clone();
+        self.jobs.lock().unwrap().push_back(job);
+        let jobs = self.jobs.clone();
         // Now and then an fsync takes long.
-        let takes = Duration::from_micros(if below(100) == 0 {
+        let delay = Duration::from_micros(if below(100) == 0 {
             below(200_000)
         } else {
             below(1_000)
         });
-        drop(spawn_on(Some(self.1), async move {
-            sleep(takes).await;
+        drop(spawn_on(Some(self.host), async move {
+            sleep(delay).await;
             let job = jobs
                 .lock()
                 .unwrap()
@@ -124,7 +127,7 @@ impl Cluster {
             failed: Arc::default(),
             ledger: Arc::default(),
             settings: Arc::new(settings.validate().unwrap()),
-            last: 0,
+            last_id: 0,
             // `Raft::initialize` cannot recover if a single node is killed partway through.
             grows: nodes == 1 || seed.is_multiple_of(3),
             process_crashes_only: seed % 7 < 2,
@@ -145,7 +148,9 @@ impl Cluster {
     fn start(&mut self, n: usize) {
         let members = self.hosts.len();
         let host = &mut self.hosts[n];
-        assert!(!std::mem::replace(&mut host.up, true));
+        assert!(!host.up);
+        host.up = true;
+
         let mut chances = Chances {
             kill: [0, 0, 100, 1_000][below(4) as usize],
             stop: [0, 100, 500][below(3) as usize],
@@ -158,6 +163,7 @@ impl Cluster {
             chances.sync_fails = 0;
         }
         host.world.begin(chances);
+
         let world = host.world.clone();
         let running = host.running.clone();
         let links = self.links.clone();
@@ -167,7 +173,11 @@ impl Cluster {
         drop(spawn_on(Some(n), async move {
             let begin = async {
                 let store = open(&world).map_err(io::Error::other)?;
-                let node = Node::open(store.clone(), Arc::new(DelayedWorker(Arc::default(), n)))?;
+                let worker = DelayedWorker {
+                    jobs: Arc::default(),
+                    host: n,
+                };
+                let node = Node::open(store.clone(), Arc::new(worker))?;
                 if grows && n == 0 {
                     node.bootstrap([address(0)].into())?;
                 }
@@ -241,7 +251,7 @@ impl Cluster {
                     once: true,
                 },
             );
-            self.last = id;
+            self.last_id = id;
         }
     }
 
@@ -293,11 +303,11 @@ impl Cluster {
     fn end(&mut self, n: usize, stop: bool) {
         let host = &mut self.hosts[n];
         host.up = false;
-        let had = (
+        let process_state = (
             self.links.lock().unwrap().nodes.remove(&(n as u64)),
             host.running.lock().unwrap().take(),
         );
-        host.world.end(stop, (had, runtime::tasks_of(n)));
+        host.world.end(stop, (process_state, runtime::tasks_of(n)));
         // Check the whole log again after the restart.
         host.compared = Version(0);
     }
@@ -356,7 +366,9 @@ impl Cluster {
         match below(15) {
             0 if self.hosts[n].up => self.end(n, false),
             1 if self.hosts[n].up => self.end(n, !self.process_crashes_only),
-            2 => drop(self.links.lock().unwrap().cut.insert((n as u64, other))),
+            2 => {
+                self.links.lock().unwrap().cut.insert((n as u64, other));
+            }
             3 => {
                 // Partition one node from all others.
                 let others = (0..self.hosts.len() as u64).filter(|other| *other != n as u64);
@@ -396,7 +408,7 @@ impl Cluster {
         let Some(running) = self.hosts[n].running.lock().unwrap().clone() else {
             return;
         };
-        self.last += 1;
+        self.last_id += 1;
         let weaker = if self.process_crashes_only {
             Durability::Normal
         } else {
@@ -410,7 +422,7 @@ impl Cluster {
         let links = self.links.clone();
         let ledger = self.ledger.clone();
         let client = Client {
-            id: self.last,
+            id: self.last_id,
             from: n as u64,
             durability,
             running,
@@ -472,6 +484,8 @@ impl Cluster {
                 "no node leads, or a membership change stays incomplete"
             );
         }
+
+        // Write until a new transaction has committed and all nodes show the same version.
         let before = self.ledger.lock().unwrap().committed();
         let visible = loop {
             self.grow();
@@ -492,6 +506,8 @@ impl Cluster {
                 "the nodes don't agree: they show {visible:?}, {committed} commits"
             );
         };
+
+        // The clients were told the truth, and all nodes have the same pages.
         let stores: Vec<Arc<Store>> = self
             .hosts
             .iter()
@@ -508,12 +524,9 @@ impl Cluster {
             stores.iter().all(|store| pages(store) == first),
             "the nodes show other pages"
         );
-        visible.0 << 32
-            | self
-                .hosts
-                .iter()
-                .map(|host| host.world.calls())
-                .sum::<u64>()
+
+        let disk_calls: u64 = self.hosts.iter().map(|host| host.world.calls()).sum();
+        visible.0 << 32 | disk_calls
     }
 }
 

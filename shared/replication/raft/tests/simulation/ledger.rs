@@ -19,6 +19,23 @@ pub(crate) enum Reported {
     Refused(String),
 }
 
+/// A transaction as the nodes show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct VisibleTransaction {
+    id: u64,
+    /// The id of the transaction that this one builds on.
+    base_id: u64,
+    took_effect: bool,
+}
+
+/// A mirror that follows whichever node is ahead of it.
+#[derive(Default)]
+struct Mirror {
+    version: Version,
+    /// The id of the last transaction that the mirror has applied since its load.
+    last_id: Option<u64>,
+}
+
 #[derive(Default)]
 pub(crate) struct Ledger {
     /// The reported outcomes by transaction id.
@@ -29,20 +46,18 @@ pub(crate) struct Ledger {
     entry_checksums: BTreeMap<Version, u64>,
     /// Checksums of the pages that any node has had at these versions.
     pages: BTreeMap<Version, u64>,
-    /// The visible transactions by version: the id, the base's id, and whether it took effect.
-    found: BTreeMap<Version, (u64, u64, bool)>,
+    /// The visible transactions by version.
+    visible: BTreeMap<Version, VisibleTransaction>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// A mirror that follows whichever node is ahead of it: its version, and the last transaction
-    /// that it has applied.
-    mirror: (Version, Option<u64>),
+    mirror: Mirror,
 }
 
 impl Ledger {
     /// A term has one leader.
     pub(crate) fn record_leader(&mut self, term: u64, leader: u64) {
-        let known = *self.leaders.entry(term).or_insert(leader);
-        assert_eq!(known, leader, "two leaders in term {term}");
+        let first_leader = *self.leaders.entry(term).or_insert(leader);
+        assert_eq!(first_leader, leader, "two leaders in term {term}");
     }
 
     /// Checks that a node's visible entries match those of all others. Returns its visible version.
@@ -70,9 +85,9 @@ impl Ledger {
                 .read(cursor.offset - entry.header.length, &mut bytes)
                 .unwrap();
             let sum = Checksum::default().with(&bytes).value();
-            let known = *self.entry_checksums.entry(last).or_insert(sum);
+            let first_sum = *self.entry_checksums.entry(last).or_insert(sum);
             assert_eq!(
-                known, sum,
+                first_sum, sum,
                 "node {node} shows another version {last}: {:?}",
                 entry.header
             );
@@ -81,13 +96,17 @@ impl Ledger {
                 let number =
                     |n: usize| u64::from_le_bytes(numbers[8 * n..][..8].try_into().unwrap());
                 let id = number(0);
-                let before = number(1);
+                let base_id = number(1);
                 // A checkpoint may have pruned this version in the meantime.
-                if let Ok(counts) = store.cluster_node().took_effect(last) {
-                    let known = *self.found.entry(last).or_insert((id, before, counts));
+                if let Ok(took_effect) = store.cluster_node().took_effect(last) {
+                    let transaction = VisibleTransaction {
+                        id,
+                        base_id,
+                        took_effect,
+                    };
+                    let first_seen = *self.visible.entry(last).or_insert(transaction);
                     assert_eq!(
-                        known,
-                        (id, before, counts),
+                        first_seen, transaction,
                         "version {last} counts on one node, and not on node {node}"
                     );
                 }
@@ -119,15 +138,21 @@ impl Ledger {
 
     /// Checks that a mirror that resumes by version sees each transaction exactly once.
     fn follow(&mut self, node: usize, store: &Arc<Store>) {
-        if store.head() <= self.mirror.0 {
+        if store.head() <= self.mirror.version {
             return;
         }
         let entries = match store
-            .entries(BranchId::MAIN, self.mirror.0)
+            .entries(BranchId::MAIN, self.mirror.version)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         {
             // A real mirror would reload its tables here.
-            Err(StoreError::HistoryPruned { oldest, .. }) => return self.mirror = (oldest, None),
+            Err(StoreError::HistoryPruned { oldest, .. }) => {
+                self.mirror = Mirror {
+                    version: oldest,
+                    last_id: None,
+                };
+                return;
+            }
             entries => entries.unwrap(),
         };
         for entry in entries
@@ -136,54 +161,70 @@ impl Ledger {
         {
             let number =
                 |n: usize| u64::from_le_bytes(entry.changeset[8 * n..][..8].try_into().unwrap());
+            let id = number(0);
+            let base_id = number(1);
             assert_eq!(
-                self.mirror.1.unwrap_or(number(1)),
-                number(1),
+                self.mirror.last_id.unwrap_or(base_id),
+                base_id,
                 "version {} from node {node}",
                 entry.version
             );
-            self.mirror = (entry.version, Some(number(0)));
+            self.mirror = Mirror {
+                version: entry.version,
+                last_id: Some(id),
+            };
         }
     }
 
     /// How many transactions have an effect.
     pub(crate) fn committed(&self) -> usize {
-        self.found.values().filter(|(_, _, counts)| *counts).count()
+        self.visible
+            .values()
+            .filter(|transaction| transaction.took_effect)
+            .count()
     }
 
     /// Compares the reported outcomes with the final state of the cluster.
     pub(crate) fn check_outcomes(&self) {
+        // The transactions that took effect form one chain, in which each appears once.
         let mut effective: BTreeMap<u64, Version> = BTreeMap::new();
         let mut last = None;
-        for (version, (id, before, counts)) in &self.found {
-            if *counts {
+        for (version, transaction) in &self.visible {
+            let VisibleTransaction {
+                id,
+                base_id,
+                took_effect,
+            } = transaction;
+            if *took_effect {
                 let twice = effective.insert(*id, *version);
                 assert_eq!(
                     twice, None,
                     "transaction {id} counts twice, at {version} too"
                 );
                 // The predecessor of the first observed transaction may be unknown.
-                let last = last.replace(*id).unwrap_or(*before);
+                let last = last.replace(*id).unwrap_or(*base_id);
                 assert_eq!(
-                    last, *before,
-                    "transaction {id} was built on {before}, and counts behind {last}"
+                    last, *base_id,
+                    "transaction {id} was built on {base_id}, and counts behind {last}"
                 );
             } else {
                 assert_ne!(
                     last,
-                    Some(*before),
+                    Some(*base_id),
                     "transaction {id} was built on the newest one, and doesn't count"
                 );
             }
         }
         assert_eq!(
-            self.mirror.1.or(last),
+            self.mirror.last_id.or(last),
             last,
             "the mirror ends with another transaction"
         );
+
+        // What a client was told has remained true.
         for (id, version) in &self.held {
             assert_eq!(
-                self.found.get(version).map(|(found, _, _)| found),
+                self.visible.get(version).map(|transaction| &transaction.id),
                 Some(id),
                 "what a majority held is gone"
             );
@@ -191,11 +232,13 @@ impl Ledger {
         for (id, reported) in &self.transactions {
             match reported {
                 Reported::Committed { version, once } => {
-                    let found = self.found.get(version).filter(|(found, _, _)| found == id);
-                    let (_, _, counts) = found
+                    let transaction = self
+                        .visible
+                        .get(version)
+                        .filter(|visible| visible.id == *id)
                         .unwrap_or_else(|| panic!("transaction {id} was acknowledged and is gone"));
                     assert!(
-                        !once || *counts == effective.contains_key(id),
+                        !once || transaction.took_effect == effective.contains_key(id),
                         "transaction {id} counts as another version"
                     );
                 }

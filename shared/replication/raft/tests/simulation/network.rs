@@ -92,7 +92,7 @@ impl Link {
                 100 + below(2_000)
             })
         };
-        let failed =
+        let network_error =
             |reason: &'static str| RPCError::Network(NetworkError::new(&io::Error::other(reason)));
         sleep(delay()).await;
         let target = self
@@ -110,21 +110,22 @@ impl Link {
         };
         if !self.is_delivered(from, to) {
             sleep(option.hard_ttl()).await;
-            return Err(failed("the message is lost"));
+            return Err(network_error("the message is lost"));
         }
+        // Now and then a request arrives a second time, much later.
         if below(50) == 0 {
-            let again = ask(raft.clone(), request.clone());
+            let duplicate = ask(raft.clone(), request.clone());
             let late = Duration::from_micros(below(1_000_000));
             drop(spawn_on(Some(to as usize), async move {
                 sleep(late).await;
-                let _ = again.await;
+                let _ = duplicate.await;
             }));
         }
         let answer = spawn_on(Some(to as usize), ask(raft, request)).await;
         sleep(delay()).await;
         if !self.is_delivered(to, from) {
             sleep(option.hard_ttl()).await;
-            return Err(failed("the answer is lost"));
+            return Err(network_error("the answer is lost"));
         }
         match answer {
             Ok(Ok(answer)) => Ok(answer),

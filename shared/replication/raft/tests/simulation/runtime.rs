@@ -119,11 +119,11 @@ pub(crate) fn spawn_on<T: Send + 'static>(
 /// Takes the tasks of a machine that has stopped.
 pub(crate) fn tasks_of(owner: usize) -> Vec<Task> {
     with(|schedule| {
-        let is_its = |task: &Task| task.owner == Some(owner);
+        let is_on_machine = |task: &Task| task.owner == Some(owner);
         let numbers: Vec<u64> = schedule
             .tasks
             .iter()
-            .filter(|(_, task)| is_its(task))
+            .filter(|(_, task)| is_on_machine(task))
             .map(|(n, _)| *n)
             .collect();
         numbers
@@ -139,8 +139,9 @@ pub(crate) fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn 
     let until = with(|schedule| schedule.now) + duration.as_nanos() as u64;
     let ready = READY.with_borrow(Clone::clone);
     loop {
-        let able = ready.lock().unwrap().len() as u64;
-        if able == 0 {
+        let ready_count = ready.lock().unwrap().len() as u64;
+        if ready_count == 0 {
+            // No task can run, so the time advances to the next timer.
             let next = with(|schedule| schedule.timers.first_key_value().map(|((at, _), _)| *at));
             let Some(next) = next.filter(|next| *next <= until) else {
                 break;
@@ -152,7 +153,9 @@ pub(crate) fn run_for(duration: Duration, enter: &mut dyn FnMut(usize, &mut dyn 
             waker.wake();
             continue;
         }
-        let chosen = below(able) as usize;
+
+        // Poll one of the runnable tasks, chosen at random.
+        let chosen = below(ready_count) as usize;
         let number = *ready
             .lock()
             .unwrap()

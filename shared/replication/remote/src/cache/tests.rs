@@ -27,6 +27,7 @@ fn content() -> Vec<u8> {
         .collect()
 }
 
+/// Creates an empty partial pack and opens a bucket, without uploading the pack's object.
 fn begin(dir: &Path, bucket: &str, options: &str) -> (PathBuf, Arc<Bucket>, StoredPack) {
     let pack = StoredPack {
         number: 7,
@@ -77,6 +78,7 @@ fn refetches_corrupt_blocks() {
             .write_all_at(bytes, at)
             .unwrap();
     };
+
     let mut seed = 1_u64;
     for _ in 0..200 {
         seed = seed
@@ -104,10 +106,13 @@ fn refetches_corrupt_blocks() {
             _ => (),
         }
     }
+
+    // Completing the pack repairs all remaining damage, and removes the partial files.
     let whole = Arc::new(PartialPack::open(&Os, &path).unwrap());
     complete(&bucket, "the test", Vec::new(), &[whole], &|_, _| true).unwrap();
     assert_eq!(fs::read(&path).unwrap(), content);
-    assert!(!data_path(&path).exists() && !table_path(&path).exists());
+    assert!(!data_path(&path).exists());
+    assert!(!table_path(&path).exists());
 }
 
 #[test]
@@ -116,6 +121,7 @@ fn stays_within_the_cache_limit() {
     let content = content();
     let (path, bucket, pack) = begin(dir.path(), "memory:///room", "");
     bucket.put(&pack.name(), content.clone(), &|| true).unwrap();
+
     let max_bytes = 16 * BLOCK;
     for n in 0..400 {
         let at = n * 7919 % 40 * BLOCK;
@@ -123,12 +129,12 @@ fn stays_within_the_cache_limit() {
             read_within(&path, &bucket, Some(max_bytes), at, 5000).unwrap(),
             content[at as usize..][..5000]
         );
-        let taken = fs::File::open(data_path(&path))
+        let allocated = fs::File::open(data_path(&path))
             .unwrap()
             .allocated_bytes()
             .unwrap();
         // The last download may exceed the space that eviction has freed.
-        assert!(taken <= max_bytes + 12 * BLOCK, "{taken} bytes");
+        assert!(allocated <= max_bytes + 12 * BLOCK, "{allocated} bytes");
     }
 }
 
@@ -136,7 +142,9 @@ fn stays_within_the_cache_limit() {
 fn reports_a_missing_object() {
     let dir = tempfile::tempdir().unwrap();
     let (path, bucket, pack) = begin(dir.path(), "memory:///missing", "");
+
     let error = read(&path, &bucket, 5, 10).unwrap_err().to_string();
+
     let expected = format!(
         "memory:///missing: fetching {} failed: the object does not exist",
         pack.name()
@@ -160,6 +168,7 @@ fn a_reader_is_interrupted() {
     let (path, bucket, _) = begin(dir.path(), "s3://bucket/silent", &options);
     IS_INTERRUPTED.get_or_init(|| || STOP.get());
     STOP.set(true);
+
     let error = read(&path, &bucket, 5, 10).unwrap_err().to_string();
     assert_eq!(error, "reading pages from object storage was interrupted");
 }

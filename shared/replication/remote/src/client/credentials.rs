@@ -363,10 +363,11 @@ mod tests {
             std::fs::write(&file, format!("{{{keys}}}")).unwrap();
             key_id(&renewed).unwrap()
         };
-        assert_eq!(
-            [give("a", 2000), give("b", 3000), give("c", 3000)],
-            ["a", "b", "b"]
-        );
+
+        // Expired keys are replaced, and valid ones are kept.
+        assert_eq!(give("a", 2000), "a");
+        assert_eq!(give("b", 3000), "b");
+        assert_eq!(give("c", 3000), "b");
 
         // If a renewal fails, the old credentials are used until they expire.
         std::fs::remove_file(&file).unwrap();
@@ -381,11 +382,10 @@ mod tests {
         let program = profile("credential_process = exec sleep 1000")
             .program()
             .unwrap();
-        assert!(
-            program
-                .run(Duration::ZERO)
-                .is_err_and(|error| error.contains("has not answered"))
-        );
+
+        let outcome = program.run(Duration::ZERO);
+
+        assert!(outcome.is_err_and(|error| error.contains("has not answered")));
     }
 
     #[test]
@@ -398,11 +398,12 @@ mod tests {
                 .program()
                 .unwrap();
             let error = key_id(&Arc::new(RenewingProvider::new(program))).unwrap_err();
+
             assert!(
-                error.contains(&format!("of profile \"dev\" {expected}"))
-                    && !error.contains("s3cret"),
+                error.contains(&format!("of profile \"dev\" {expected}")),
                 "{error}"
             );
+            assert!(!error.contains("s3cret"), "{error}");
         }
     }
 }

@@ -410,22 +410,15 @@ mod tests {
             location.public_options,
             r#"{"region":"x","upload_interval":"5s"}"#
         );
-        assert_eq!(
-            (location.interval.as_secs(), location.prefix.as_ref()),
-            (5, "some/prefix")
-        );
-        assert!(
-            is_secret("proxy_url", "http://me:s3cret@proxy:3128")
-                && !is_secret("proxy_url", "http://proxy:3128")
-        );
-        assert!(
-            is_secret("proxy_url", "me:s3cret@proxy:3128")
-                && is_secret("endpoint", "https://token@host")
-        );
-        assert!(
-            is_secret("aws_sse_customer_key_base64", "a2V5")
-                && !is_secret("aws_sse_kms_key_id", "alias/backups")
-        );
+        assert_eq!(location.interval.as_secs(), 5);
+        assert_eq!(location.prefix.as_ref(), "some/prefix");
+
+        assert!(is_secret("proxy_url", "http://me:s3cret@proxy:3128"));
+        assert!(!is_secret("proxy_url", "http://proxy:3128"));
+        assert!(is_secret("proxy_url", "me:s3cret@proxy:3128"));
+        assert!(is_secret("endpoint", "https://token@host"));
+        assert!(is_secret("aws_sse_customer_key_base64", "a2V5"));
+        assert!(!is_secret("aws_sse_kms_key_id", "alias/backups"));
     }
 
     #[test]

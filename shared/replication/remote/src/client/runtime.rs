@@ -96,8 +96,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the runtime is the host's")]
     fn waits_inside_another_runtime() {
-        let hosts = Builder::new_current_thread().enable_all().build().unwrap();
-        let answer = hosts.block_on(async { sync_await(async { 7 }, &|| true) });
+        let host_runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let answer = host_runtime.block_on(async { sync_await(async { 7 }, &|| true) });
         assert_eq!(answer.unwrap(), Some(7));
     }
 

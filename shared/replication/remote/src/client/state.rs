@@ -502,6 +502,8 @@ mod tests {
                 .index
                 .garbage
                 .retain(|(_, name)| name.starts_with("archive/"));
+
+            // Publishing the round and reading it take few bytes and few requests.
             let (requests, sent) = bucket.totals();
             publish(&bucket, &mut state);
             assert!(
@@ -515,17 +517,12 @@ mod tests {
                 "root, index and an archive, written and read"
             );
             let reread = BucketState::read(&bucket, &|| true).unwrap();
-            assert!(
-                [&replica, &reread]
-                    .iter()
-                    .all(|read| read.as_ref().unwrap().index == state.index),
-                "{n}"
-            );
+            assert!(replica.as_ref().unwrap().index == state.index, "{n}");
+            assert!(reread.unwrap().index == state.index, "{n}");
         }
-        assert_eq!(
-            (state.index.pieces.len(), state.index.archives.len()),
-            (30_000, 5)
-        );
+
+        assert_eq!(state.index.pieces.len(), 30_000);
+        assert_eq!(state.index.archives.len(), 5);
         assert_eq!(
             state
                 .index
@@ -544,15 +541,14 @@ mod tests {
             BucketState::read(&bucket, &|| true),
             Err(RemoteError::Corrupt { .. })
         ));
-        let left = crate::client::salvage::salvage(&bucket, &|| true)
+        let salvaged = crate::client::salvage::salvage(&bucket, &|| true)
             .unwrap()
             .unwrap()
             .state
             .index;
-        assert_eq!((left.pieces.len(), left.checkpoints.len()), (15_000, 15));
-        assert!(
-            state.index.pieces.ends_with(&left.pieces)
-                && state.index.checkpoints.ends_with(&left.checkpoints)
-        );
+        assert_eq!(salvaged.pieces.len(), 15_000);
+        assert_eq!(salvaged.checkpoints.len(), 15);
+        assert!(state.index.pieces.ends_with(&salvaged.pieces));
+        assert!(state.index.checkpoints.ends_with(&salvaged.checkpoints));
     }
 }

@@ -124,10 +124,13 @@ fn decoders_survive_arbitrary_bytes() {
                 let mut changed = body.to_vec();
                 changed[at] = byte;
                 let changed = with_checksum(changed);
-                let _ = (Root::decode(&changed), Index::decode(&changed));
+                // Any result will do, as long as neither decoder panics.
+                let _ = Root::decode(&changed);
+                let _ = Index::decode(&changed);
             }
             let cut = with_checksum(body[..at].to_vec());
-            assert!(Root::decode(&cut).is_err() && Index::decode(&cut).is_err());
+            assert!(Root::decode(&cut).is_err());
+            assert!(Index::decode(&cut).is_err());
         }
     }
 }

@@ -508,10 +508,11 @@ impl Simulation {
                 .all(|commit| in_bucket.contains(commit));
         match self.draw(12) {
             0 | 1 => self.instances[index].is_online ^= true,
-            2 => self
-                .instances
-                .iter_mut()
-                .for_each(|instance| instance.is_online = false),
+            2 => {
+                for instance in &mut self.instances {
+                    instance.is_online = false;
+                }
+            }
             3 => self.instances[index].is_paused ^= true,
             4 => self.restart(index, self.instances[index].disk.clone()),
             5 => self.restart(index, self.clone_of(index)),

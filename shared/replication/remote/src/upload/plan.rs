@@ -168,6 +168,7 @@ mod tests {
             segment: Version(4),
             offset: MAX_INLINE_BYTES,
         };
+
         assert_eq!(
             plan(vec![first, small]),
             UploadPlan {
@@ -177,6 +178,7 @@ mod tests {
                 time_ms: 50
             }
         );
+
         let UploadPlan {
             objects, inline, ..
         } = plan(vec![first, large]);
@@ -187,6 +189,7 @@ mod tests {
     fn an_uploaded_version_is_sent_again_only_if_it_was_rewritten() {
         let pieces = vec![piece(1, 100, 3, 30)];
         let state = bucket_with(&pieces);
+
         assert_eq!(
             UploadPlan::new(&state, pieces.clone(), LogChange::Appended),
             None
@@ -217,6 +220,8 @@ mod tests {
             piece(4, 100, 5, 50),
             piece(6, CHECKPOINT_UPLOAD_BYTES - 1, 7, 70),
         ]);
+
+        // The bucket has no checkpoint yet.
         assert_eq!(
             choose_checkpoint(&state, 21, false),
             CheckpointChoice::Oldest
@@ -231,6 +236,7 @@ mod tests {
             checksum: 0,
             packs: Vec::new(),
         });
+        // With a checkpoint in the bucket, the next one waits until it is needed or due by age.
         assert_eq!(
             choose_checkpoint(&state, 21, false),
             CheckpointChoice::NotDue
@@ -243,6 +249,8 @@ mod tests {
             choose_checkpoint(&state, 20, false),
             CheckpointChoice::Newest
         );
+
+        // One more byte of log makes it due by size.
         state.root.pieces[1].piece.end += 1;
         assert_eq!(
             choose_checkpoint(&state, 21, false),
