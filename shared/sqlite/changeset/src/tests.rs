@@ -37,6 +37,7 @@ fn update(old: &[u8], new: &[u8]) -> Vec<u8> {
     changeset(|writer| assert!(writer.update(&HEADER, record(old), record(new))))
 }
 
+/// Returns the net effect of the changesets, applied in order.
 fn net(changesets: &[Vec<u8>]) -> Vec<u8> {
     let mut group = Group::new();
     for changeset in changesets.iter() {
@@ -60,6 +61,7 @@ fn layout() {
     expected.extend(b"\x12\x00\x01\0\0\0\0\0\0\0\x01\x03\x02ab\x05");
     expected.extend(b"\x09\x00\x02\x3f\xf0\0\0\0\0\0\0\x04\x01\x07\x05");
     assert_eq!(bytes, expected);
+
     let bytes = update(&row(1, "a", 0.0), &row(1, "b", 0.0));
     assert_eq!(
         bytes[7..],
@@ -74,7 +76,9 @@ fn changes_round_trip() {
         update(&row(2, "a", 1.0), &row(2, "b", 1.0)),
     ]
     .concat();
+
     let items: Vec<_> = Reader::new(&bytes).map(Result::unwrap).collect();
+
     let [
         Item::Table(first),
         Item::Change(insert),
@@ -99,6 +103,8 @@ fn changes_round_trip() {
     let new: Vec<_> = update.new.unwrap().values().collect();
     assert_eq!(old, [Some(Value::Integer(2)), Some(Value::text("a")), None]);
     assert_eq!(new, [None, Some(Value::text("b")), None]);
+
+    // Writing the items again gives the same bytes.
     let mut writer = Writer::new();
     for item in &items {
         match item {
@@ -114,6 +120,7 @@ fn equal_rows_produce_no_update() {
     let row = row(1, "a", 0.5);
     let record = Record::parse(&row, 3).unwrap();
     let mut writer = Writer::new();
+
     assert!(!writer.update(&HEADER, record, record));
     assert!(writer.is_empty());
 }
@@ -147,6 +154,7 @@ fn a_table_that_changed_its_columns_cannot_be_joined() {
         name: "T",
         key: &[1, 0],
     });
+
     let error = group.add(&writer.take()).unwrap_err();
     assert_eq!(error, ChangesetError::ShapeChanged { table: "T".into() });
 }
@@ -176,10 +184,14 @@ fn truncated_or_corrupt_input_never_panics() {
         }
         offsets
     };
+
+    // A prefix can be read only if it ends between two items.
     for cut in 0..bytes.len() {
-        let whole = Reader::new(&bytes[..cut]).all(|item| item.is_ok());
-        assert_eq!(whole, boundaries.contains(&cut), "cut at {cut}");
+        let is_readable = Reader::new(&bytes[..cut]).all(|item| item.is_ok());
+        assert_eq!(is_readable, boundaries.contains(&cut), "cut at {cut}");
     }
+
+    // The reader comes to an end, whichever byte is changed.
     for at in 0..bytes.len() {
         for byte in [0, 1, 5, 9, 0x54, 0x80, 0xff] {
             let mut bytes = bytes.clone();

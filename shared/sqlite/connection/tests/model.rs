@@ -63,7 +63,7 @@ struct Model<'w> {
     commits: u64,
 }
 
-fn by_disk(error: &ConnectionError) -> bool {
+fn is_disk_failure(error: &ConnectionError) -> bool {
     matches!(
         error,
         ConnectionError::Store(StoreError::Log(LogError::Io { .. } | LogError::Lost { .. }))
@@ -90,6 +90,8 @@ impl<'w> Model<'w> {
             at: None,
             read_only: false,
         };
+
+        // Commit an empty database, and create the other branches from it.
         let mut first = Database::open(
             &processes[0],
             Arc::new(StoreCommitter),
@@ -113,10 +115,13 @@ impl<'w> Model<'w> {
                 stores[0].refs().branch(name).unwrap().id
             })
             .collect();
+
+        // Open the databases of each connection.
         let mut handles = Vec::new();
         for (connection, (process, opened)) in CONNECTIONS.iter().enumerate() {
             for branch in *opened {
-                let (process, store) = (&processes[*process], stores[*process].clone());
+                let store = stores[*process].clone();
+                let process = &processes[*process];
                 let mut database = Database::open(
                     process,
                     Arc::new(StoreCommitter),
@@ -126,21 +131,15 @@ impl<'w> Model<'w> {
                 let durability = [Durability::Full, Durability::Normal, Durability::Off]
                     [world.below(3) as usize];
                 database.set_durability(durability);
-                let level = Level::Unlocked;
-                let base = head;
-                let written = None;
-                let branch = *branch;
-                let committed = false;
-                let joined = false;
                 handles.push(Handle {
                     database,
                     connection,
-                    branch,
-                    level,
-                    base,
-                    written,
-                    committed,
-                    joined,
+                    branch: *branch,
+                    level: Level::Unlocked,
+                    base: head,
+                    written: None,
+                    committed: false,
+                    joined: false,
                 });
             }
         }
@@ -185,10 +184,12 @@ impl<'w> Model<'w> {
         let handle = &mut self.handles[n];
         let outcome = handle.database.lock(level, None);
         if handle.level == Level::Unlocked {
-            (handle.level, handle.base) = (Level::Shared, self.heads[handle.branch]);
+            handle.level = Level::Shared;
+            handle.base = self.heads[handle.branch];
         }
         if level == Level::Shared || handle.level >= Level::Reserved {
-            return outcome.unwrap();
+            outcome.unwrap();
+            return;
         }
         match self.writers[handle.branch] {
             Some(_) => assert!(
@@ -220,13 +221,16 @@ impl<'w> Model<'w> {
             _ => &content.tables,
         };
         let mut tables = before.clone();
-        match value % 4 {
-            0 => drop(tables[table].remove(&key)),
-            _ => drop(tables[table].insert(key, value)),
+        if value % 4 == 0 {
+            tables[table].remove(&key);
+        } else {
+            tables[table].insert(key, value);
         }
+
         let outcome = write_table(&mut handle.database, table, &tables[table]);
         if handle.level < Level::Reserved {
-            return assert!(matches!(outcome, Err(ConnectionError::ReadOnly)));
+            assert!(matches!(outcome, Err(ConnectionError::ReadOnly)));
+            return;
         }
         outcome.unwrap();
         // What was synced before is given up by that.
@@ -236,13 +240,13 @@ impl<'w> Model<'w> {
 
     /// A connection commits all that it has written, as SQLite does.
     fn commit(&mut self, connection: usize) {
-        let ours: Vec<usize> = (0..self.handles.len())
+        let members: Vec<usize> = (0..self.handles.len())
             .filter(|n| {
                 self.handles[*n].connection == connection && self.handles[*n].written.is_some()
             })
             .collect();
         let process = self.processes[CONNECTIONS[connection].0].clone();
-        let group = (ours.len() > 1 && self.below(2) == 0).then_some(&b"group"[..]);
+        let group = (members.len() > 1 && self.below(2) == 0).then_some(&b"group"[..]);
         let journalled = self.below(2) == 0;
         for handle in self
             .handles
@@ -257,7 +261,9 @@ impl<'w> Model<'w> {
         if let Some(name) = group {
             process.open_group(name);
         }
-        for n in &ours {
+
+        // Each database counts its change and takes the exclusive lock.
+        for n in &members {
             let handle = &mut self.handles[*n];
             let base = &self.contents[&(handle.branch, handle.base)];
             // In exclusive locking mode SQLite counts only the first change.
@@ -273,8 +279,10 @@ impl<'w> Model<'w> {
                 .unwrap();
             handle.level = Level::Exclusive;
         }
+
+        // Each is synced, until one fails.
         let mut outcome = Ok(());
-        for n in &ours {
+        for n in &members {
             let synced = self.handles[*n].database.commit(group);
             if let Err(error) = synced {
                 outcome = Err(error);
@@ -282,36 +290,43 @@ impl<'w> Model<'w> {
             }
             self.handles[*n].joined = true;
         }
-        let left = (group.is_some() && self.below(3) == 0).then(|| ours[self.below(ours.len())]);
-        if let Some(left) = left {
-            self.roll_back(left);
+
+        // A member of a named group may roll back before the group commits.
+        let mut rolled_back = None;
+        if group.is_some() && self.below(3) == 0 {
+            let n = members[self.below(members.len())];
+            self.roll_back(n);
+            rolled_back = Some(n);
         }
         if let (Ok(()), Some(name)) = (&outcome, group) {
-            for n in ours.iter().filter(|n| Some(**n) != left) {
+            for n in members.iter().filter(|n| Some(**n) != rolled_back) {
                 self.check(*n);
             }
             outcome = process.commit_group(name);
         }
-        for n in &ours {
+        for n in &members {
             if outcome.is_ok() {
                 outcome = self.handles[*n].database.finish_commit();
             }
         }
+
         match outcome {
-            Ok(()) => ours
-                .iter()
-                .filter(|n| Some(**n) != left)
-                .for_each(|n| self.has_committed(*n)),
+            Ok(()) => {
+                for n in members.iter().filter(|n| Some(**n) != rolled_back) {
+                    self.record_commit(*n);
+                }
+            }
             Err(error) => {
-                assert!(by_disk(&error), "{error}");
-                for n in ours.iter() {
+                assert!(is_disk_failure(&error), "{error}");
+                for n in &members {
                     self.roll_back(*n);
                 }
             }
         }
     }
 
-    fn has_committed(&mut self, n: usize) {
+    /// Checks the version that a handle has committed, and adds it to the model.
+    fn record_commit(&mut self, n: usize) {
         let handle = &mut self.handles[n];
         handle.joined = false;
         let Some(tables) = handle.written.take() else {
@@ -323,7 +338,8 @@ impl<'w> Model<'w> {
             counter: counter(&mut handle.database).unwrap(),
         };
         if content == *before {
-            return assert!(handle.committed, "the host has counted");
+            assert!(handle.committed, "the host has counted");
+            return;
         }
         assert_eq!(content.counter, before.counter + 1);
         let version = handle.database.version().unwrap();
@@ -387,7 +403,7 @@ impl<'w> Model<'w> {
         handle.level = Level::Unlocked;
     }
 
-    /// A connection sees what it has to see.
+    /// Checks the lock level, the rows and the version of a handle against the model.
     fn check(&mut self, n: usize) {
         let handle = &mut self.handles[n];
         assert_eq!(handle.database.level(), handle.level);
@@ -481,8 +497,11 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn connections_do_what_the_model_says() {
-    let made = each_seed_with_faults("model", 300, case);
-    let commits: u64 = made.iter().sum();
+    let commits_by_seed = each_seed_with_faults("model", 300, case);
+    let commits: u64 = commits_by_seed.iter().sum();
     println!("model: {commits} commits");
-    assert!(commits > made.len() as u64, "connections that commit");
+    assert!(
+        commits > commits_by_seed.len() as u64,
+        "connections that commit"
+    );
 }

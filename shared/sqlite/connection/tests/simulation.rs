@@ -68,7 +68,7 @@ fn open_store(world: &Arc<World>, process: usize) -> Result<Arc<Store>, StoreErr
     )
 }
 
-fn by_disk(error: &ConnectionError) -> bool {
+fn is_disk_failure(error: &ConnectionError) -> bool {
     let disk = |error: &StoreError| {
         matches!(
             error,
@@ -161,9 +161,9 @@ impl Writer<'_> {
         if let Some(name) = group {
             self.process.commit_group(name)?;
         }
-        self.databases
-            .iter_mut()
-            .try_for_each(Database::finish_commit)?;
+        for database in &mut self.databases {
+            database.finish_commit()?;
+        }
         Ok(true)
     }
 
@@ -230,20 +230,20 @@ fn write(
             if let Err(error) = writer.write(ledger) {
                 writer.unlock();
                 // The disk has failed, and the next one retries; or others were faster.
-                if !by_disk(&error) && !error.is_busy() {
+                if !is_disk_failure(&error) && !error.is_busy() {
                     return Err(error);
                 }
             } else if world.below(3) > 0 {
                 writer.unlock();
             }
-            look(&mut writer)?;
+            check_reads(&mut writer)?;
         }
     }
     Ok(())
 }
 
 /// What a connection reads is one version, whatever others do.
-fn look(writer: &mut Writer<'_>) -> Result<(), ConnectionError> {
+fn check_reads(writer: &mut Writer<'_>) -> Result<(), ConnectionError> {
     for database in &mut writer.databases {
         if database.level() > Level::Shared {
             continue;
@@ -269,7 +269,9 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
     for branch in store.refs().branches().unwrap() {
         store.appender().publish_abandoned(branch.id).unwrap();
     }
-    let mut found: HashMap<i64, Vec<BranchId>> = HashMap::new();
+
+    // Each version is whole, and its changeset describes it.
+    let mut branches_by_id: HashMap<i64, Vec<BranchId>> = HashMap::new();
     for branch in store.refs().branches().unwrap() {
         let mut before = Tables::default();
         for entry in store
@@ -294,31 +296,33 @@ fn check(world: &Arc<World>, ledger: &mut Ledger, stopped: bool) {
             if let Some((_, _, _, Some(id))) = changes.iter().find(|(table, ..)| table == "t0")
                 && entry.branch == branch.id
             {
-                found.entry(*id).or_default().push(branch.id);
+                branches_by_id.entry(*id).or_default().push(branch.id);
             }
             before = tables;
         }
     }
+
+    // Each transaction is on all of its branches or on none, as its writer was told.
     for (id, (branches, reported)) in &mut ledger.transactions {
-        let there = found.get_mut(id).is_some_and(|found| {
-            found.sort_unstable_by_key(|branch| branch.0);
+        let is_stored = branches_by_id.contains_key(id);
+        if let Some(stored_on) = branches_by_id.get_mut(id) {
+            stored_on.sort_unstable_by_key(|branch| branch.0);
             assert_eq!(
-                found, branches,
+                stored_on, branches,
                 "transaction {id} is on some of its branches"
             );
-            true
-        });
+        }
         match reported {
             Outcome::Committed(durability) if stopped && *durability != Durability::Full => (),
-            Outcome::Committed(_) => assert!(there, "transaction {id} is gone"),
+            Outcome::Committed(_) => assert!(is_stored, "transaction {id} is gone"),
             // The sync failed, but the entry may survive a crash, because its truncation was not
             // yet durable.
             Outcome::Failed(_) if stopped => (),
-            Outcome::Failed(reason) => assert!(!there, "transaction {id} is there: {reason}"),
+            Outcome::Failed(reason) => assert!(!is_stored, "transaction {id} is there: {reason}"),
             Outcome::Nothing => (),
         }
         // Whatever is there has been seen, and after a stop it is on disk.
-        *reported = match (there, &reported) {
+        *reported = match (is_stored, &reported) {
             (false, _) => Outcome::Failed("it was not there before".into()),
             (true, Outcome::Committed(Durability::Full)) => Outcome::Committed(Durability::Full),
             (true, _) if stopped => Outcome::Committed(Durability::Full),
@@ -376,7 +380,7 @@ fn case(seed: u64) -> u64 {
             let shared = &shared;
             Box::new(move |n| {
                 if let Err(error) = write(world, n, shared, chances.sync_fails > 0) {
-                    assert!(by_disk(&error), "{error}");
+                    assert!(is_disk_failure(&error), "{error}");
                 }
             }) as Box<dyn FnOnce(usize) + Send>
         });
@@ -393,8 +397,8 @@ fn case(seed: u64) -> u64 {
 
 #[test]
 fn acknowledged_commits_survive_and_none_is_partial() {
-    let made = each_seed_with_faults("simulation", 60, case);
-    let commits: u64 = made.iter().sum();
+    let commits_by_seed = each_seed_with_faults("simulation", 60, case);
+    let commits: u64 = commits_by_seed.iter().sum();
     println!("simulation: {commits} commits");
-    assert!(commits > made.len() as u64, "writers that write");
+    assert!(commits > commits_by_seed.len() as u64, "writers that write");
 }

@@ -87,6 +87,13 @@ fn change(database: &mut Database, v: i64) {
     count_change(database).unwrap();
 }
 
+/// Returns the change counter from the 16 bytes that SQLite reads to validate its page cache.
+fn cache_check_counter(database: &mut Database) -> u32 {
+    let mut bytes = [0; 16];
+    database.read(&mut bytes, 24).unwrap();
+    u32::from_be_bytes(bytes[..4].try_into().unwrap())
+}
+
 fn begin(database: &mut Database) {
     database.lock(Level::Reserved, None).unwrap();
 }
@@ -99,14 +106,15 @@ fn a_reader_sees_one_version_until_it_unlocks() {
     assert_eq!(reader.level(), Level::Unlocked);
     reader.lock(Level::Shared, None).unwrap();
     let before = reader.version().unwrap();
+
     begin(&mut writer);
     change(&mut writer, 7);
     writer.commit(None).unwrap();
-    assert_eq!(
-        (reader.level(), reader.version().unwrap()),
-        (Level::Shared, before)
-    );
+
+    assert_eq!(reader.level(), Level::Shared);
+    assert_eq!(reader.version().unwrap(), before);
     assert_eq!(read_table(&mut reader, 0).unwrap(), Rows::new());
+
     assert!(reader.unlock().is_none(), "it has not asked to write");
     assert_eq!(
         reader.version().unwrap(),
@@ -123,6 +131,7 @@ fn a_second_writer_is_queued() {
     let mut first = host.open("main");
     let mut second = host.open("main");
     begin(&mut first);
+
     assert!(matches!(
         second.lock(Level::Reserved, None),
         Err(ConnectionError::Busy { .. })
@@ -136,6 +145,7 @@ fn a_second_writer_is_queued() {
             .unwrap_err()
             .is_busy()
     );
+
     first.unlock();
     second.begin(Duration::ZERO, &|| false).unwrap();
     assert_eq!(second.level(), Level::Reserved);
@@ -148,16 +158,19 @@ fn a_snapshot_that_is_not_the_head_cannot_be_written_on() {
     let mut writer = host.open("main");
     late.lock(Level::Shared, None).unwrap();
     let base = late.version().unwrap();
+
     begin(&mut writer);
     change(&mut writer, 1);
     writer.commit(None).unwrap();
     writer.unlock();
+
     let error = late.lock(Level::Reserved, None).unwrap_err();
     assert!(
         matches!(error, ConnectionError::Stale { base: b, head } if b == base && head == base.next()),
         "{error}"
     );
     assert_eq!(late.version().unwrap(), base);
+
     assert!(late.unlock().is_some());
     begin(&mut late);
     assert_eq!(read_table(&mut late, 0).unwrap(), rows(1));
@@ -179,6 +192,8 @@ fn a_write_needs_the_write_lock() {
             "{level:?}"
         );
     }
+
+    // With the lock, a write must be a whole page within the size limit.
     begin(&mut database);
     assert!(matches!(
         database.write(&page, 100),
@@ -189,6 +204,8 @@ fn a_write_needs_the_write_lock() {
         Err(ConnectionError::TooManyPages)
     ));
     database.unlock();
+
+    // A database that is opened at a version, or as read-only, refuses writes at any level.
     let branch = host.store.refs().branch("main").unwrap().id;
     for (at, read_only) in [(Some(host.head("main")), false), (None, true)] {
         let target = Target {
@@ -220,16 +237,16 @@ fn later_readers_see_a_commit() {
     database.lock(Level::Exclusive, None).unwrap();
     change(&mut database, 3);
     assert_eq!(host.head("main"), base);
+
     database.commit(None).unwrap();
-    assert_eq!(
-        (host.head("main"), database.version().unwrap()),
-        (base.next(), base.next())
-    );
+    assert_eq!(host.head("main"), base.next());
+    assert_eq!(database.version().unwrap(), base.next());
     assert_eq!(
         database.level(),
         Level::Exclusive,
         "the host still has its lock"
     );
+
     database.finish_commit().unwrap();
     database.commit(None).unwrap();
     assert_eq!(host.head("main"), base.next(), "nothing was written since");
@@ -246,6 +263,7 @@ fn exclusive_mode_increments_the_change_counter() {
     change(&mut database, 1);
     database.commit(None).unwrap();
     let counted = counter(&mut database).unwrap();
+
     for n in 1..4 {
         // In exclusive locking mode SQLite counts only once.
         write_table(&mut database, 0, &rows(10 + i64::from(n))).unwrap();
@@ -253,6 +271,7 @@ fn exclusive_mode_increments_the_change_counter() {
         assert_eq!(counter(&mut database).unwrap(), counted + n);
         assert_eq!(database.version().unwrap(), host.head("main"));
     }
+
     write_table(&mut database, 0, &rows(13)).unwrap();
     let head = host.head("main");
     database.commit(None).unwrap();
@@ -272,16 +291,17 @@ fn a_rollback_leaves_no_version() {
         rows(5),
         "a writer sees what it has written"
     );
+
     // SQLite puts back what it has a copy of. A page that was free may keep anything.
     database.write(&first, 0).unwrap();
     write_table(&mut database, 0, &Rows::new()).unwrap();
     database.write(&[9; 512], 4 * 512).unwrap();
     database.commit(None).unwrap();
-    assert_eq!(
-        (host.head("main"), database.level()),
-        (base, Level::Reserved)
-    );
+    assert_eq!(host.head("main"), base);
+    assert_eq!(database.level(), Level::Reserved);
     assert_eq!(database.size().unwrap(), 4 * 512);
+
+    // The next transaction commits under the same lock.
     change(&mut database, 6);
     database.commit(None).unwrap();
     assert_eq!(host.head("main"), base.next());
@@ -299,6 +319,7 @@ fn unlocking_discards_uncommitted_writes() {
         begin(&mut database);
         change(&mut database, 5);
         stop(&mut database);
+
         assert_eq!(read_table(&mut database, 0).unwrap(), Rows::new());
         assert_eq!(database.version().unwrap(), base);
         begin(&mut other);
@@ -314,14 +335,17 @@ fn a_database_ends_where_its_first_page_says() {
     change(&mut database, 1);
     database.write(&[0; 512], 6 * 512).unwrap();
     assert_eq!(database.size().unwrap(), 7 * 512);
+
     database.commit(None).unwrap();
     assert_eq!(database.size().unwrap(), 4 * 512);
+
     // After the commit SQLite cuts off what is gone already.
     database.truncate(4 * 512).unwrap();
     database.truncate(3 * 512).unwrap();
     assert_eq!(database.size().unwrap(), 3 * 512);
     database.unlock();
     assert_eq!(database.size().unwrap(), 4 * 512);
+
     let mut beyond = [1; 600];
     assert!(!database.read(&mut beyond, 4 * 512 - 100).unwrap());
     assert!(beyond[100..].iter().all(|byte| *byte == 0));
@@ -336,25 +360,23 @@ fn wal_flags_are_cleared_and_the_cache_is_invalidated() {
     page[18..20].fill(2);
     database.write(&page, 0).unwrap();
     database.commit(None).unwrap();
+
     let mut bytes = [0; 2];
     database.read(&mut bytes, 18).unwrap();
     assert_eq!(bytes, [1, 1]);
-    let mut look = || {
-        let mut bytes = [0; 16];
-        database.read(&mut bytes, 24).unwrap();
-        u32::from_be_bytes(bytes[..4].try_into().unwrap())
-    };
+
     assert_eq!(
-        (look(), look()),
-        (9 ^ 0x8000_0000, 9),
-        "told once that its cache doesn't hold"
+        cache_check_counter(&mut database),
+        9 ^ 0x8000_0000,
+        "told that its cache doesn't hold"
     );
+    assert_eq!(cache_check_counter(&mut database), 9, "told only once");
 }
 
 /// Fails as the test specifies.
-struct Fails(fn() -> ConnectionError);
+struct FailingCommitter(fn() -> ConnectionError);
 
-impl Committer for Fails {
+impl Committer for FailingCommitter {
     fn commit(
         &self,
         _: &[Commit<'_>],
@@ -389,9 +411,10 @@ fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
         .into_iter()
         .enumerate()
     {
-        let mut database = host.open_with("main", Arc::new(Fails(fails)));
+        let mut database = host.open_with("main", Arc::new(FailingCommitter(fails)));
         begin(&mut database);
         change(&mut database, 4);
+
         assert_eq!(database.commit(None).unwrap_err().is_busy(), busy);
         assert_eq!(database.level(), Level::Reserved);
         assert_eq!(
@@ -399,12 +422,16 @@ fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
             rows(4),
             "the transaction is still there"
         );
+
+        // The rollback restores the old pages, and leaves no version.
         write_table(&mut database, 0, &Rows::new()).unwrap();
         database.write(&first_page(1), 0).unwrap();
         database.commit(None).unwrap();
         database.unlock();
         assert_eq!(host.head("main"), base, "case {n}");
     }
+
+    // The same change commits when nothing refuses it.
     let mut database = host.open("main");
     begin(&mut database);
     change(&mut database, 4);
@@ -426,11 +453,13 @@ fn a_commit_that_is_refused_can_be_rolled_back_and_run_again() {
 fn calls_fail_after_a_panic_until_unlock() {
     let host = Host::with_database();
     let base = host.head("main");
-    let mut database = host.open_with("main", Arc::new(Fails(|| panic!("on purpose"))));
+    let mut database = host.open_with("main", Arc::new(FailingCommitter(|| panic!("on purpose"))));
     begin(&mut database);
     change(&mut database, 4);
+
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| database.commit(None)));
     assert!(panicked.is_err());
+
     let broken =
         |outcome: Result<(), ConnectionError>| matches!(outcome, Err(ConnectionError::Broken));
     assert!(broken(database.commit(None)));
@@ -440,6 +469,8 @@ fn calls_fail_after_a_panic_until_unlock() {
     assert!(broken(database.read(&mut [0; 4], 0).map(drop)));
     assert!(broken(database.size().map(drop)));
     assert!(broken(database.lock(Level::Shared, None)));
+
+    // Only a full unlock makes the database usable again.
     database.stop_writing();
     assert!(broken(database.lock(Level::Shared, None)));
     database.unlock();
@@ -448,11 +479,15 @@ fn calls_fail_after_a_panic_until_unlock() {
 }
 
 /// Two branches with a database each, open by one connection that has written to both.
-fn two(host: &Host, journalled: [bool; 2]) -> [Database; 2] {
-    two_with(host, journalled, Arc::new(StoreCommitter))
+fn write_to_both(host: &Host, journalled: [bool; 2]) -> [Database; 2] {
+    write_to_both_with(host, journalled, Arc::new(StoreCommitter))
 }
 
-fn two_with(host: &Host, journalled: [bool; 2], committer: Arc<dyn Committer>) -> [Database; 2] {
+fn write_to_both_with(
+    host: &Host,
+    journalled: [bool; 2],
+    committer: Arc<dyn Committer>,
+) -> [Database; 2] {
     let mut both = ["main", "dev"].map(|branch| host.open_with(branch, committer.clone()));
     for (n, database) in both.iter_mut().enumerate() {
         database
@@ -479,7 +514,7 @@ fn with_branch() -> Host {
 }
 
 /// Both are versions of one commit, and continue from there.
-fn check_two(host: &Host, both: &mut [Database; 2], base: Version) {
+fn assert_both_committed(host: &Host, both: &mut [Database; 2], base: Version) {
     assert_eq!(
         [host.head("main"), host.head("dev")],
         [base.next(), base.next().next()]
@@ -498,8 +533,9 @@ fn check_two(host: &Host, both: &mut [Database; 2], base: Version) {
 fn a_named_group_commits_when_it_is_told_to() {
     let host = with_branch();
     let base = host.store.head();
-    let mut both = two(&host, [true, true]);
+    let mut both = write_to_both(&host, [true, true]);
     host.process.open_group(b"all");
+
     for database in &mut both {
         database.commit(Some(b"all")).unwrap();
         assert_eq!(host.store.head(), base);
@@ -509,26 +545,30 @@ fn a_named_group_commits_when_it_is_told_to() {
             "between the sync and the commit"
         );
     }
+
     host.process.commit_group(b"another").unwrap();
     assert_eq!(host.store.head(), base);
     host.process.commit_group(b"all").unwrap();
-    check_two(&host, &mut both, base);
+    assert_both_committed(&host, &mut both, base);
 }
 
 #[test]
 fn one_that_rolls_back_has_left_its_group() {
     let host = with_branch();
     let base = host.store.head();
-    let mut both = two(&host, [true, true]);
+    let mut both = write_to_both(&host, [true, true]);
     host.process.open_group(b"all");
     for database in both.iter_mut() {
         database.commit(Some(b"all")).unwrap();
     }
+
     write_table(&mut both[0], 0, &Rows::new()).unwrap();
     both[0].commit(None).unwrap();
     host.process.commit_group(b"all").unwrap();
+
     assert_eq!(host.head("dev"), base.next());
     assert!(host.head("main") < base);
+
     both[0].finish_commit().unwrap();
     both[0].unlock();
     both[1].unlock();
@@ -539,11 +579,12 @@ fn one_that_rolls_back_has_left_its_group() {
 fn a_group_that_is_not_known_here_commits_with_the_connection() {
     let host = with_branch();
     let base = host.store.head();
-    let mut both = two(&host, [true, true]);
+    let mut both = write_to_both(&host, [true, true]);
+
     both[0].commit(Some(b"elsewhere")).unwrap();
     assert_eq!(host.store.head(), base);
     both[1].commit(Some(b"elsewhere")).unwrap();
-    check_two(&host, &mut both, base);
+    assert_both_committed(&host, &mut both, base);
 }
 
 #[test]
@@ -551,11 +592,12 @@ fn databases_of_one_connection_commit_with_the_last_of_them() {
     for journalled in [[true, true], [false, false]] {
         let host = with_branch();
         let base = host.store.head();
-        let mut both = two(&host, journalled);
+        let mut both = write_to_both(&host, journalled);
+
         both[0].commit(None).unwrap();
         assert_eq!(host.store.head(), base);
         both[1].commit(None).unwrap();
-        check_two(&host, &mut both, base);
+        assert_both_committed(&host, &mut both, base);
     }
 }
 
@@ -563,18 +605,20 @@ fn databases_of_one_connection_commit_with_the_last_of_them() {
 fn a_writer_that_changed_nothing_is_not_waited_for_in_the_end() {
     let host = with_branch();
     let base = host.store.head();
-    let mut both = two(&host, [false, false]);
+    let mut both = write_to_both(&host, [false, false]);
     // Rolled back to where it began, so that it has nothing to sync.
     both[1].stop_writing();
     both[1]
         .lock(Level::Exclusive, Some(ConnectionId(1)))
         .unwrap();
+
     both[0].commit(None).unwrap();
     assert_eq!(host.store.head(), base, "it might still come");
     both[1].commit(None).unwrap();
     both[0].finish_commit().unwrap();
     assert_eq!(host.head("main"), base.next());
     both[1].finish_commit().unwrap();
+
     // With journals it is known from the start.
     both[0].journalled().store(true, Ordering::Relaxed);
     change(&mut both[0], 21);
@@ -586,12 +630,14 @@ fn a_writer_that_changed_nothing_is_not_waited_for_in_the_end() {
 fn a_failed_group_commit_commits_no_member() {
     let host = with_branch();
     let base = host.store.head();
-    let mut both = two_with(&host, [true, true], Arc::new(Fails(unavailable)));
+    let mut both = write_to_both_with(&host, [true, true], Arc::new(FailingCommitter(unavailable)));
+
     both[0].commit(None).unwrap();
     assert!(matches!(
         both[1].commit(None),
         Err(ConnectionError::Store(StoreError::InDoubt { .. }))
     ));
+
     // The host rolls both back, and neither is taken up by what comes next.
     for database in &mut both {
         write_table(database, 0, &Rows::new()).unwrap();
@@ -599,11 +645,12 @@ fn a_failed_group_commit_commits_no_member() {
         database.unlock();
     }
     assert_eq!(host.store.head(), base);
-    let mut other = two(&host, [true, true]);
+
+    let mut other = write_to_both(&host, [true, true]);
     for database in other.iter_mut() {
         database.commit(None).unwrap();
     }
-    check_two(&host, &mut other, base);
+    assert_both_committed(&host, &mut other, base);
 }
 
 /// The lock continues to a waiter before the commit is on disk, and a host in exclusive locking
@@ -627,7 +674,8 @@ fn a_lock_that_was_passed_on_is_reacquired() {
     };
     let sleep =
         |process: usize, ms: u64| Sim::process(&world, process).sleep(Duration::from_millis(ms));
-    let keeps = Box::new(|process: usize| {
+
+    let exclusive_writer = Box::new(|process: usize| {
         let mut database = open(process);
         begin(&mut database);
         sleep(process, 10);
@@ -656,7 +704,8 @@ fn a_lock_that_was_passed_on_is_reacquired() {
         database.unlock();
         assert_eq!(read_table(&mut database, 0).unwrap(), rows(2));
     });
-    let waits = Box::new(|process: usize| {
+
+    let waiting_writer = Box::new(|process: usize| {
         let mut database = open(process);
         sleep(process, 1);
         database.begin(Duration::from_secs(1), &|| false).unwrap();
@@ -665,15 +714,16 @@ fn a_lock_that_was_passed_on_is_reacquired() {
         database.commit(None).unwrap();
         database.unlock();
     });
-    world.run(Chances::default(), vec![keeps, waits]);
+
+    world.run(Chances::default(), vec![exclusive_writer, waiting_writer]);
     assert_eq!(host.head("main"), base.next().next());
 }
 
 /// Commits, and records its arguments.
 #[derive(Default)]
-struct Remembers(Mutex<Vec<(usize, Durability)>>);
+struct RecordingCommitter(Mutex<Vec<(usize, Durability)>>);
 
-impl Committer for Remembers {
+impl Committer for RecordingCommitter {
     fn commit(
         &self,
         commits: &[Commit<'_>],
@@ -695,12 +745,14 @@ fn a_commit_of_several_is_as_durable_as_the_strictest_of_them() {
         ([Full, Normal], Full),
     ] {
         let host = with_branch();
-        let committer = Arc::new(Remembers::default());
-        let mut both = two_with(&host, [true, true], committer.clone());
+        let committer = Arc::new(RecordingCommitter::default());
+        let mut both = write_to_both_with(&host, [true, true], committer.clone());
+
         for (database, durability) in both.iter_mut().zip(asked) {
             database.set_durability(durability);
             database.commit(None).unwrap();
         }
+
         assert_eq!(*committer.0.lock().unwrap(), [(2, expected)], "{asked:?}");
     }
 }
@@ -728,10 +780,12 @@ impl Committer for FailsFirst {
 fn members_of_a_failed_commit_join_no_later_commit() {
     let host = with_branch();
     let base = host.store.head();
-    let mut both = two_with(&host, [true, true], Arc::new(FailsFirst::default()));
+    let mut both = write_to_both_with(&host, [true, true], Arc::new(FailsFirst::default()));
+
     both[0].commit(None).unwrap();
     assert!(both[1].commit(None).is_err());
     both[0].finish_commit().unwrap();
+
     assert_eq!(host.store.head(), base);
 }
 
@@ -743,11 +797,13 @@ fn a_commit_notes_what_it_merges() {
     change(&mut dev, 1);
     dev.commit(None).unwrap();
     let merged = (dev.branch(), dev.version().unwrap());
+
     let mut main = host.open("main");
     main.set_merged(Some(merged));
     begin(&mut main);
     change(&mut main, 2);
     main.commit(None).unwrap();
+
     let snapshot = |database: &mut Database| {
         host.store
             .snapshot(database.branch(), host.store.head())
@@ -765,7 +821,7 @@ fn a_truncation_invalidates_the_page_cache() {
     let world = World::new(1);
     let host = Host::with_database_on(&world);
     let base = host.head("main");
-    let always = Chances {
+    let every_sync_fails = Chances {
         sync_fails: 1_000_000,
         ..Chances::default()
     };
@@ -773,23 +829,21 @@ fn a_truncation_invalidates_the_page_cache() {
         let mut database = host.open("main");
         begin(&mut database);
         change(&mut database, 1);
+
         database.commit(None).unwrap_err();
         assert_eq!(
             read_table(&mut database, 0).unwrap(),
             rows(1),
             "it can be rolled back"
         );
+
         database.unlock();
         database.lock(Level::Shared, None).unwrap();
         assert_eq!(database.version().unwrap(), base);
-        let mut look = || {
-            let mut bytes = [0; 16];
-            database.read(&mut bytes, 24).unwrap();
-            u32::from_be_bytes(bytes[..4].try_into().unwrap())
-        };
-        assert_eq!((look(), look()), (1 ^ 0x8000_0000, 1));
+        assert_eq!(cache_check_counter(&mut database), 1 ^ 0x8000_0000);
+        assert_eq!(cache_check_counter(&mut database), 1);
     });
-    world.run(always, vec![run]);
+    world.run(every_sync_fails, vec![run]);
 }
 
 /// A process that died between writing an entry and making it visible blocks no other process.
@@ -814,6 +868,7 @@ fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
             change(&mut database, 1);
             database.commit(None).unwrap();
         });
+
         world.run(
             Chances {
                 kill: 40_000,
@@ -821,19 +876,18 @@ fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
             },
             vec![dies],
         );
+
         let host = Host::on(&world);
         let visible = host.store.head();
         let mut database = host.open("main");
         database.begin(Duration::ZERO, &|| false).unwrap();
-        let found = read_table(&mut database, 0).unwrap();
-        assert_eq!(
-            found,
-            if database.version().unwrap() == base {
-                Rows::new()
-            } else {
-                rows(1)
-            }
-        );
+        let stored_rows = read_table(&mut database, 0).unwrap();
+        let expected = if database.version().unwrap() == base {
+            Rows::new()
+        } else {
+            rows(1)
+        };
+        assert_eq!(stored_rows, expected);
         left_behind += u32::from(database.version().unwrap() > visible);
         change(&mut database, 2);
         database.commit(None).unwrap();
@@ -842,9 +896,9 @@ fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
 }
 
 /// Commits, and does not return before the test releases it.
-struct Lingers(Mutex<mpsc::Receiver<()>>);
+struct LingeringCommitter(Mutex<mpsc::Receiver<()>>);
 
-impl Committer for Lingers {
+impl Committer for LingeringCommitter {
     fn commit(
         &self,
         commits: &[Commit<'_>],
@@ -876,10 +930,11 @@ fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
         store: store.unwrap(),
     }
     .filled();
-    let (tell, told) = mpsc::channel();
-    let mut slow = host.open_with("main", Arc::new(Lingers(Mutex::new(told))));
+    let (release, released) = mpsc::channel();
+    let mut slow = host.open_with("main", Arc::new(LingeringCommitter(Mutex::new(released))));
     begin(&mut slow);
     change(&mut slow, 1);
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut next = host.open("main");
@@ -891,10 +946,10 @@ fn a_commit_counts_though_its_version_is_forgotten_before_it_returns() {
                 host.store
                     .settings()
                     .set_retention(Retention::Versions(0))
-                    .and_then(|()| host.store.garbage_collector().collect())
                     .unwrap();
+                host.store.garbage_collector().collect().unwrap();
             }
-            tell.send(()).unwrap();
+            release.send(()).unwrap();
         });
         while host.store.log().head().queued() == 0 {
             std::thread::yield_now();

@@ -101,12 +101,14 @@ mod tests {
     #[test]
     fn a_schema_is_known_from_its_first_version_to_the_last_that_kept_it() {
         let mut schemas = SchemaCache::default();
-        let [old, new] = [(); 2].map(|()| Arc::new(Schema::default()));
+        let old = Arc::new(Schema::default());
+        let new = Arc::new(Schema::default());
         schemas.add(Version(4), &old);
         schemas.extend(Version(4), Version(6));
         // The schema of version 7, the base of version 9, is not cached.
         schemas.extend(Version(7), Version(9));
         schemas.add(Version(8), &new);
+
         for (version, expected) in [
             (3, None),
             (4, Some(&old)),
@@ -115,15 +117,11 @@ mod tests {
             (7, None),
             (9, None),
         ] {
-            let found = schemas.at(Version(version));
-            assert_eq!(found.is_some(), expected.is_some(), "{version}");
-            assert!(
-                found
-                    .iter()
-                    .zip(expected)
-                    .all(|(found, expected)| Arc::ptr_eq(found, expected)),
-                "{version}"
-            );
+            let cached = schemas.at(Version(version));
+            assert_eq!(cached.is_some(), expected.is_some(), "{version}");
+            if let (Some(cached), Some(expected)) = (&cached, expected) {
+                assert!(Arc::ptr_eq(cached, expected), "{version}");
+            }
         }
         assert!(
             schemas

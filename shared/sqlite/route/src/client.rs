@@ -185,12 +185,13 @@ mod tests {
                 .next()
                 .is_some_and(|byte| server.write_all(&[byte]).is_ok())
         };
-        assert_eq!(
-            receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap(),
-            "rows"
-        );
-        assert!(is_timeout(
-            &receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap_err()
-        ));
+
+        // Each timeout delivers one more byte of the message.
+        let message = receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap();
+        assert_eq!(message, "rows");
+
+        // With no byte left, the callback gives up and the timeout is reported.
+        let error = receive::<String>(RetryingStream(&client, &mut send_a_byte)).unwrap_err();
+        assert!(is_timeout(&error));
     }
 }

@@ -152,9 +152,7 @@ mod tests {
         for seed in 100..800 {
             model.learn(vec![noise(seed)], 2.0 + 2.0 * noise(seed + 5000));
         }
-        assert_eq!(
-            (model.learned(vec![0.9]), model.calibration().round()),
-            (None, 3.0)
-        );
+        assert_eq!(model.learned(vec![0.9]), None);
+        assert_eq!(model.calibration().round(), 3.0);
     }
 }

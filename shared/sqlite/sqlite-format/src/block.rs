@@ -311,6 +311,7 @@ mod tests {
         let mut block = RowBlock::new(2);
         block.push(10, &bytes, 1..4).unwrap();
         block.push(11, &bytes, 5..10).unwrap();
+
         assert_eq!(
             block.push(12, &bytes, 5..9),
             Err("a field is longer than its record")
@@ -319,6 +320,7 @@ mod tests {
             block.push(12, &bytes, 8..12),
             Err("a record lies outside its page")
         );
+
         let rows = block.rows(&layout, &bytes);
         let values = |row| (0..4).map(|i| rows.value(row, i)).collect::<Vec<_>>();
         assert_eq!(rows.len(), 2);

@@ -422,11 +422,10 @@ mod tests {
             text("é"),
             Value::Blob(vec![255].into()),
         ];
-        assert!(
-            values
-                .iter()
-                .all(|value| fit(value, ColumnType::Varchar).is_some())
-        );
+
+        for value in &values {
+            assert!(fit(value, ColumnType::Varchar).is_some(), "{value:?}");
+        }
     }
 
     #[test]

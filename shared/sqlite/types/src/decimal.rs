@@ -271,24 +271,20 @@ mod tests {
             0.1 + 0.2,
             1e300,
         ]);
-        let mut short = 0;
+
+        let mut fast_results = 0;
         for number in numbers {
             for scale in 0..=38 {
                 let width = scale.max(11);
                 if let Some(unscaled) = plain_unscaled(number, width, scale) {
-                    let long = Decimal::of_real(number).unwrap().unscaled(width, scale);
-                    assert_eq!(long, Some(i128::from(unscaled)), "{number} {scale}");
-                    short += 1;
+                    let general = Decimal::of_real(number).unwrap().unscaled(width, scale);
+                    assert_eq!(general, Some(i128::from(unscaled)), "{number} {scale}");
+                    fast_results += 1;
                 }
             }
         }
-        assert!(short > 10_000);
-        assert_eq!(
-            (
-                plain_unscaled(173665.47, 8, 2),
-                plain_unscaled(0.1 + 0.2, 8, 2)
-            ),
-            (Some(17_366_547), None)
-        );
+        assert!(fast_results > 10_000);
+        assert_eq!(plain_unscaled(173665.47, 8, 2), Some(17_366_547));
+        assert_eq!(plain_unscaled(0.1 + 0.2, 8, 2), None);
     }
 }

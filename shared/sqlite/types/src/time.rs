@@ -368,7 +368,8 @@ mod tests {
     fn plain_timestamps_are_read_as_all_are() {
         let text = "2024-02-29 23:59:59";
         assert_eq!(plain_timestamp(text.as_bytes()), timestamp(text));
-        let mut read = 0;
+
+        let mut accepted = 0;
         for at in 0..text.len() {
             for byte in 0..=u8::MAX {
                 let mut bytes = text.as_bytes().to_vec();
@@ -383,15 +384,17 @@ mod tests {
                     std::str::from_utf8(&bytes).ok().and_then(timestamp),
                     "{bytes:?}"
                 );
-                read += usize::from(plain.is_some());
+                accepted += usize::from(plain.is_some());
             }
         }
-        assert!((50..100).contains(&read), "{read}");
+        assert!((50..100).contains(&accepted), "{accepted}");
+
         for days in (date("0000-01-01").unwrap()..=date("9999-12-31").unwrap()).step_by(17) {
             let (year, month, day) = civil_from_days(days);
             let text = format!("{year:04}-{month:02}-{day:02} 01:02:03");
             assert_eq!(plain_timestamp(text.as_bytes()), timestamp(&text), "{text}");
         }
+
         for bad in [
             "",
             "2024-02-29",
@@ -425,6 +428,7 @@ mod tests {
                 "{number}"
             );
         }
+
         let others = [
             0.0,
             1984.0,

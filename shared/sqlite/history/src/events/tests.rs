@@ -67,10 +67,11 @@ fn positions_round_trip_and_partial_ones_are_refused() {
     ] {
         let text = format!("e2:00000000000000ab-cn0000000000cd:7:1000{progress}");
         let Position { step, progress } = text.parse().unwrap();
-        assert_eq!(
-            progress.map_or(step.text(), |progress| progress.text(&step.text())),
-            text
-        );
+        let formatted = match progress {
+            Some(progress) => progress.text(&step.text()),
+            None => step.text(),
+        };
+        assert_eq!(formatted, text);
     }
     for text in [
         "7",

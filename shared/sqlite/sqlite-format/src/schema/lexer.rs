@@ -231,7 +231,8 @@ mod tests {
         let sql = "\"a\"\"b\" `c``d` [e f] 'g''h' x'00'";
         let names: Vec<String> = tokens(sql).unwrap().iter().map(Token::unquoted).collect();
         assert_eq!(names, ["a\"b", "c`d", "e f", "g'h", "x'00'"]);
-        assert!(tokens("'open").is_none() && tokens("[open").is_none());
+        assert!(tokens("'open").is_none());
+        assert!(tokens("[open").is_none());
     }
 
     #[test]

@@ -66,10 +66,12 @@ fn types_end_where_constraints_start() {
         ("f", ""),
         ("g", "my type"),
     ];
+
     assert_eq!(
         columns(sql),
         expected.map(|(a, b)| (a.to_string(), b.to_string()))
     );
+
     let table = table(sql);
     let generated: Vec<_> = table
         .columns
@@ -79,7 +81,8 @@ fn types_end_where_constraints_start() {
     assert_eq!(generated[4..6], [Generated::Stored, Generated::Virtual]);
     assert_eq!(table.columns[3].collation, Collation::Rtrim);
     assert_eq!(table.columns[2].default_sql.as_deref(), Some("1"));
-    assert!(table.columns[1].not_null && !table.columns[3].not_null);
+    assert!(table.columns[1].not_null);
+    assert!(!table.columns[3].not_null);
     assert_eq!(table.stored, [0, 1, 2, 3, 4, 6]);
     assert_eq!(table.key_form(), KeyForm::Rowid);
 }
@@ -89,16 +92,14 @@ fn a_key_without_rowid_comes_first_in_the_record() {
     let sql = "CREATE TABLE t(a, b TEXT COLLATE NOCASE, c, d AS (a), PRIMARY KEY(c DESC, b, c)) STRICT, WITHOUT ROWID";
     let table = table(sql);
     assert_eq!(table.stored, [2, 1, 0]);
-    assert_eq!(
-        (
-            table.key_position(2),
-            table.key_position(1),
-            table.key_position(0)
-        ),
-        (1, 2, 0)
-    );
-    assert!(table.key[0].descending && table.key[1].collation == Collation::NoCase);
+    assert_eq!(table.key_position(2), 1);
+    assert_eq!(table.key_position(1), 2);
+    assert_eq!(table.key_position(0), 0);
+    assert!(table.key[0].descending);
+    assert!(table.key[1].collation == Collation::NoCase);
     assert_eq!(table.key_form(), KeyForm::Declared { nullable: false });
+
+    // A column that the key has with two collations is stored twice.
     let twice = self::table("CREATE TABLE t(a, b, PRIMARY KEY(a, a COLLATE nocase)) WITHOUT ROWID");
     assert_eq!(twice.stored, [0, 0, 1]);
 }
@@ -170,12 +171,14 @@ fn defaults_of_added_columns_match_sqlite() {
         let table = table(&format!("CREATE TABLE t(a, b {definition})"));
         assert_eq!(table.columns[1].default, Some(expected), "{definition}");
     }
+
     let strict = table("CREATE TABLE t(a, b ANY DEFAULT '12') STRICT");
     assert_eq!(
         strict.columns[1].default,
         Some(Value::text("12")),
         "ANY keeps a value as it is"
     );
+
     for definition in [
         "DEFAULT CURRENT_TIMESTAMP",
         "DEFAULT (random())",
@@ -273,6 +276,7 @@ fn casts_in_defaults_depend_on_the_encoding() {
             assert_eq!(default(Encoding::Utf16Be), Some(utf16), "{definition}");
         }
     }
+
     let big_endian = encoded_table(
         "CREATE TABLE t(a, b DEFAULT (CAST('é1' AS BLOB)))",
         Encoding::Utf16Be,
@@ -308,6 +312,7 @@ fn shadow_and_internal_tables_are_marked() {
             "CREATE TABLE sqlite_sequence(name,seq)",
         ),
     ];
+
     let schema = Schema::from_rows(rows, Encoding::Utf8).unwrap();
     let kinds: Vec<_> = schema
         .tables
