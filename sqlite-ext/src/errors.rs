@@ -217,7 +217,7 @@ mod tests {
     fn the_codes_are_sqlites() {
         for codes in CODES {
             let (name, number) = codes.sqlite;
-            let known = match name {
+            let sqlite_number = match name {
                 "SQLITE_BUSY" => ffi::SQLITE_BUSY,
                 "SQLITE_BUSY_SNAPSHOT" => ffi::SQLITE_BUSY_SNAPSHOT,
                 "SQLITE_INTERRUPT" => ffi::SQLITE_INTERRUPT,
@@ -231,7 +231,7 @@ mod tests {
                 "SQLITE_INTERNAL" => ffi::SQLITE_INTERNAL,
                 other => panic!("{other}"),
             };
-            assert_eq!(number, known, "{name}");
+            assert_eq!(number, sqlite_number, "{name}");
         }
     }
 }

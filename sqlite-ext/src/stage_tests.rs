@@ -16,12 +16,22 @@ const OWNERS: &str = "SELECT item, name FROM c LEFT JOIN t ON c.t = t.id ORDER B
 /// Two scripts, a query, and for each value of `on_conflict` its rows or `!` and part of the refusal.
 type Case<'c> = (&'c str, &'c str, &'c str, &'c [(&'c str, &'c str)]);
 
+/// The operation that combines the two scripts of a case.
+#[derive(Clone, Copy)]
+enum Operation {
+    /// The first script runs on `main`, and the second on a branch that is then merged into it.
+    Merge,
+    /// Both scripts run on `main`, and the first is then undone.
+    Undo,
+}
+
 /// Runs the cases as merges of our and their script, or as undos of a mistake before later writes.
 /// Each dry run has the same conflicts, while another connection holds the write lock.
-fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
+fn check(operation: Operation, setup: &str, cases: &[Case<'_>]) {
     let mut failures = Vec::new();
     for (first, second, query, outcomes) in cases {
         for (words, expected) in *outcomes {
+            // Run both scripts, and note the versions that the first one commits.
             let folder = TempDir::new().unwrap();
             let (db, main) = open(
                 &folder,
@@ -32,47 +42,56 @@ fn check(is_undo: bool, setup: &str, cases: &[Case<'_>]) {
             let start = main.head().unwrap().version();
             db.execute_batch(first).expect(first);
             let range = format!("{start}..{}", main.head().unwrap().version());
+            let second_branch = match operation {
+                Operation::Merge => "b",
+                Operation::Undo => "main",
+            };
             open(
                 &folder,
                 "s",
-                if is_undo { "main" } else { "b" },
+                second_branch,
                 &format!("PRAGMA foreign_keys = ON; {second}"),
             );
-            let run = |words: &str| {
-                if is_undo {
-                    Undo::parse(
-                        &main,
-                        &serde_json::json!({"revert": range, "on_conflict": words}).to_string(),
-                    )?
-                    .apply_to_branch(&db, &main)
-                } else {
-                    maniac_merge::merge(&db, &main, "b", &options(words))
+            let run = |words: &str| match operation {
+                Operation::Merge => maniac_merge::merge(&db, &main, "b", &options(words)),
+                Operation::Undo => {
+                    let request = serde_json::json!({"revert": range, "on_conflict": words});
+                    Undo::parse(&main, &request.to_string())?.apply_to_branch(&db, &main)
                 }
             };
+
+            // A dry run needs no write lock and commits nothing.
             let head = main.head().unwrap().version();
             let writer = open(&folder, "s", "main", "").0;
             writer.execute_batch("BEGIN IMMEDIATE").unwrap();
             let previewed = describe(run(&format!("{words}, dry run")));
             drop(writer);
             assert_eq!(main.head().unwrap().version(), head);
+
+            // The real run does what the dry run has predicted.
             let result = describe(run(words));
             assert_eq!(previewed, result, "{first}; {second}; {words}");
-            let found = result.map(|_| rows(&db, query));
-            let is_expected = match (&found, expected.strip_prefix('!')) {
+
+            // The query returns the expected rows, or the refusal leaves the branch unchanged.
+            let outcome = result.map(|_| rows(&db, query));
+            let is_expected = match (&outcome, expected.strip_prefix('!')) {
                 (Err(refusal), Some(part)) => {
                     refusal.contains(part) && main.head().unwrap().version() == head
                 }
-                _ => found.as_deref() == Ok(expected),
+                _ => outcome.as_deref() == Ok(expected),
             };
-            failures.extend(
-                (!is_expected)
-                    .then(|| format!("{first}; {second}; {words}: {found:?}, not {expected}")),
-            );
+            if !is_expected {
+                failures.push(format!(
+                    "{first}; {second}; {words}: {outcome:?}, not {expected}"
+                ));
+            }
         }
     }
+
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// Describes the rows and conflicts of a result, as an error if it has failed or was rolled back.
 fn describe(merged: Result<Merged, MergeError>) -> Result<String, String> {
     let applied = merged.map_err(|error| error.to_string())?.applied;
     let text = format!("{} rows, {:?}", applied.rows, applied.conflicts);
@@ -88,7 +107,7 @@ fn describe(merged: Result<Merged, MergeError>) -> Result<String, String> {
 fn diff_finds_later_writes_by_column() {
     let both = "UPDATE t SET name = id, qty = qty - 1";
 let replace = "DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'x', 0)";
-    check(true, "", &[
+    check(Operation::Undo, "", &[
         ("DELETE FROM t WHERE id = 1", "INSERT INTO t VALUES (NULL, 'c', 0)", T, &[("abort", "1,a,10 2,b,20 3,c,0")]),
         ("DROP TABLE c", "UPDATE t SET qty = 0", OWNERS, &[("abort", "nut,b")]),
         (both, "UPDATE t SET qty = 25 WHERE id = 2", T, &[
@@ -114,12 +133,12 @@ fn match_pairs_columns_by_name_or_by_recorded_renames() {
     let edit = "UPDATE u SET y = 'new' WHERE id = 2";
 let rename = "ALTER TABLE u RENAME y TO z";
 let query = "SELECT * FROM u";
-    check(false, setup, &[
+    check(Operation::Merge, setup, &[
         (edit, rename, query, &[("abort", "1,p,q 2,r,new")]),
         (edit, &rebuild("x, z"), query, &[("abort", "!if it was renamed")]),
         (edit, &rebuild("y, x"), query, &[("theirs", "!do not prove")]),
     ]);
-    check(true, setup, &[
+    check(Operation::Undo, setup, &[
         (rename, "INSERT INTO u(x, z) VALUES ('x', 'z')", query, &[("abort", "1,p,q 2,r,s 3,x,z")]),
         ("ALTER TABLE u RENAME TO v", "DELETE FROM v WHERE id = 1", query, &[("abort", "2,r,s")]),
         (&rebuild("y, x"), "INSERT INTO u(x, y) VALUES ('x', 'y')", query, &[("abort", "1,p,q 2,r,s 3,x,y")]),
@@ -131,7 +150,7 @@ let query = "SELECT * FROM u";
 fn match_takes_from_an_upgrade_only_what_one_side_has_edited() {
     let case = |ours: &str, theirs: &str, upgrade: &str, query: &str, outcomes: &[(&str, &str)]| {
         let [ours, theirs] = [ours, theirs].map(|edit| format!("{edit}; BEGIN; {upgrade}; PRAGMA user_version = 2; COMMIT"));
-        check(false, "", &[(&ours, &theirs, query, outcomes)]);
+        check(Operation::Merge, "", &[(&ours, &theirs, query, outcomes)]);
     };
     let add = "UPDATE t SET qty = qty + 1 WHERE id = 1";
 let name = "UPDATE t SET name = 'x' WHERE id = 1";
@@ -151,7 +170,7 @@ let derive = "ALTER TABLE t ADD d; UPDATE t SET d = name || qty";
 fn schema_needs_a_value_for_each_required_column() {
     let require = "BEGIN; CREATE TABLE n(item PRIMARY KEY, t, size TEXT NOT NULL); INSERT INTO n SELECT *, 'S' FROM c;
         DROP TABLE c; ALTER TABLE n RENAME TO c; COMMIT";
-    check(true, "", &[
+    check(Operation::Undo, "", &[
         ("ALTER TABLE t DROP qty", "INSERT INTO t(name) VALUES ('c')", T, &[
             ("theirs", "!t.qty=default 0"), ("t.qty=default -1", "1,a,10 2,b,20 3,c,-1"),
         ]),
@@ -162,6 +181,7 @@ fn schema_needs_a_value_for_each_required_column() {
     ]);
 }
 
+/// Returns a script that inserts a row into `t` with a generated id, and its child into `c`.
 fn sale(name: &str, item: &str) -> String {
     format!(
         "INSERT INTO t VALUES (NULL, '{name}', 1); INSERT INTO c VALUES ('{item}', last_insert_rowid())"
@@ -173,12 +193,12 @@ fn sale(name: &str, item: &str) -> String {
 fn rows_with_reused_ids_keep_their_children_and_their_index_entries() {
     let delete = "DELETE FROM t WHERE id = 2";
 let later = &sale("c", "saw");
-    check(true, "", &[
+    check(Operation::Undo, "", &[
         (delete, later, OWNERS, &[("abort", "!t=renumber"), ("renumber", "nut,b saw,c"), ("ours", "!restore nothing"), ("theirs", "nut,b")]),
     ]);
     let close_gap = "DELETE FROM t WHERE id = 1; DELETE FROM c; UPDATE t SET id = 1";
 let ids = "SELECT * FROM p";
-    check(true, "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'), ('b'); CREATE TABLE k AS SELECT v FROM p", &[
+    check(Operation::Undo, "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'), ('b'); CREATE TABLE k AS SELECT v FROM p", &[
         ("DELETE FROM p", "INSERT INTO p(v) VALUES ('c'), ('d'), ('a')", ids, &[
             ("renumber", "!made such changes"), ("renumber, force", "1,c 2,d 3,a 4,a 5,b"),
         ]),
@@ -186,7 +206,7 @@ let ids = "SELECT * FROM p";
         ("DROP TABLE p", "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('c')", ids, &[("renumber", "1,c 2,b 3,a")]),
         (close_gap, "INSERT INTO c VALUES ('saw', 1)", "", &[("ours", "!has moved to another id")]),
     ]);
-    check(true, "CREATE TABLE note(t_id); INSERT INTO note VALUES (2)", &[
+    check(Operation::Undo, "CREATE TABLE note(t_id); INSERT INTO note VALUES (2)", &[
         (delete, later, "SELECT * FROM note", &[("renumber", "!note.t_id=references t"), ("renumber, note.t_id=references t", "3")]),
         ("DELETE FROM note", &format!("{delete}; {later}"), "", &[("abort", "!its parent's id in t")]),
     ]);
@@ -196,14 +216,14 @@ let ids = "SELECT * FROM p";
     ] {
         let refill = format!("DELETE FROM i; INSERT INTO {entry} FROM t");
         let create = format!("CREATE VIRTUAL TABLE i USING {module}; {refill}");
-        check(true, &create, &[(&format!("{delete}; {refill}"), &format!("{later}; {refill}"), query, &[
+        check(Operation::Undo, &create, &[(&format!("{delete}; {refill}"), &format!("{later}; {refill}"), query, &[
             ("renumber", "!t=indexed by i"), ("renumber, t=indexed by i", "a,1 b,1 c,1"),
         ])]);
         let add = format!("INSERT INTO {} FROM t WHERE id = new.id;", entry.replace("SELECT id", "SELECT new.id"));
         let remove = "DELETE FROM i WHERE rowid = old.id;";
         let triggers = [("insert", &add), ("delete", &remove.into()), ("update", &format!("{remove}{add}"))]
             .map(|(event, body)| format!("; CREATE TRIGGER on_{event} AFTER {event} ON t BEGIN {body} END"));
-        check(true, &(create + &triggers.concat()), &[
+        check(Operation::Undo, &(create + &triggers.concat()), &[
             (delete, later, query, &[("renumber", "a,1 b,1 c,1")]),
             ("UPDATE c SET t = NULL; UPDATE t SET name = id, qty = 0", "UPDATE c SET t = 1", query, &[("ours", "a,1 b,1")]),
             ("INSERT INTO t VALUES (3, 'c', 1), (4, 'd', 1)", "UPDATE t SET name = 'e' WHERE id = 3", query, &[("ours", "a,1 b,1 e,1")]),
@@ -214,15 +234,15 @@ let ids = "SELECT * FROM p";
 #[test]
 #[rustfmt::skip]
 fn check_unites_rows_only_by_a_rule() {
-    check(false, "", &[(&sale("c", "bolt"), &sale("c", "saw"), OWNERS, &[
+    check(Operation::Merge, "", &[(&sale("c", "bolt"), &sale("c", "saw"), OWNERS, &[
         ("renumber", "!UNIQUE constraint failed: t.name"), ("renumber, ours", "bolt,c nut,b"), ("renumber, theirs", "nut,b saw,c"),
         ("renumber, t=identified by (name)", "bolt,c nut,b saw,c"),
     ])]);
     let by_name = |id: u8| format!("INSERT INTO t VALUES ({id}, 'c', 0); INSERT INTO d VALUES ({id}, 'c')");
-    check(false, "CREATE TABLE d(id PRIMARY KEY, name REFERENCES t(name))", &[
+    check(Operation::Merge, "CREATE TABLE d(id PRIMARY KEY, name REFERENCES t(name))", &[
         (&by_name(3), &by_name(4), "SELECT id FROM d", &[("ours", "3"), ("theirs", "4")]),
     ]);
-    check(true, "", &[
+    check(Operation::Undo, "", &[
         ("DELETE FROM t", &sale("b", "saw"), OWNERS, &[
             ("renumber", "!UNIQUE"), ("renumber, ours", "saw,b"), ("renumber, ours, t=identified by (name)", "nut,b saw,b"),
         ]),
@@ -241,7 +261,7 @@ fn identity_follows_a_row_that_returns() {
     let other_branch = "SELECT maniac_branch_create('other'); UPDATE t SET qty = 11 WHERE id = 1";
     let result = "SELECT t.*, item FROM t JOIN c ON c.t = t.id ORDER BY item";
     let same_row: &[_] = &[("abort", "2,B,21,nut 2,B,21,saw"), ("renumber", "2,B,21,nut 2,B,21,saw")];
-    check(false, other_branch, &[
+    check(Operation::Merge, other_branch, &[
         (edit, &format!("DELETE FROM t WHERE id = 2; {undo}; {add}"), result, same_row),
         (edit, &format!("SELECT maniac_tag('old'); UPDATE t SET qty = 0; DELETE FROM t; SELECT maniac_reset('old'); {add}"), result, same_row),
         (edit, &format!("SELECT maniac_tag('old'); DELETE FROM t WHERE id = 2; {}; SELECT maniac_reset('old'); {add}", sale("c", "bolt")), result, same_row),
@@ -255,13 +275,13 @@ fn identity_follows_a_row_that_returns() {
     // The base has the second row of `p`, which a reset replaces by the first one.
     let reused = "CREATE TABLE p(id INTEGER PRIMARY KEY, v, w); INSERT INTO p(v) VALUES ('first'); SELECT maniac_tag('old');
         DELETE FROM p; INSERT INTO p(v) VALUES ('second')";
-    check(false, reused, &[
+    check(Operation::Merge, reused, &[
         ("SELECT maniac_reset('old')", "UPDATE p SET w = 'of second'", "SELECT * FROM p", &[("abort", "!reused its id")]),
     ]);
     let deleted = "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'); SELECT maniac_tag('old'); DELETE FROM p";
     let reset = "SELECT maniac_reset('old')";
 let insert = "INSERT INTO p(v) VALUES ('a')";
-    check(false, deleted, &[
+    check(Operation::Merge, deleted, &[
         (reset, reset, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a")]),
         (insert, insert, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a 2,a")]),
     ]);
@@ -271,7 +291,7 @@ let insert = "INSERT INTO p(v) VALUES ('a')";
 #[rustfmt::skip]
 fn identity_needs_a_declaration_once_the_log_is_pruned() {
     let pruned = "UPDATE t SET qty = 0 WHERE id = 2; SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()";
-    check(false, "", &[(pruned, "INSERT INTO c VALUES ('saw', 2)", OWNERS, &[
+    check(Operation::Merge, "", &[(pruned, "INSERT INTO c VALUES ('saw', 2)", OWNERS, &[
         ("ours", "!t=ids not reused"), ("theirs", "!t=ids not reused"),
         ("t=ids not reused", "nut,b saw,b"), ("t=identified by (name)", "nut,b saw,b"),
     ])]);
@@ -282,7 +302,7 @@ fn identity_needs_a_declaration_once_the_log_is_pruned() {
 fn rows_follow_each_rule() {
     let setup = "CREATE TABLE n(id PRIMARY KEY, v, at); INSERT INTO n VALUES (1, 10, 0); CREATE TABLE note(t_id)";
     let value = "SELECT v FROM n";
-    check(false, setup, &[
+    check(Operation::Merge, setup, &[
         ("UPDATE n SET v = 12, at = 2", "UPDATE n SET v = 15, at = 1", value, &[
             ("abort", "!Both"), ("n.v=sum, n.at=max", "17"), ("n.v=max, n.at=max", "15"), ("n.v=min, n.at=min", "12"),
             ("n=newest by at", "12"), ("n=ours", "12"), ("n=theirs", "15"),
@@ -309,7 +329,7 @@ fn check_reports_each_kind_of_conflict() {
     let setup = "CREATE TABLE total(n); INSERT INTO total VALUES (0); CREATE VIRTUAL TABLE s USING fts5(v, content = '');
         CREATE TABLE e(id PRIMARY KEY, v); INSERT INTO e VALUES (1, 1);
         CREATE TRIGGER count AFTER UPDATE ON e BEGIN UPDATE total SET n = n + new.v - old.v; END";
-    check(false, setup, &[
+    check(Operation::Merge, setup, &[
         ("UPDATE t SET qty = 1", "DELETE FROM t WHERE id = 1", T, &[("abort", "!kind: Both")]),
         ("UPDATE t SET name = 'x' WHERE id = 1", "UPDATE t SET name = 'x' WHERE id = 2", T, &[("abort", "!kind: Constraint")]),
         ("INSERT INTO c VALUES ('saw', 1)", "DELETE FROM t WHERE id = 1", T, &[
@@ -328,7 +348,7 @@ fn schema_changes_are_omitted_only_without_their_rows() {
     let write = "UPDATE t SET qty = 0";
 let drop = "ALTER TABLE t DROP qty";
     let refusal = "!would omit one side's schema change";
-    check(false, "", &[
+    check(Operation::Merge, "", &[
         (write, drop, T, &[("abort", "!migrate main first"), ("ours", "1,a,0 2,b,0"), ("theirs", "1,a 2,b")]),
         (write, &format!("{drop}; DELETE FROM c"), T, &[("ours", refusal), ("theirs", "1,a 2,b")]),
         (write, &format!("{drop}; PRAGMA user_version = 1"), T, &[("ours", refusal)]),
@@ -336,7 +356,7 @@ let drop = "ALTER TABLE t DROP qty";
         (write, "CREATE UNIQUE INDEX i ON t(qty); DELETE FROM c", T, &[("abort", "!migrate main first"), ("ours", refusal)]),
         ("ALTER TABLE t ADD d INT", "ALTER TABLE t ADD d TEXT; DELETE FROM c", T, &[("abort", "!migrate both branches first"), ("ours", refusal)]),
     ]);
-    check(true, "", &[
+    check(Operation::Undo, "", &[
         ("BEGIN; ALTER TABLE t ADD d; DELETE FROM c; COMMIT", "UPDATE t SET d = 1", T, &[("ours", refusal), ("theirs", "1,a,10 2,b,20")]),
     ]);
 }
@@ -349,11 +369,11 @@ fn advice_renumbers_no_id_of_a_polymorphic_reference() {
     let withheld = "!which tagged.object_id may hold beside the ids of other tables";
     let rules = "t=renumber, tagged.object_id=references t";
     let tag = |name| format!("INSERT INTO t VALUES (3, '{name}', 0); INSERT INTO tagged VALUES ('of {name}', 1, 3)");
-    check(false, setup, &[
+    check(Operation::Merge, setup, &[
         (&tag("c"), &tag("d"), tags, &[("abort", withheld), (rules, "of c,c of d,d old,b")]),
         (&tag("c"), &sale("d", "saw"), tags, &[("abort", r#"!["t=renumber"]"#)]),
     ]);
-    check(true, setup, &[
+    check(Operation::Undo, setup, &[
         ("DELETE FROM tagged; DELETE FROM t WHERE id = 2", &sale("c", "saw"), tags, &[("abort", withheld), ("ours", withheld), (rules, "old,b")]),
     ]);
 }
@@ -363,7 +383,7 @@ fn advice_renumbers_no_id_of_a_polymorphic_reference() {
 #[rustfmt::skip]
 fn check_never_undoes_half_of_a_replaced_row() {
     let close_gap = "DELETE FROM c; DELETE FROM t WHERE id = 1; BEGIN; DELETE FROM t; INSERT INTO t VALUES (1, 'b', 20); COMMIT";
-    check(true, "", &[
+    check(Operation::Undo, "", &[
         (close_gap, "INSERT INTO t VALUES (NULL, 'a', 10)", T, &[("renumber, t=identified by (name), ours", "!to another row")]),
     ]);
 }
@@ -378,7 +398,7 @@ let query = "SELECT * FROM e";
     // Some tools record a migration in a transaction of its own.
     let seed = "INSERT INTO e(v) VALUES ('seed'); UPDATE alembic_version SET version_num = 2";
     let seeded_later = format!("{insert}; {seed}");
-    check(false, setup, &[
+    check(Operation::Merge, setup, &[
         (insert, &migrate("UPDATE e SET v = upper(v)"), query, &[("abort", "!migrate main first")]),
         (insert, &migrate("ALTER TABLE e ADD w; UPDATE e SET w = v"), query, &[("abort", "!migrate main first")]),
         (insert, &migrate("ALTER TABLE t ADD w"), query, &[("abort", "1,main")]),
@@ -390,23 +410,27 @@ let query = "SELECT * FROM e";
 /// Every written value is distinct, and each child has the label of its parent.
 #[test]
 fn each_edit_is_in_the_result_or_in_the_conflicts() {
-    let number =
+    let setting =
         |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = number("MANIAC_SEED", 1).wrapping_mul(1000);
+    let first = setting("MANIAC_SEED", 1).wrapping_mul(1000);
+
     let mut listed = 0;
-    for seed in first..first + number("MANIAC_CASES", 60) {
+    for seed in first..first + setting("MANIAC_CASES", 60) {
         listed += random_merge(seed);
     }
+
     assert!(listed > 0, "no edit has lost");
 }
 
-/// Returns the number of edits that are only in the conflicts.
+/// Merges two branches with random edits, and checks that no edit is lost silently. Returns the
+/// number of edits that are only in the conflicts.
 fn random_merge(seed: u64) -> usize {
     let mut draws = 0;
     let mut below = |count: u64| {
         draws += 1;
         maniac_base::checksum(format!("{seed} {draws}").as_bytes()) % 999_983 % count
     };
+
     let setup = format!(
         "CREATE TABLE p(id INTEGER PRIMARY KEY, label, number UNIQUE, x, y);
          CREATE TABLE c(id INTEGER PRIMARY KEY, label, p REFERENCES p ON DELETE {}, owner, x, y);
@@ -423,6 +447,8 @@ fn random_merge(seed: u64) -> usize {
         )
     };
     let base = values(&db);
+
+    // Edit both branches. Each value that an edit writes is a distinct mark in angle brackets.
     let upgrades = below(2) == 0;
     let mut script = String::new();
     for (side, db) in [&db, &other].into_iter().enumerate() {
@@ -447,13 +473,18 @@ fn random_merge(seed: u64) -> usize {
                     ["x", "y"][below(2) as usize]
                 ),
             };
-            script.extend(
-                db.execute_batch(&format!("PRAGMA foreign_keys = ON; {sql}"))
-                    .map(|()| format!("{side}: {sql}\n")),
-            );
+            // A statement may violate a constraint, so only those that succeed are recorded.
+            if db
+                .execute_batch(&format!("PRAGMA foreign_keys = ON; {sql}"))
+                .is_ok()
+            {
+                script += &format!("{side}: {sql}\n");
+            }
         }
     }
     let sides = [values(&db), values(&other)];
+
+    // Merge with a policy that resolves every conflict.
     let words = ["ours", "theirs", "ours, renumber", "theirs, renumber"][below(4) as usize];
     let applied = maniac_merge::merge(&db, &main, "b", &options(words))
         .unwrap()
@@ -462,6 +493,8 @@ fn random_merge(seed: u64) -> usize {
     let conflicts = format!("{:?}", applied.conflicts);
     let context = format!("seed {seed}, {words}\n{script}{result}\n{conflicts}");
     assert!(!applied.rolled_back, "{context}");
+
+    // Each child still refers to the parent for which it was inserted.
     assert_eq!(
         rows(
             &db,
@@ -470,6 +503,8 @@ fn random_merge(seed: u64) -> usize {
         "",
         "{context}"
     );
+
+    // A value of the base that one side has removed is in the result only with a conflict.
     let marks = |text: &str| {
         Vec::from_iter(
             text.split_inclusive('>')
@@ -483,10 +518,7 @@ fn random_merge(seed: u64) -> usize {
         let table = &deleted[1..2];
         let id = rows(
             &db,
-            &format!(
-                "SELECT id FROM {} WHERE label = '{deleted}'",
-                &deleted[1..2]
-            ),
+            &format!("SELECT id FROM {table} WHERE label = '{deleted}'"),
         );
         let is_listed = |conflict: &Conflict| {
             conflict.table == table && conflict.key == format!(r#"{{"id":{id}}}"#)
@@ -496,6 +528,8 @@ fn random_merge(seed: u64) -> usize {
             "{deleted} is back: {context}"
         );
     }
+
+    // A value that one side has written is missing from the result only with a conflict.
     let lost = Vec::from_iter(
         marks(&sides.concat())
             .into_iter()

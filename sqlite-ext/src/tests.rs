@@ -20,6 +20,7 @@ const OBSERVER: Observer<'_> = Observer {
     report: &|_, _| (),
 };
 
+/// Opens a branch of a store in `folder`, and runs `script` on the new connection.
 pub(crate) fn open(
     folder: &TempDir,
     store: &str,
@@ -40,10 +41,12 @@ pub(crate) fn open(
 
 /// Returns the rows of `t`, followed by the conflicts.
 fn outcome(db: &Connection, merged: Result<Merged, MergeError>) -> String {
-    let conflicts = merged.unwrap().applied.conflicts.into_iter();
-    conflicts.fold(rows(db, ALL), |text, one| {
-        format!("{text}; {} {}", one.kind.name(), one.resolution.name())
-    })
+    let conflicts = merged.unwrap().applied.conflicts;
+    let mut text = rows(db, ALL);
+    for conflict in conflicts {
+        text += &format!("; {} {}", conflict.kind.name(), conflict.resolution.name());
+    }
+    text
 }
 
 pub(crate) fn options(words: &str) -> Options {
@@ -135,11 +138,10 @@ fn merges() {
             &format!("{BASE}; SELECT maniac_branch_create('b'); {ours}"),
         );
         open(&folder, "s", "b", theirs);
-        assert_eq!(
-            outcome(&db, maniac_merge::merge(&db, &main, "b", &options(words))),
-            *expected,
-            "{ours}; {theirs}"
-        );
+
+        let merged = maniac_merge::merge(&db, &main, "b", &options(words));
+
+        assert_eq!(outcome(&db, merged), *expected, "{ours}; {theirs}");
     }
 }
 
@@ -167,6 +169,7 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
             &|_, _| (),
         )
         .unwrap();
+
         let mut pulled = maniac_merge::pull(&db, &main, &origin, &options(words));
         if theirs.starts_with("ALTER") || theirs.starts_with("CREATE") {
             assert!(
@@ -180,14 +183,14 @@ fn pulls_give_the_results_of_merges_and_record_what_they_resolve() {
                 &options(&format!("{words}, merge schemas")),
             );
         }
+
         // A merge keeps the ids of `main`, and a pull those of the origin.
         let expected = expected.replace("3,x 4,y", "3,y 4,x");
         assert_eq!(outcome(&db, pulled), expected, "{ours}; {theirs}");
-        assert_eq!(
-            db.prepare("SELECT * FROM maniac_resolved_conflicts")
-                .is_ok(),
-            ["ours", "theirs"].contains(words)
-        );
+        let has_recorded_conflicts = db
+            .prepare("SELECT * FROM maniac_resolved_conflicts")
+            .is_ok();
+        assert_eq!(has_recorded_conflicts, ["ours", "theirs"].contains(words));
     }
 }
 
@@ -240,9 +243,11 @@ fn a_write_can_hold_a_cutover_or_make_it_fail() {
     ] {
         migrate(script, writes, |db, main| {
             let before = rows(db, ALL);
+
             let message = Migration::cut_over(main, "m", OBSERVER)
                 .unwrap_err()
                 .to_string();
+
             assert!(message.contains(expected), "{message}");
             assert_eq!(rows(db, ALL), before);
         });
@@ -258,11 +263,15 @@ fn a_rollback_loses_no_write() {
         migrate("ALTER TABLE t ADD b DEFAULT 1", "", |db, main| {
             Migration::cut_over(main, "m", OBSERVER).unwrap();
             db.execute_batch(later).unwrap();
-            let found = match Migration::open(main, "m", OBSERVER).unwrap().roll_back() {
+
+            let lost_rows = match Migration::open(main, "m", OBSERVER).unwrap().roll_back() {
+                Ok(_) => 0,
                 Err(MigrateError::LostWrites(rows)) => rows.len(),
-                other => other.map(|_| 0).unwrap(),
+                Err(error) => panic!("{error:?}"),
             };
-            assert_eq!((found, rows(db, ALL).as_str()), (lost, expected));
+
+            assert_eq!(lost_rows, lost);
+            assert_eq!(rows(db, ALL), expected);
         });
     }
 }
@@ -272,19 +281,16 @@ fn a_held_snapshot_opens_after_its_version_is_pruned() {
     let folder = TempDir::new().unwrap();
     let (db, main) = open(&folder, "s", "main", BASE);
     let snapshot = main.head().unwrap();
+
     db.execute_batch("DELETE FROM t").unwrap();
     rows(&db, "SELECT maniac_retain(0), maniac_gc()");
+
     let uri = format!(
         "file:{}/s?vfs=maniac&at={}",
         folder.path().display(),
         snapshot.version()
     );
     assert!(Connection::open(uri).is_err(), "the version is pruned");
-    assert_eq!(
-        rows(
-            &maniac_sqlite_host::private_connection::to_snapshot(&snapshot).unwrap(),
-            ALL
-        ),
-        "1,a 2,b"
-    );
+    let reader = maniac_sqlite_host::private_connection::to_snapshot(&snapshot).unwrap();
+    assert_eq!(rows(&reader, ALL), "1,a 2,b");
 }

@@ -65,14 +65,14 @@ fn advice_names_only_policies_that_work() {
             rolled_back: true,
             ..Applied::default()
         };
-        let message = Merged {
+        let merged = Merged {
             applied,
             viable_policies: Some(viable_policies),
             ..Merged::default()
-        }
-        .outcome()
-        .unwrap_err()
-        .to_string();
+        };
+
+        let message = merged.outcome().unwrap_err().to_string();
+
         assert!(
             message.contains(&format!("shows it, {expected}")),
             "{message}"
@@ -171,12 +171,15 @@ fn a_policy_decides_each_change_on_a_plain_database() {
         );
         let changeset = Spool::in_memory(&changeset(changes)).unwrap();
         let mut engine = Engine::new(&db, "main", policy);
+
         engine.run(&changeset).unwrap();
-        let found = engine
+
+        let reported: Vec<String> = engine
             .conflicts
             .iter()
-            .map(|one| format!("{} {}", one.kind.name(), one.resolution.name()));
-        assert_eq!(Vec::from_iter(found).join(", "), conflicts, "{changes:?}");
+            .map(|conflict| format!("{} {}", conflict.kind.name(), conflict.resolution.name()))
+            .collect();
+        assert_eq!(reported.join(", "), conflicts, "{changes:?}");
         assert_eq!(
             rows(&db, "SELECT * FROM t ORDER BY id"),
             expected,
@@ -214,6 +217,7 @@ fn an_invalid_foreign_key_hides_no_violation_of_another() {
                 .since(&Violations::default());
             (Violations::count(&db).unwrap(), format!("{conflicts:?}"))
         };
+
         let expected = violations("");
         assert!(expected.0 > 0);
         for invalid in [

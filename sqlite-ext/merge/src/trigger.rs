@@ -461,16 +461,14 @@ mod tests {
             ("SELECT RAISE(IGNORE) FROM docs", &[], false),
         ] {
             let trigger = trigger(body);
+
             assert_eq!(
                 Vec::from_iter(trigger.writes.iter().map(|write| &*write.table)),
                 tables,
                 "{body}"
             );
-            assert_eq!(
-                (trigger.event, trigger.is_plain),
-                (Some(Op::Update), is_plain),
-                "{body}"
-            );
+            assert_eq!(trigger.event, Some(Op::Update), "{body}");
+            assert_eq!(trigger.is_plain, is_plain, "{body}");
         }
     }
 
@@ -481,10 +479,10 @@ mod tests {
             "INSERT INTO docs VALUES ((SELECT 1 LIMIT 1, 2), (SELECT 1 LIMIT 1 OFFSET 2))",
         ] {
             let trigger = trigger(body);
-            assert!(
-                trigger.event.is_none() && !trigger.is_plain && trigger.writes_to("docs"),
-                "{body}"
-            );
+
+            assert!(trigger.event.is_none(), "{body}");
+            assert!(!trigger.is_plain, "{body}");
+            assert!(trigger.writes_to("docs"), "{body}");
         }
     }
 
@@ -507,14 +505,13 @@ mod tests {
             ("VALUES (1), (2)", None),
             ("SELECT * FROM u", None),
         ] {
-            let found = trigger(&format!("INSERT INTO docs {query}")).writes[0]
-                .row
-                .clone();
-            let found = found.map(|row| {
+            let trigger = trigger(&format!("INSERT INTO docs {query}"));
+
+            let parts = trigger.writes[0].row.clone().map(|row| {
                 String::from_iter(row.values.into_iter().map(|value| value.sql + "; "))
                     + &row.clauses
             });
-            assert_eq!(found.as_deref(), expected, "{query}");
+            assert_eq!(parts.as_deref(), expected, "{query}");
         }
     }
 

@@ -221,12 +221,15 @@ mod tests {
     fn reads_and_writes_span_blocks() {
         let mut journal = Journal::new(PathBuf::from("/nowhere"), false, Journalled::default());
         let bytes: Vec<u8> = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
+
         journal.write(&bytes, 12).unwrap();
         journal.write(b"head", 0).unwrap();
+
         let mut out = vec![0; 200_100];
         assert_eq!(journal.read(&mut out, 0).unwrap(), 200_012);
         assert_eq!(&out[..4], b"head");
         assert_eq!(&out[12..200_012], &bytes);
+
         journal.truncate(5);
         assert_eq!(journal.read(&mut out, 4).unwrap(), 1);
         assert_eq!(journal.read(&mut out, 9).unwrap(), 0);
@@ -238,6 +241,8 @@ mod tests {
         let mut journal = Journal::new(directory.path().into(), true, Journalled::default());
         let piece: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();
         let pieces = Journal::MEMORY / piece.len() + 20;
+
+        // Write more than fits in memory, and read it back.
         for n in 0..pieces {
             journal.write(&piece, n * piece.len()).unwrap();
         }
@@ -254,13 +259,16 @@ mod tests {
             0,
             "the file has no name"
         );
+
         journal.truncate(10);
         assert_eq!(journal.read(&mut out, 0).unwrap(), 10);
-        let nowhere = Journal::new(
+
+        // A journal whose directory is missing cannot spill.
+        let mut nowhere = Journal::new(
             directory.path().join("missing"),
             false,
             Journalled::default(),
         );
-        assert!({ nowhere }.write(&piece, Journal::MEMORY).is_err());
+        assert!(nowhere.write(&piece, Journal::MEMORY).is_err());
     }
 }
