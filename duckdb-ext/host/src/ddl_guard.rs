@@ -124,15 +124,19 @@ fn is_ddl(sql: &str) -> bool {
 mod tests {
     use super::*;
 
-    struct Verdicts(bool, bool);
+    /// A guard whose two checks have fixed results.
+    struct Verdicts {
+        before: bool,
+        after: bool,
+    }
 
     impl DdlGuard<()> for Verdicts {
         fn before(&mut self, (): &()) -> Result<bool> {
-            Ok(self.0)
+            Ok(self.before)
         }
 
         fn after(&mut self, (): &()) -> Result<bool> {
-            Ok(self.1)
+            Ok(self.after)
         }
     }
 
@@ -145,6 +149,7 @@ mod tests {
             "COMMIT",
             "ROLLBACK",
         ];
+        // `expected` lists the positions of the statements that are executed.
         for (before, after, expected) in [
             (true, true, "01234"),
             (true, false, "014"),
@@ -152,8 +157,10 @@ mod tests {
         ] {
             let slot = GuardSlot::new();
             let mut executed = String::new();
-            slot.replace(Some(Box::new(Verdicts(before, after))))
+            slot.replace(Some(Box::new(Verdicts { before, after })))
                 .unwrap();
+            let checks_pass = before && after;
+
             for (sql, digit) in statements.into_iter().zip('0'..) {
                 let run = || {
                     executed.push(digit);
@@ -161,13 +168,12 @@ mod tests {
                 };
                 assert_eq!(
                     slot.around(&(), sql, run).is_ok(),
-                    before && after || "04".contains(digit)
+                    checks_pass || "04".contains(digit)
                 );
             }
-            assert_eq!(
-                (executed.as_str(), slot.replace(None).is_ok()),
-                (expected, before && after)
-            );
+
+            assert_eq!(executed, expected);
+            assert_eq!(slot.replace(None).is_ok(), checks_pass);
             assert!(slot.check("BEGIN").is_ok());
         }
     }

@@ -158,10 +158,9 @@ mod tests {
     #[test]
     fn an_error_of_our_own_function_keeps_its_kind() {
         let error = database_error("Invalid Input Error: maniac: corrupt: page 7", "");
-        assert_eq!(
-            (error.kind(), error.summary().as_str()),
-            (Kind::Corrupt, "Invalid Input Error: page 7")
-        );
+
+        assert_eq!(error.kind(), Kind::Corrupt);
+        assert_eq!(error.summary(), "Invalid Input Error: page 7");
     }
 
     #[test]
@@ -204,10 +203,9 @@ mod tests {
             ("Invalid Input Error: maniac: input: a", "a", "a"),
         ] {
             let error = database_error(message, "SELECT c");
-            assert_eq!(
-                (without_statement(&error), without_class(&error)),
-                (for_client.into(), plain.into())
-            );
+
+            assert_eq!(without_statement(&error), for_client);
+            assert_eq!(without_class(&error), plain);
         }
     }
 

@@ -124,12 +124,12 @@ mod tests {
     /// The only test that ends anything in this process.
     #[test]
     fn busy_threads_see_that_exit_is_waiting() {
-        let (failure, begun) = mpsc::channel();
+        let (announce_begun, begun) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(move || {
                 let outer = busy().unwrap();
                 drop(busy());
-                failure.send(()).unwrap();
+                announce_begun.send(()).unwrap();
                 while !is_awaited() {
                     thread::yield_now();
                 }
@@ -139,6 +139,8 @@ mod tests {
             begun.recv().unwrap();
             end();
         });
-        assert!(busy().is_none() && !is_awaited());
+
+        assert!(busy().is_none());
+        assert!(!is_awaited());
     }
 }

@@ -78,6 +78,8 @@ mod tests {
         let elsewhere = Arc::new(HandleRegistry::default());
         let handle = Handle::new(&here, Arc::new(7_i32));
         let other = Handle::new(&elsewhere, Arc::new("seven"));
+
+        // A number resolves only in its own registry, and only with its own type.
         assert_eq!(here.get::<i32>(handle.number).as_deref(), Some(&7));
         assert!(here.get::<&str>(handle.number).is_none());
         assert_eq!(
@@ -85,6 +87,8 @@ mod tests {
             Some(&"seven")
         );
         assert!(elsewhere.get::<i32>(handle.number).is_none());
+
+        // A dropped handle's number no longer resolves, and the next handle gets another one.
         let number = handle.number;
         drop(handle);
         assert!(here.get::<i32>(number).is_none());
@@ -100,13 +104,13 @@ mod tests {
         let second = register(2);
         let number = first.number;
         assert_ne!(number, second.number);
+
         drop(first);
         assert_ne!(Handle::new(&handles, Arc::new(0)).number, number);
         let third = register(3);
-        assert_eq!(
-            (third.number, handles.get::<i32>(number).as_deref()),
-            (number, Some(&3))
-        );
+
+        assert_eq!(third.number, number);
+        assert_eq!(handles.get::<i32>(number).as_deref(), Some(&3));
         assert_eq!(handles.get::<i32>(second.number).as_deref(), Some(&2));
     }
 }

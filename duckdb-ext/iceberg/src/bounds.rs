@@ -143,10 +143,15 @@ mod tests {
         for last in ['a', '\u{d7ff}', char::MAX] {
             let text = format!("é{}", last.to_string().repeat(100));
             let bound = Bound::Text(text.clone());
+
             let lower = bound.lower(&Type::String);
             let upper = bound.upper(&Type::String).unwrap();
-            assert!(lower.as_slice() < text.as_bytes() && text.as_bytes() < upper.as_slice());
+
+            assert!(lower.as_slice() < text.as_bytes());
+            assert!(text.as_bytes() < upper.as_slice());
         }
+
+        // No truncated string is greater than one that has only the greatest character.
         assert_eq!(
             Bound::Text(char::MAX.to_string().repeat(100)).upper(&Type::String),
             None

@@ -90,13 +90,15 @@ mod tests {
     fn nested_types_are_parsed_and_converted() {
         let mut last_id = 3;
         let given = r#"STRUCT("a, ""b"" c" MAP(VARCHAR, DECIMAL(4,1)[]), e ENUM('x)', 'y'), u UINTEGER[3])[]"#;
+
         let parsed = field("c", given, &mut last_id).unwrap();
+
         let converted =
             r#"STRUCT("a, ""b"" c" MAP(VARCHAR, DECIMAL(4,1)[]), "e" VARCHAR, "u" BIGINT[])[]"#;
-        assert_eq!(
-            (parsed.id, parsed.kind.sql().as_str(), last_id),
-            (4, converted, 12)
-        );
+        assert_eq!(parsed.id, 4);
+        assert_eq!(parsed.kind.sql().as_str(), converted);
+        assert_eq!(last_id, 12);
+
         let refused = field("c", "TIMESTAMP_NS[]", &mut last_id)
             .unwrap_err()
             .to_string();

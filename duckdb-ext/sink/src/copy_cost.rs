@@ -166,6 +166,8 @@ mod tests {
     use crate::ducklake::COSTS as LAKE;
     use crate::native::COSTS as NATIVE;
 
+    /// Returns whether a change of `rows` rows is applied by copying the table, given the table's
+    /// sizes before and after it.
     fn copies(costs: &Costs, rows: u64, before: u64, after: u64) -> bool {
         costs.prefer_copy(
             0,
@@ -208,14 +210,21 @@ mod tests {
             after: 3_000_000,
             at: 1,
         };
-        let batches = (0..).take_while(|_| {
+
+        // Count the batches that are applied before a copy is preferred.
+        let mut batches = 0;
+        loop {
             costs.begin(true, &NATIVE);
             let table = costs.tables.entry("t".to_string()).or_default();
             table.rows = 50_000;
             table.size = Some(size);
-            !NATIVE.prefer_copy(table.spent, table.rows, size)
-        });
-        assert_eq!(batches.count(), 4, "one twentieth of a table at a time");
+            if NATIVE.prefer_copy(table.spent, table.rows, size) {
+                break;
+            }
+            batches += 1;
+        }
+        assert_eq!(batches, 4, "one twentieth of a table at a time");
+
         costs.begin(false, &NATIVE);
         assert!(costs.tables.is_empty());
     }

@@ -103,12 +103,19 @@ mod tests {
             ..new_owner()
         };
         assert!(is_alive(&owner));
+
+        // The killed child stays a zombie until `wait` reaps it.
         child.kill().unwrap();
-        let has_ended = (0..6000).any(|_| {
+        let mut has_ended = false;
+        for _ in 0..6000 {
             std::thread::sleep(std::time::Duration::from_millis(10));
-            !is_alive(&owner)
-        });
+            if !is_alive(&owner) {
+                has_ended = true;
+                break;
+            }
+        }
         child.wait().unwrap();
+
         assert!(has_ended);
     }
 

@@ -167,8 +167,10 @@ mod tests {
             table: "a".into(),
             message: String::new(),
         };
+
         assert_eq!(twice(&mut recovery, &error, &[]), [Retry, Fail]);
-        assert!(recovery.has_drifted("a") && !recovery.has_drifted("b"));
+        assert!(recovery.has_drifted("a"));
+        assert!(!recovery.has_drifted("b"));
     }
 
     #[test]
@@ -194,6 +196,7 @@ mod tests {
                 recovery.is_alter_refused(),
             )
         };
+
         assert_eq!(run("rr", &[]), ([Fail, Fail], false));
         assert_eq!(run("rr", &["a"]), ([Retry, Fail], false));
         assert_eq!(run("s", &[]), ([Retry, Fail], true));
@@ -222,8 +225,10 @@ mod tests {
                 commit.version.0 == version
             })
         };
+
         assert_eq!(split_at(3), [&batch[..2]]);
-        assert!(split_at(1).is_empty() && split_at(9).is_empty());
+        assert!(split_at(1).is_empty());
+        assert!(split_at(9).is_empty());
     }
 
     #[test]

@@ -183,18 +183,20 @@ mod tests {
             tables: [table.clone()].into_iter().collect(),
             ..MirrorState::default()
         };
+
         let mut draft = committed.clone();
         assert_eq!(draft.mapper.take_stopped("sales"), None);
         assert!(draft.mapper.is_unchanged_since(&committed.mapper));
 
         draft.stop("sales", "sales", "a column is missing");
         draft.stop("SALES", "Orders", "a column is missing");
-        assert!(draft.tables.is_empty() && draft.claim(table).is_err());
-        assert_eq!(
-            (draft.name_of("sales"), draft.name_of("orders")),
-            (None, Some("Sales".into()))
-        );
+
+        assert!(draft.tables.is_empty());
+        assert!(draft.claim(table).is_err());
+        assert_eq!(draft.name_of("sales"), None);
+        assert_eq!(draft.name_of("orders"), Some("Sales".into()));
         assert!(!draft.mapper.is_unchanged_since(&committed.mapper));
-        assert!(committed.tables.len() == 1 && committed.mapper.stopped().is_empty());
+        assert_eq!(committed.tables.len(), 1);
+        assert!(committed.mapper.stopped().is_empty());
     }
 }

@@ -274,6 +274,7 @@ mod tests {
         }
     }
 
+    /// Returns a scheduler that has seen version 7, and the time at which it was created.
     fn at_version_7(maintenance_ms: u64) -> (Scheduler, Instant) {
         let now = Instant::now();
         let mut scheduler = Scheduler::new(ms(maintenance_ms), now);
@@ -285,88 +286,56 @@ mod tests {
     fn pending_work_shortens_the_poll() {
         let (scheduler, now) = at_version_7(0);
         let next = |work| scheduler.next(STREAMING, work, now);
+        let refresh_in = |delay_ms| PendingWork {
+            refresh_in: Some(ms(delay_ms)),
+            ..NO_WORK
+        };
+        let migrating = PendingWork {
+            has_migration_step: true,
+            ..NO_WORK
+        };
+        let failing = Health {
+            failures: 1,
+            ..STREAMING
+        };
+
         assert_eq!(next(NO_WORK), poll(7, 5_000));
-        assert_eq!(
-            next(PendingWork {
-                refresh_in: Some(ms(30)),
-                ..NO_WORK
-            }),
-            poll(7, 30)
-        );
-        assert_eq!(
-            next(PendingWork {
-                refresh_in: Some(ms(60_000)),
-                ..NO_WORK
-            }),
-            poll(7, 5_000)
-        );
-        assert_eq!(
-            next(PendingWork {
-                has_migration_step: true,
-                ..NO_WORK
-            }),
-            poll(7, 0)
-        );
-        assert_eq!(
-            scheduler.next(
-                Health {
-                    failures: 1,
-                    ..STREAMING
-                },
-                NO_WORK,
-                now
-            ),
-            poll(7, 0)
-        );
+        assert_eq!(next(refresh_in(30)), poll(7, 30));
+        assert_eq!(next(refresh_in(60_000)), poll(7, 5_000));
+        assert_eq!(next(migrating), poll(7, 0));
+        assert_eq!(scheduler.next(failing, NO_WORK, now), poll(7, 0));
     }
 
     #[test]
     fn a_lake_tier_sleeps_until_a_flush_is_needed() {
         let (scheduler, now) = at_version_7(0);
-        let next = |health, left| {
-            scheduler.next(
-                health,
-                PendingWork {
-                    flush_in: Some(ms(left)),
-                    ..NO_WORK
-                },
-                now,
-            )
+        let next = |health, flush_in_ms| {
+            let work = PendingWork {
+                flush_in: Some(ms(flush_in_ms)),
+                ..NO_WORK
+            };
+            scheduler.next(health, work, now)
         };
+        let urgent = Health {
+            is_urgent: true,
+            ..STREAMING
+        };
+        let catching_up = Health {
+            state: MirrorState::CatchingUp,
+            ..STREAMING
+        };
+        let stuck = Health {
+            state: MirrorState::Error,
+            is_stuck: true,
+            ..STREAMING
+        };
+
         assert_eq!(next(STREAMING, 300), Action::Sleep(ms(300)));
         assert_eq!(next(STREAMING, 60_000), Action::Sleep(ms(1_000)));
         assert_eq!(next(STREAMING, 0), poll(7, 0));
-        assert_eq!(
-            next(
-                Health {
-                    is_urgent: true,
-                    ..STREAMING
-                },
-                300
-            ),
-            poll(7, 0)
-        );
-        assert_eq!(
-            next(
-                Health {
-                    state: MirrorState::CatchingUp,
-                    ..STREAMING
-                },
-                300
-            ),
-            poll(7, 0)
-        );
-        assert_eq!(
-            next(
-                Health {
-                    state: MirrorState::Error,
-                    is_stuck: true,
-                    ..STREAMING
-                },
-                0
-            ),
-            poll(7, 5_000)
-        );
+        assert_eq!(next(urgent, 300), poll(7, 0));
+        assert_eq!(next(catching_up, 300), poll(7, 0));
+        assert_eq!(next(stuck, 0), poll(7, 5_000));
     }
 
     #[test]
@@ -376,6 +345,7 @@ mod tests {
             scheduler.next(STREAMING, NO_WORK, start + ms(at)) == Action::Maintain
         };
         assert_eq!([99, 100].map(|at| is_due(&scheduler, at)), [false, true]);
+
         scheduler.record_maintenance(start + ms(150));
         assert_eq!([249, 250].map(|at| is_due(&scheduler, at)), [false, true]);
     }
@@ -387,6 +357,7 @@ mod tests {
             scheduler.batch_deadline(MirrorState::Streaming, None, now),
             None
         );
+
         scheduler.record_batch(now, ms(10));
         assert_eq!(
             scheduler.batch_deadline(MirrorState::Streaming, None, now),
@@ -427,6 +398,7 @@ mod tests {
             scheduler.on_error(&Error::Gone(String::new()), 1, true),
             Reaction::GiveUp
         );
+
         let unreadable = Error::Unreadable {
             version: Version(6),
             reason: String::new(),

@@ -301,12 +301,13 @@ mod tests {
         let friday = 20_483 * DAY_MS;
         let has =
             |text: &str, days: i64| WarmUpRule::parse(text).unwrap().has(friday + days * DAY_MS);
-        assert!(
-            has("every January: true", 1)
-                && !has("every January: true", 2)
-                && has("Every february : true", 2)
-        );
-        assert!(has("every Friday: true", 7) && !has("every Friday: true", 1));
+
+        assert!(has("every January: true", 1));
+        assert!(!has("every January: true", 2));
+        assert!(has("Every february : true", 2));
+        assert!(has("every Friday: true", 7));
+        assert!(!has("every Friday: true", 1));
+
         assert_eq!(
             WarmUpRule::parse("d::DATE > '2026-01-01'")
                 .unwrap()
@@ -325,8 +326,10 @@ mod tests {
         let friday = 20_483 * DAY_MS;
         let lead = 3 * DAY_MS / 2;
         let rule = WarmUpRule::parse("every Friday, 36 hours ahead: true").unwrap();
+
         let times = [-lead - 1, -lead, -1, DAY_MS - 1, DAY_MS]
             .map(|offset| rule.time_in_season(friday + offset));
+
         assert_eq!(
             times,
             [

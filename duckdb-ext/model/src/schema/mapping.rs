@@ -331,17 +331,21 @@ mod tests {
             before: Some(before.into()),
             after: Some(table(after)),
         };
+
+        // Two tables that swap their names keep their mappings.
         let swapped = mappings
             .renamed(&[change("a", "b"), change("b", "a")])
             .unwrap();
-        assert_eq!(
-            (swapped.get("A"), swapped.get("b")),
-            (Some(&mapping("y")), Some(&mapping("x")))
-        );
+        assert_eq!(swapped.get("A"), Some(&mapping("y")));
+        assert_eq!(swapped.get("b"), Some(&mapping("x")));
+
+        // Nothing changes unless a table with a mapping gets another name.
         assert_eq!(
             mappings.renamed(&[change("a", "a"), change("c", "d")]),
             None
         );
+
+        // Setting the default mapping removes the table's entry.
         mappings.set("A", Mapping::default());
         assert_eq!(mappings.iter().count(), 1);
     }

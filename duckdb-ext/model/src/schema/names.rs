@@ -121,10 +121,10 @@ mod tests {
     #[test]
     fn letters_beyond_ascii_have_a_case_that_counts() {
         let mut names = Names::default();
-        assert_eq!(
-            (names.claim("Été"), names.claim("été"), names.claim("ÉTÉ")),
-            ("Été".into(), "été".into(), "ÉTÉ".into())
-        );
+
+        assert_eq!(names.claim("Été"), "Été");
+        assert_eq!(names.claim("été"), "été");
+        assert_eq!(names.claim("ÉTÉ"), "ÉTÉ");
         assert_eq!(names.claim("ÉtÉ"), "ÉtÉ_2");
     }
 }

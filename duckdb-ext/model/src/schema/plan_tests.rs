@@ -31,7 +31,8 @@ fn mirrors(tables: &[SourceTable]) -> Tables {
     mirrors
 }
 
-/// What became of each table: by name, unless it was renamed or is another one of the same name.
+/// Returns what became of each table. Tables are paired by name, except those in `renamed` and
+/// those in `created`, which are new even if an old table had their name.
 fn changes(
     old: &[SourceTable],
     new: &[SourceTable],
@@ -69,14 +70,14 @@ fn changes(
 
 const NOT_REFUSED: &dyn Fn(&MirrorTable) -> bool = &|_| false;
 
-/// The steps, and the copies that follow them.
+/// Plans the changes, and describes the steps and the copies that follow them.
 fn kinds_of(
     tables: &mut Tables,
     changes: &[TableChange],
     refused: &dyn Fn(&MirrorTable) -> bool,
 ) -> Vec<String> {
     let mut copies = HashSet::new();
-    let mut all = kinds(&plan(
+    let mut descriptions = kinds(&plan(
         tables,
         &mut copies,
         changes,
@@ -87,10 +88,11 @@ fn kinds_of(
     let copied = tables
         .iter()
         .filter(|table| copies.contains(&table.source.to_ascii_lowercase()));
-    all.extend(copied.map(|table| format!("copy {}", table.name)));
-    all
+    descriptions.extend(copied.map(|table| format!("copy {}", table.name)));
+    descriptions
 }
 
+/// Describes the plan that turns `old` into `new`, and checks the tables that result from it.
 fn steps(
     old: &[SourceTable],
     new: &[SourceTable],
@@ -103,12 +105,12 @@ fn steps(
         &changes(old, new, renamed, created),
         NOT_REFUSED,
     );
-    describes(&tables, new);
+    assert_describes(&tables, new);
     steps
 }
 
-/// Whatever the steps, the result describes the new tables column by column.
-fn describes(tables: &Tables, new: &[SourceTable]) {
+/// Asserts that the mirror's tables describe the new tables column by column.
+fn assert_describes(tables: &Tables, new: &[SourceTable]) {
     assert_eq!(tables.len(), new.len());
     for source in new {
         let mirror = &tables[tables.position(&source.name).unwrap()];
@@ -166,15 +168,18 @@ fn columns_are_added_renamed_and_dropped() {
             ("c", "DATE"),
         ],
     );
+
     assert_eq!(
         steps(std::slice::from_ref(&before), &[added], &[], &[]),
         ["t: add c DATE"]
     );
+
     let renamed = table("t", &[("id", "INTEGER"), ("x", "TEXT"), ("b", "REAL")]);
     assert_eq!(
         steps(std::slice::from_ref(&before), &[renamed], &[], &[]),
         ["t: rename a to x"]
     );
+
     let dropped = table("t", &[("id", "INTEGER"), ("b", "REAL")]);
     assert_eq!(steps(&[before], &[dropped], &[], &[]), ["t: drop a"]);
 }
@@ -183,11 +188,13 @@ fn columns_are_added_renamed_and_dropped() {
 fn complex_changes_reload_the_table() {
     let before = table("t", &[("id", "INTEGER"), ("a", "TEXT"), ("b", "TEXT")]);
     let expected = ["drop t", "copy t"];
+
     let swapped = table("t", &[("id", "INTEGER"), ("b", "TEXT"), ("a", "TEXT")]);
     assert_eq!(
         steps(std::slice::from_ref(&before), &[swapped], &[], &[]),
         expected
     );
+
     let dropped_and_renamed = table("t", &[("id", "INTEGER"), ("c", "TEXT")]);
     assert_eq!(
         steps(
@@ -198,12 +205,14 @@ fn complex_changes_reload_the_table() {
         ),
         expected
     );
+
     let retyped = table("t", &[("id", "INTEGER"), ("a", "INTEGER"), ("b", "TEXT")]);
     assert_eq!(
         steps(std::slice::from_ref(&before), &[retyped], &[], &[]),
         expected
     );
-    // The same columns, and yet another table: dropped and created again.
+
+    // A table that was dropped and created again is another table, even with the same columns.
     assert_eq!(
         steps(
             std::slice::from_ref(&before),
@@ -229,11 +238,11 @@ fn rejected_changes_reload_the_table() {
     let before = table("t", &[("id", "INTEGER"), ("a", "TEXT")]);
     let after = table("t", &[("id", "INTEGER")]);
     let changes = changes(std::slice::from_ref(&before), &[after], &[], &[]);
-    assert_eq!(
-        kinds_of(&mut mirrors(&[before]), &changes, &|table| table.name
-            == "t"),
-        ["drop t", "copy t"]
-    );
+    let is_refused = |table: &MirrorTable| table.name == "t";
+
+    let steps = kinds_of(&mut mirrors(&[before]), &changes, &is_refused);
+
+    assert_eq!(steps, ["drop t", "copy t"]);
 }
 
 #[test]
@@ -245,6 +254,7 @@ fn tables_are_renamed_and_swapped() {
         steps(std::slice::from_ref(&a), &[c], &[("a", "c")], &[]),
         ["rename a to c"]
     );
+
     let swapped = [
         table("b", &[("id", "INTEGER")]),
         table("a", &[("id", "INTEGER"), ("x", "TEXT")]),
@@ -277,6 +287,7 @@ fn commits_are_planned_one_after_the_other() {
             &Names::default(),
         ))
     };
+
     assert_eq!(
         follow(&mut tables, Some("a"), Some(&with_x)),
         ["a: add x VARCHAR"]
@@ -286,6 +297,7 @@ fn commits_are_planned_one_after_the_other() {
         ["a: rename x to y"]
     );
     assert_eq!(follow(&mut tables, Some("b"), None), ["drop b"]);
+
     // What is to be copied costs no statement, and what frees a name lets another have it.
     assert!(follow(&mut tables, None, Some(&old[1])).is_empty());
     assert!(follow(&mut tables, Some("b"), Some(&table("c", &id))).is_empty());
@@ -299,7 +311,8 @@ fn commits_are_planned_one_after_the_other() {
     );
     assert!(follow(&mut tables, Some("c"), None).is_empty());
     assert!(follow(&mut tables, None, Some(&old[0])).is_empty());
-    describes(
+
+    assert_describes(
         &tables,
         &[table("b", &[id[0], ("y", "TEXT")]), old[0].clone()],
     );
@@ -320,11 +333,13 @@ fn a_widened_column_stays_wide_through_a_copy() {
     let mut tables = mirrors(std::slice::from_ref(&source));
     tables.table(0).columns[1].column_type = ColumnType::Varchar;
     let after = table("t", &[("id", "INTEGER"), ("n", "INTEGER"), ("s", "BLOB")]);
+
     kinds_of(
         &mut tables,
         &changes(&[source], &[after], &[], &[]),
         NOT_REFUSED,
     );
+
     assert_eq!(
         tables[0].types(),
         [ColumnType::BigInt, ColumnType::Varchar, ColumnType::Blob]
@@ -367,9 +382,8 @@ fn names_that_differ_in_the_case_of_other_letters_are_kept() {
         table("é", &[("id", "INTEGER")]),
     ];
     let mirrors = mirrors(&tables);
-    assert_eq!(
-        (mirrors[0].name.as_str(), mirrors[1].name.as_str()),
-        ("É", "é")
-    );
+
+    assert_eq!(mirrors[0].name, "É");
+    assert_eq!(mirrors[1].name, "é");
     assert_eq!(mirrors[0].columns[2].name, "ä");
 }

@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn patterns_match_whole_names() {
-        let yes = [
+        let matching = [
             ("items", "ITEMS"),
             ("*", ""),
             ("a*", "a"),
@@ -93,15 +93,20 @@ mod tests {
             ("*a*b*", "xaybz"),
             ("größ?", "größe"),
         ];
-        let no = [
+        let not_matching = [
             ("item", "items"),
             ("?", ""),
             ("a*b", "abc"),
             ("*a*b*", "ba"),
             ("", "a"),
         ];
-        assert!(yes.iter().all(|(pattern, name)| matches(pattern, name)));
-        assert!(!no.iter().any(|(pattern, name)| matches(pattern, name)));
+
+        for (pattern, name) in matching {
+            assert!(matches(pattern, name), "{pattern} {name}");
+        }
+        for (pattern, name) in not_matching {
+            assert!(!matches(pattern, name), "{pattern} {name}");
+        }
     }
 
     #[test]
@@ -116,8 +121,11 @@ mod tests {
             tables: list(&["log_*", "items"]),
             exclude: list(&["*_old"]),
         };
-        assert!(selection.has("log_new") && selection.has("Items"));
-        assert!(!selection.has("log_old") && !selection.has("other"));
+
+        assert!(selection.has("log_new"));
+        assert!(selection.has("Items"));
+        assert!(!selection.has("log_old"));
+        assert!(!selection.has("other"));
         assert!(Selection::default().has("anything"));
         assert_eq!(Selection::from_text(&selection.to_text()), Some(selection));
     }

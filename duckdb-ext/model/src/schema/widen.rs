@@ -239,7 +239,8 @@ impl ValueProfile {
 mod tests {
     use super::*;
 
-    fn next(declared: &str, current: &str, values: &[Value<'_>]) -> String {
+    /// Returns the type to which a column of the type `current` is widened to hold `values`.
+    fn widened(declared: &str, current: &str, values: &[Value<'_>]) -> String {
         let column_type = current.parse().unwrap();
         let column = MirrorColumn {
             declared: declared.into(),
@@ -259,6 +260,7 @@ mod tests {
         let real = |n: f64| Value::Real(n);
         let large = integer(9_007_199_254_740_993);
         let fraction = real(1.5);
+
         for (declared, current, values, expected) in [
             (
                 "BOOLEAN",
@@ -349,7 +351,7 @@ mod tests {
             ("DECIMAL(6,2)", "DOUBLE", vec![large.clone()], "VARCHAR"),
         ] {
             assert_eq!(
-                next(declared, current, &values),
+                widened(declared, current, &values),
                 expected,
                 "{declared} {current} {values:?}"
             );
@@ -375,7 +377,7 @@ mod tests {
     fn non_numbers_widen_to_text() {
         let text = Value::text("many");
         let blob = Value::Blob(vec![1].into());
-        for stranger in [text.clone(), blob] {
+        for non_number in [text.clone(), blob] {
             for current in [
                 "BOOLEAN",
                 "BIGINT",
@@ -387,44 +389,49 @@ mod tests {
                 "BLOB",
             ] {
                 assert_eq!(
-                    next("INT", current, &[Value::Integer(1), stranger.clone()]),
+                    widened("INT", current, &[Value::Integer(1), non_number.clone()]),
                     "VARCHAR",
                     "{current}"
                 );
             }
         }
+
+        // In a column of dates or times, the new type depends on the mix of values.
         let noon = Value::text("2024-02-29 12:00");
         let unix_ms = Value::Integer(1_704_067_200_000);
         let year = Value::Integer(1984);
         assert_eq!(
-            next(
+            widened(
                 "DATE",
                 "DATE",
                 &[noon.clone(), Value::Integer(1_704_067_200)]
             ),
             "TIMESTAMP"
         );
-        assert_eq!(next("DATE", "DATE", &[Value::Null, year.clone()]), "BIGINT");
         assert_eq!(
-            next("DATE", "DATE", &[noon.clone(), year.clone()]),
-            "VARCHAR"
-        );
-        assert_eq!(
-            next("DATETIME", "TIMESTAMP", &[unix_ms.clone(), year]),
+            widened("DATE", "DATE", &[Value::Null, year.clone()]),
             "BIGINT"
         );
         assert_eq!(
-            next("DATETIME", "TIMESTAMP", &[unix_ms, noon.clone()]),
+            widened("DATE", "DATE", &[noon.clone(), year.clone()]),
             "VARCHAR"
         );
-        assert_eq!(next("TIME", "TIME", &[Value::Real(0.5)]), "DOUBLE");
         assert_eq!(
-            next("DATE", "DATE", &[Value::text("2024-02-29"), noon.clone()]),
+            widened("DATETIME", "TIMESTAMP", &[unix_ms.clone(), year]),
+            "BIGINT"
+        );
+        assert_eq!(
+            widened("DATETIME", "TIMESTAMP", &[unix_ms, noon.clone()]),
+            "VARCHAR"
+        );
+        assert_eq!(widened("TIME", "TIME", &[Value::Real(0.5)]), "DOUBLE");
+        assert_eq!(
+            widened("DATE", "DATE", &[Value::text("2024-02-29"), noon.clone()]),
             "TIMESTAMP"
         );
-        assert_eq!(next("DATE", "DATE", &[noon, text]), "VARCHAR");
+        assert_eq!(widened("DATE", "DATE", &[noon, text]), "VARCHAR");
         assert_eq!(
-            next("DATE", "TIMESTAMP", &[Value::text("some day")]),
+            widened("DATE", "TIMESTAMP", &[Value::text("some day")]),
             "VARCHAR"
         );
     }

@@ -209,7 +209,7 @@ mod tests {
             .collect()
     }
 
-    fn found(index: &RowIndex, rows: &[HashedRow]) -> Vec<HashedRow> {
+    fn candidates(index: &RowIndex, rows: &[HashedRow]) -> Vec<HashedRow> {
         index.candidates(rows.iter().map(|row| row.hash))
     }
 
@@ -217,13 +217,15 @@ mod tests {
     fn every_covered_row_is_the_candidate_for_its_hash() {
         let mut index = RowIndex::default();
         let start = (1 << 32) - 5000;
+
         for end in (start..start + 20_000).step_by(300) {
             index.extend(&rows(index.end().max(start)..end));
             assert!(end - index.end().max(start) < ROWS_PER_ANCHOR as i64);
         }
+
         assert!(index.runs.len() < 16, "{} runs", index.runs.len());
         assert_eq!(
-            found(&index, &rows(start..start + 20_000)),
+            candidates(&index, &rows(start..start + 20_000)),
             rows(start..index.end())
         );
     }
@@ -233,10 +235,13 @@ mod tests {
         let mut index = RowIndex::default();
         let all = rows(0..1100);
         index.extend(&all);
+
         index.remove(&[all[3], all[511], all[1050]]);
         assert_eq!(index.end(), 1024);
+
         index.remove(&[all[767], all[1023]]);
-        assert_eq!(found(&index, &all), [&all[..3], &all[4..256]].concat());
+        assert_eq!(candidates(&index, &all), [&all[..3], &all[4..256]].concat());
+
         index.remove(&all[4..200]);
         assert!(
             index.runs[0].entries.len() < 128,
@@ -253,9 +258,12 @@ mod tests {
             index.sample_anchors(32),
             [all[2559], all[2303], all[1791], all[767]]
         );
+
         index.truncate(2000);
-        assert_eq!(found(&index, &all), all[..1792]);
+        assert_eq!(candidates(&index, &all), all[..1792]);
+
         index.truncate(0);
-        assert!(index.end() == 0 && index.runs.is_empty());
+        assert_eq!(index.end(), 0);
+        assert!(index.runs.is_empty());
     }
 }

@@ -103,7 +103,9 @@ mod tests {
 
     fn is_mostly_distinct(texts: impl Iterator<Item = String>) -> bool {
         let mut sample = Sample::default();
-        texts.for_each(|text| sample.add(&BorrowedValue::text(&text)));
+        for text in texts {
+            sample.add(&BorrowedValue::text(&text));
+        }
         sample.add(&BorrowedValue::Null);
         sample.is_mostly_distinct()
     }

@@ -325,24 +325,28 @@ mod tests {
 
     #[test]
     fn repeated_small_lookups_justify_a_key() {
-        let lookups = |rows: u64, keys: usize| {
+        let lookups_until_key = |rows: u64, keys: usize| {
             let mut unindexed = Unindexed {
                 rows,
                 wasted_reads: 0,
             };
-            (1..1000).find(|_| {
+            for lookup in 1..1000 {
                 unindexed.record_lookup(keys);
-                unindexed.is_worth_a_key()
-            })
+                if unindexed.is_worth_a_key() {
+                    return Some(lookup);
+                }
+            }
+            None
         };
-        assert_eq!(lookups(10_000_000, 1), Some(33));
-        assert_eq!(lookups(10_000_000, 2_000), Some(60));
+
+        assert_eq!(lookups_until_key(10_000_000, 1), Some(33));
+        assert_eq!(lookups_until_key(10_000_000, 2_000), Some(60));
         assert_eq!(
-            lookups(10_000_000, 5_000),
+            lookups_until_key(10_000_000, 5_000),
             None,
             "reading all keys costs less"
         );
-        assert_eq!(lookups(10_000_000, 0), None);
-        assert_eq!(lookups(50_000_000, 5_000), Some(42));
+        assert_eq!(lookups_until_key(10_000_000, 0), None);
+        assert_eq!(lookups_until_key(50_000_000, 5_000), Some(42));
     }
 }

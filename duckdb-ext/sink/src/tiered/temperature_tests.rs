@@ -35,17 +35,20 @@ fn is_hot_after_evaluation(tracker: &mut AccessTracker, slice: i64, now_ms: i64)
 #[test]
 fn a_slice_is_promoted_at_the_second_evaluation_and_demoted_late() {
     let mut tracker = tracker(1);
+
+    // A single read does not promote the slice.
     read(&mut tracker, 7, 0);
-    assert!(
-        !is_hot_after_evaluation(&mut tracker, 7, 1)
-            && !is_hot_after_evaluation(&mut tracker, 7, 2),
-        "read once"
-    );
+    assert!(!is_hot_after_evaluation(&mut tracker, 7, 1), "read once");
+    assert!(!is_hot_after_evaluation(&mut tracker, 7, 2), "read once");
+
+    // Repeated reads promote it at the second evaluation.
     for second in 1..10 {
         read(&mut tracker, 7, second * 1000);
     }
     assert!(!is_hot_after_evaluation(&mut tracker, 7, MINUTE));
     assert!(is_hot_after_evaluation(&mut tracker, 7, 2 * MINUTE));
+
+    // It stays hot for a while after it has cooled below the threshold for promotion.
     assert!(
         is_hot_after_evaluation(&mut tracker, 7, 2 * HOUR),
         "it would not come now, but it stays"
@@ -58,13 +61,16 @@ fn a_slice_is_promoted_at_the_second_evaluation_and_demoted_late() {
 fn alternately_read_slices_do_not_flap() {
     let mut tracker = tracker(1);
     let mut were_hot = BTreeSet::new();
+
     for minute in 0..600 {
         read(&mut tracker, minute % 2, minute * MINUTE);
-        were_hot
-            .extend((0..2).filter(|slice| {
-                is_hot_after_evaluation(&mut tracker, *slice, minute * MINUTE + 1)
-            }));
+        for slice in 0..2 {
+            if is_hot_after_evaluation(&mut tracker, slice, minute * MINUTE + 1) {
+                were_hot.insert(slice);
+            }
+        }
     }
+
     assert_eq!(were_hot.len(), 1);
 }
 
@@ -88,15 +94,12 @@ fn simulate(trace: Trace, by_temperature: i64) -> (f64, usize) {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
-            let slice = trace(
-                (random >> 11) as f64 / (1_u64 << 53) as f64,
-                newest,
-                minute / 60,
-            )
-            .clamp(0, newest);
+            let dice = (random >> 11) as f64 / (1_u64 << 53) as f64;
+            let slice = trace(dice, newest, minute / 60).clamp(0, newest);
             hits += i64::from(slice > last_old || hot.contains(slice << BITS));
             read(&mut tracker, slice, minute * MINUTE + query * 6000);
         }
+
         tracker.evaluate(
             |_, (first, _)| first >> BITS <= last_old,
             (minute + 1) * MINUTE,

@@ -161,18 +161,17 @@ mod tests {
 
     /// Returns SQLite's plain and compensated sums.
     fn in_sqlite(terms: &[f64]) -> [f64; 2] {
-        let (sum, error) = terms.iter().fold((0f64, 0.0), |(sum, error), term| {
+        let mut sum = 0f64;
+        let mut error = 0.0;
+        for term in terms {
             let next = sum + term;
-            (
-                next,
-                error
-                    + if sum.abs() > term.abs() {
-                        sum - next + term
-                    } else {
-                        term - next + sum
-                    },
-            )
-        });
+            error += if sum.abs() > term.abs() {
+                sum - next + term
+            } else {
+                term - next + sum
+            };
+            sum = next;
+        }
         [sum, sum + error]
     }
 
@@ -180,6 +179,8 @@ mod tests {
     fn a_certain_sum_is_sqlites_in_every_order() {
         let values = [0.1, -0.1, 0.5, 1e15, -1e15, 3e-9, -1e-20, 2f64.powi(-72)];
         let mut accepted = [0; 2];
+
+        // Each three bits of `choice` select one of the five terms.
         for choice in 0..1 << 15 {
             let terms = [0, 3, 6, 9, 12].map(|shift| values[choice >> shift & 7]);
             let units = terms.map(|term| fixed_point(term).unwrap());
@@ -191,14 +192,18 @@ mod tests {
                 magnitude,
                 steps: 5.0,
             };
-            for (kind, found) in [sum.plain(), sum.compensated()].into_iter().enumerate() {
+
+            for (kind, result) in [sum.plain(), sum.compensated()].into_iter().enumerate() {
                 assert!(
-                    found.is_err() || found == Ok(in_sqlite(&terms)[kind]),
+                    result.is_err() || result == Ok(in_sqlite(&terms)[kind]),
                     "{terms:?}"
                 );
-                accepted[kind] += usize::from(found.is_ok());
+                accepted[kind] += usize::from(result.is_ok());
             }
         }
-        assert!(accepted[0] > 20 && accepted[1] > 20_000, "{accepted:?}");
+
+        let [plain, compensated] = accepted;
+        assert!(plain > 20, "{accepted:?}");
+        assert!(compensated > 20_000, "{accepted:?}");
     }
 }
