@@ -182,33 +182,37 @@ mod tests {
     #[test]
     fn errors_say_what_can_be_done() {
         let directory = tempfile::tempdir().unwrap();
-        let kind = |path: &Path, branch: &str, cursor: Option<&Path>, from: u64| {
+        let open_error = |path: &Path, branch: &str, cursor: Option<&Path>, from: u64| {
             Consumer::open(path, branch, cursor, Version(from))
                 .err()
                 .map(|error| error.kind())
         };
         let store = directory.path().join("s.maniac");
-        assert_eq!(kind(&store, "main", None, 0), Some(Kind::NotFound));
+
+        // Neither a missing directory nor one with other files is a store.
+        assert_eq!(open_error(&store, "main", None, 0), Some(Kind::NotFound));
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("other"), "no store").unwrap();
-        assert_eq!(kind(&store, "main", None, 0), Some(Kind::NotFound));
+        assert_eq!(open_error(&store, "main", None, 0), Some(Kind::NotFound));
         std::fs::remove_file(store.join("other")).unwrap();
-        drop(
-            Store::open(
-                &store,
-                OpenOptions {
-                    create: true,
-                    ..OpenOptions::default()
-                },
-            )
-            .unwrap(),
-        );
-        assert_eq!(kind(&store, "main", None, 0), None);
-        assert_eq!(kind(&store, "nowhere", None, 0), Some(Kind::NotFound));
-        assert_eq!(kind(&store, "main", None, 9), Some(Kind::NotFound));
+
+        // In a store, the branch and the version must exist.
+        let options = OpenOptions {
+            create: true,
+            ..OpenOptions::default()
+        };
+        drop(Store::open(&store, options).unwrap());
+        assert_eq!(open_error(&store, "main", None, 0), None);
+        assert_eq!(open_error(&store, "nowhere", None, 0), Some(Kind::NotFound));
+        assert_eq!(open_error(&store, "main", None, 9), Some(Kind::NotFound));
+
+        // An invalid cursor file and an acknowledgement ahead of the consumer are input errors.
         let cursor = directory.path().join("cursor");
         std::fs::write(&cursor, "seven").unwrap();
-        assert_eq!(kind(&store, "main", Some(&cursor), 0), Some(Kind::Input));
+        assert_eq!(
+            open_error(&store, "main", Some(&cursor), 0),
+            Some(Kind::Input)
+        );
         let mut consumer = Consumer::open(&store, "main", None, Version(0)).unwrap();
         assert_eq!(
             consumer.acknowledge(Version(1)).unwrap_err().kind(),

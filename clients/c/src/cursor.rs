@@ -70,8 +70,10 @@ mod tests {
         let path = directory.path().join("cursor");
         let mut cursor = Cursor::open(&path).unwrap();
         assert_eq!(cursor.version(), Version(0));
+
         cursor.advance(Version(7)).unwrap();
         cursor.advance(Version(5)).unwrap();
+
         assert_eq!(Cursor::open(&path).unwrap().version(), Version(7));
         assert_eq!(fs::read_to_string(&path).unwrap(), "7\n");
     }
@@ -90,6 +92,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cursor");
         fs::write(&path, "seven").unwrap();
+
         assert_eq!(
             Cursor::open(&path).err().unwrap().kind(),
             io::ErrorKind::InvalidData

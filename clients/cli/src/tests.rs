@@ -75,10 +75,8 @@ fn errors_have_kinds_and_exit_codes() {
         (Failure::new(FailureKind::Conflict, "x"), "conflict: x", 3),
         (Failure::new(FailureKind::Problem, "x"), "problem: x", 3),
     ] {
-        assert_eq!(
-            (failure.to_string().as_str(), failure.kind.exit_code()),
-            (shown, code)
-        );
+        assert_eq!(failure.to_string(), shown);
+        assert_eq!(failure.kind.exit_code(), code, "{shown}");
     }
 }
 
@@ -91,6 +89,7 @@ fn output_escapes_controls_and_keeps_repeated_columns() {
     ] {
         assert_eq!(text(&value), expected);
     }
+
     assert_eq!(
         Value::from(object(&["a".into(), "a".into()], vec![1.into(), 2.into()])),
         json!({"a": 1, "a:2": 2})
@@ -105,6 +104,7 @@ fn a_configuration_is_checked_and_its_paths_start_beside_it() {
         std::fs::write(&path, format!("[[database]]\n{settings}")).unwrap();
         Config::read(&path).map(|mut config| config.database.remove(0))
     };
+
     for (settings, reason) in [
         ("", "number 1 needs `file`"),
         ("stor = 'a'", "unknown field `stor`"),
@@ -123,12 +123,12 @@ fn a_configuration_is_checked_and_its_paths_start_beside_it() {
         let failure = read(settings).expect_err(settings);
         assert!(failure.message.contains(reason), "{failure}");
     }
+
+    // Relative paths start in the directory of the configuration, and absolute ones are kept.
     let service =
         read("store = 'a'\nkeyfile = '/k'\ncluster = { tls_ca = 'ca', listen = 'x' }").unwrap();
-    assert_eq!(
-        (service.store, service.keyfile),
-        (Some(directory.path().join("a")), Some("/k".into()))
-    );
+    assert_eq!(service.store, Some(directory.path().join("a")));
+    assert_eq!(service.keyfile, Some("/k".into()));
     assert_eq!(
         json!(service.cluster),
         json!({"tls_ca": directory.path().join("ca"), "listen": "x"})
@@ -145,6 +145,7 @@ fn mirrors_and_publishers_are_checked() {
         let text = format!("[[database]]\nfile = 'app.db'\nstore = 'store'\n{section}{settings}");
         Config::parse(&directory.path().join("maniac.toml"), &text)
     };
+
     for (section, settings, reason) in [
         ("[[mirror]]\n", "", "either `file`"),
         ("[[mirror]]\n", "file = 'other.db'", "no [[database]]"),
@@ -173,13 +174,13 @@ fn mirrors_and_publishers_are_checked() {
         let failure = parse(section, settings).err().expect(reason);
         assert!(failure.message.contains(reason), "{failure}");
     }
+
+    // A publisher takes the store of the database whose file it names.
     let args = parse(PUBLISH, "keyfile = '/k'")
         .unwrap()
         .publish
         .remove(0)
         .args;
-    assert_eq!(
-        (args.store, args.keyfile),
-        (directory.path().join("store"), Some("/k".into()))
-    );
+    assert_eq!(args.store, directory.path().join("store"));
+    assert_eq!(args.keyfile, Some("/k".into()));
 }

@@ -13,6 +13,7 @@ fn smoke_a_branch_is_forked_changed_and_merged() {
         .unwrap();
     let before = main.tag("before").unwrap();
 
+    // Both branches change the same row, so the merge needs a policy.
     let feature = main.fork("feature-auth").unwrap();
     feature
         .execute("UPDATE users SET name = 'grace'", [])
@@ -28,11 +29,10 @@ fn smoke_a_branch_is_forked_changed_and_merged() {
     );
     let merged = main.merge(&feature, OnConflict::Theirs).unwrap();
 
+    // The merge is the last change, and the tag still reads the state before it.
     let last = main.changes(before).unwrap().pop().unwrap();
-    assert_eq!(
-        (last.version, last.new.as_deref()),
-        (merged, Some(r#"{"name":"grace"}"#))
-    );
+    assert_eq!(last.version, merged);
+    assert_eq!(last.new.as_deref(), Some(r#"{"name":"grace"}"#));
     let old: String = db
         .read(None, Some("before"))
         .unwrap()
@@ -49,6 +49,7 @@ fn a_failed_open_has_the_reason() {
         .unwrap()
         .branch("none")
         .unwrap_err();
+
     assert_eq!(error.kind().as_deref(), Some("not found"));
     assert!(
         error.to_string().ends_with("its branches are: main"),
@@ -67,6 +68,7 @@ fn a_plain_file_is_followed() {
         .database("app.db")
         .create()
         .unwrap();
+
     let first = store.follow(&file).unwrap();
     app.execute_batch("INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)")
         .unwrap();
@@ -107,12 +109,15 @@ fn a_replica_follows_a_store() {
     };
     assert_eq!(answer(), (3, "mirror".into()));
 
+    // While the replica is paused and behind, the store answers the routed query.
     replica.pause().unwrap();
     main.execute("UPDATE t SET n = 20", []).unwrap();
     assert_eq!(replica.status().unwrap().state, "Paused");
     assert_eq!(answer(), (6, "store".into()));
     replica.resume().unwrap();
     assert_eq!(answer(), (6, "mirror".into()));
+
+    // The replica has the latest version and the earlier one.
     replica.wait().unwrap();
     assert_eq!(
         replica.query("SELECT n FROM shop.t").unwrap().rows,
@@ -123,6 +128,7 @@ fn a_replica_follows_a_store() {
         [[Value::BigInt(10)]]
     );
 
+    // An evolution adds a computed column.
     replica
         .evolve_schema(&SchemaEvolution {
             table: "t".into(),

@@ -72,15 +72,13 @@ fn a_publisher_never_skips_events_silently() {
         ),
         ("--once", Expired, false, Resume::Lost),
     ] {
-        let Command::Publish(args) = Args::parse_from(
-            ["maniac", "publish", "s", "-"]
-                .into_iter()
-                .chain(option.split(' ')),
-        )
-        .command
-        else {
+        let command_line = ["maniac", "publish", "s", "-"]
+            .into_iter()
+            .chain(option.split(' '));
+        let Command::Publish(args) = Args::parse_from(command_line).command else {
             unreachable!()
         };
+
         assert_eq!(
             resume_point(&args, state, Some("own".into()), has_published),
             expected,
@@ -103,14 +101,14 @@ fn a_file_loses_only_a_torn_event() {
         ("notes\n{", "", "shop", "input"),
     ] {
         std::fs::write(&path, [kept, torn].concat()).unwrap();
+
         let outcome = match file::Lines::open(&path, name, directory.path()) {
             Ok((_, SinkState::At(position))) => position,
             Ok(_) => "empty".into(),
             Err(failure) => failure.kind.name().into(),
         };
-        assert_eq!(
-            [outcome, std::fs::read_to_string(&path).unwrap()],
-            [expected, kept]
-        );
+
+        assert_eq!(outcome, expected);
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), kept);
     }
 }
