@@ -328,6 +328,7 @@ mod tests {
         OpenEnvelope::new(DataKey::new(9, 0, [5; KEY]), &master(1), 7)
     }
 
+    /// Returns the number and the first byte of each data key.
     fn summary(envelope: &OpenEnvelope) -> Vec<(u32, u8)> {
         envelope
             .keys
@@ -339,10 +340,13 @@ mod tests {
     #[test]
     fn keys_round_trip() {
         let bytes = envelope().write([1; NONCE]);
+
         let read = Envelope::read(&bytes).unwrap();
         assert_eq!(read.master(), master(1).id());
         let opened = read.open(&master(1)).unwrap();
-        assert_eq!((opened.newest().store, summary(&opened)), (9, vec![(0, 5)]));
+
+        assert_eq!(opened.newest().store, 9);
+        assert_eq!(summary(&opened), [(0, 5)]);
         assert_eq!(opened.secret, envelope().secret);
         assert!(read.open(&master(2)).is_err());
         assert!(
@@ -356,12 +360,16 @@ mod tests {
         let old = envelope();
         let here = Recipient::new().unwrap();
         let away = Recipient::new().unwrap();
+
         let new = old
             .rekeyed(&master(2), 8, [6; KEY], &[*here.public_key()])
             .unwrap();
         let bytes = new.write([2; NONCE]);
         let read = Envelope::read(&bytes).unwrap();
-        assert!(read.open(&master(1)).is_err() && read.open_like(&old).is_none());
+
+        // The new master key and the registered recipient open the envelope, and nothing else does.
+        assert!(read.open(&master(1)).is_err());
+        assert!(read.open_like(&old).is_none());
         assert_eq!(summary(&read.open(&master(2)).unwrap()), [(0, 5), (1, 6)]);
         assert!(read.open_as(away, &old).is_none());
         assert_eq!(
@@ -387,11 +395,13 @@ mod tests {
             .rekeyed(&master(1), 8, [6; KEY], &[*recipient.public_key()])
             .unwrap();
         let bytes = two.write([1; NONCE]);
+
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 0x10;
             assert!(Envelope::read(&changed).is_err(), "byte {at}");
             assert!(Envelope::read(&bytes[..at]).is_err(), "cut at {at}");
+
             let end = bytes.len() - 8;
             if at < end - HANDOVER && !(..at::STORE).contains(&at) {
                 // Authentication detects the change even if the checksum is recomputed.

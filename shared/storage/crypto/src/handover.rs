@@ -135,6 +135,7 @@ mod tests {
         let handover = hand_over(&[7; KEY], &to.public, &[1; KEY], b"context")
             .unwrap()
             .unwrap();
+
         assert!(
             !handover.windows(4).any(|piece| piece == [7; 4]),
             "the key is not in the clear"
@@ -144,6 +145,8 @@ mod tests {
             *to.take(&handover, &[1; KEY], b"context").unwrap(),
             [7; KEY]
         );
+
+        // Change each byte of the handover in turn, then the secret, and then the context.
         for change in 0..HANDOVER + 2 {
             let to = recipient();
             let mut handover = hand_over(&[7; KEY], &to.public, &[1; KEY], b"context")
@@ -168,6 +171,7 @@ mod tests {
                 "change {change}"
             );
         }
+
         assert!(
             hand_over(&[7; KEY], &[0; 32], &[1; KEY], b"context")
                 .unwrap()

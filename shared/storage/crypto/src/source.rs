@@ -153,6 +153,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let find = || KeyChoice::of_parameter(path.to_str()).find();
+
+        // A missing file and an invalid one are errors.
         assert!(find().err().unwrap().contains("cannot be read"));
         std::fs::write(&path, "too short").unwrap();
         assert!(
@@ -161,18 +163,20 @@ mod tests {
                 .unwrap()
                 .contains("32 bytes, or 64 hexadecimal digits")
         );
+
+        // A valid file gives its key, and an empty parameter gives none.
         std::fs::write(&path, format!("{}\n", "ab".repeat(32))).unwrap();
-        let found = find().unwrap().unwrap();
-        assert!(found.key == MasterKey::parse(&[0xab; 32]).unwrap());
-        assert!(found.from.contains(path.to_str().unwrap()));
+        let loaded = find().unwrap().unwrap();
+        assert!(loaded.key == MasterKey::parse(&[0xab; 32]).unwrap());
+        assert!(loaded.from.contains(path.to_str().unwrap()));
         assert!(KeyChoice::of_parameter(Some("")).find().unwrap().is_none());
+
+        // A key that is given in place of a path is refused, and the error does not reveal it.
         let error = KeyChoice::of_parameter(Some(&"ab".repeat(32)))
             .find()
             .err()
             .unwrap();
-        assert!(
-            error.contains("not the key itself") && !error.contains("ab".repeat(8).as_str()),
-            "{error}"
-        );
+        assert!(error.contains("not the key itself"), "{error}");
+        assert!(!error.contains("ab".repeat(8).as_str()), "{error}");
     }
 }

@@ -187,20 +187,26 @@ mod tests {
         #[test]
         fn an_encrypted_file_reads_back_its_writes(writes in prop::collection::vec((0_usize..40_000, 1_usize..9_000, 1_u8..), 1..20)) {
             let dir = tempfile::tempdir().unwrap();
-            let (spill, mut model) = (SpillFile::create(dir.path(), true).unwrap(), Vec::new());
+            let spill = SpillFile::create(dir.path(), true).unwrap();
+            let mut model = Vec::new();
+
+            // After each write, a range that starts before it equals the model.
             for (offset, length, fill) in writes {
                 spill.write(&vec![fill; length], offset as u64).unwrap();
                 model.resize(model.len().max(offset + length), 0);
                 model[offset..offset + length].fill(fill);
-                let (from, mut out) = (offset.saturating_sub(5_000), vec![0; 4_000]);
+                let from = offset.saturating_sub(5_000);
+                let mut out = vec![0; 4_000];
                 if from + out.len() <= model.len() {
                     spill.read(&mut out, from as u64).unwrap();
                     prop_assert!(out == model[from..from + out.len()]);
                 }
             }
+
             let mut out = vec![0; model.len()];
             spill.read(&mut out, 0).unwrap();
             prop_assert!(out == model);
+
             // The file contains no plaintext.
             let length = spill.file.stat().unwrap().length as usize;
             let mut stored = vec![0; length];

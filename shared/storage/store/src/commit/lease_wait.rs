@@ -145,6 +145,8 @@ mod tests {
                     Err(StoreError::NoLeader { .. })
                 ));
             };
+
+            // One statement is refused again and again, by the leader or locally.
             refuse(&mut wait, LeaseAttempt::AfterSnapshot(waited));
             for retry in 0..600 {
                 if retry % 10 < local_refusals {
@@ -155,11 +157,13 @@ mod tests {
                     refuse(&mut wait, LeaseAttempt::AfterSnapshot(Duration::ZERO));
                 }
             }
+
             let deadline = TIMEOUT + 600 * SLEEP;
             assert!(
                 (deadline..=deadline + 2 * delay + SLEEP).contains(&clock.get()),
                 "{delay:?}: {clock:?}"
             );
+
             let next = wait.attempt(
                 LeaseAttempt::AfterSnapshot(waited),
                 || clock.get(),

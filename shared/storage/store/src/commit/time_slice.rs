@@ -93,10 +93,11 @@ mod tests {
     fn run(commits_between_pauses: u64) -> (u32, u32) {
         let mut slice = TimeSlice::default();
         let mut now = 0;
-        let mut counts = (0, 0);
+        let mut idle = 0;
+        let mut in_slice = 0;
         for commit in 1..=1000 {
-            counts.0 += u32::from(slice.requested(now));
-            counts.1 += u32::from(slice.acquired(now, 8));
+            idle += u32::from(slice.requested(now));
+            in_slice += u32::from(slice.acquired(now, 8));
             slice.released(now);
             now += if commit % commits_between_pauses == 0 {
                 PROMPT_NS
@@ -104,7 +105,7 @@ mod tests {
                 1
             };
         }
-        counts
+        (idle, in_slice)
     }
 
     #[test]

@@ -48,6 +48,7 @@ fn empty() -> Manifest {
     }
 }
 
+/// Returns the head of each branch that has not been dropped.
 fn heads(manifest: &Manifest) -> Vec<Point> {
     manifest
         .branches
@@ -57,11 +58,11 @@ fn heads(manifest: &Manifest) -> Vec<Point> {
         .collect()
 }
 
-/// Forks, drops, commits or merges.
+/// Forks, drops, commits or merges, as `kind` selects. `one` and `other` select the branches.
 fn apply(manifest: &mut Manifest, (kind, one, other): (u8, usize, usize)) {
     let heads = heads(manifest);
     let version = manifest.version.next();
-    let [(id, head), (source, of)] = [one, other].map(|n| heads[n % heads.len()]);
+    let [(id, head), (source, source_head)] = [one, other].map(|n| heads[n % heads.len()]);
     let has_child = heads
         .iter()
         .any(|(child, _)| manifest.branches[child].parent == Some(id));
@@ -76,9 +77,9 @@ fn apply(manifest: &mut Manifest, (kind, one, other): (u8, usize, usize)) {
         2..6 => branch.dropped = !has_child && id != BranchId::MAIN,
         _ => {
             branch.head = version;
-            branch
-                .merges
-                .extend((kind > 6 && source != id).then_some((version, source, of)));
+            if kind > 6 && source != id {
+                branch.merges.push((version, source, source_head));
+            }
         }
     }
     manifest.version = version;
@@ -99,23 +100,30 @@ fn all_bases(index: &Index, one: Point, other: Point) -> BTreeSet<Vec<Point>> {
 proptest! {
     #[test]
     fn bases_are_pinned_and_survive_forgetting(steps in prop::collection::vec((0u8..13, 0usize..420, 0usize..420), 200)) {
-        let (mut full, mut reduced) = (empty(), empty());
+        let mut full = empty();
+        let mut reduced = empty();
         for steps in steps.chunks(10) {
             let oldest = reduced.clone();
             for step in steps {
                 apply(&mut full, *step);
                 apply(&mut reduced, *step);
             }
-            let (index, heads) = (Index::from_checkpoint(&reduced), heads(&full));
+
+            // Only `reduced` pins its merge bases and forgets what has expired.
+            let index = Index::from_checkpoint(&reduced);
+            let heads = heads(&full);
             let pinned = index.ancestors();
             reduced.pins = pinned.iter().map(|&(branch, at)| Pin { branch, at, version: at, root: Root::EMPTY }).collect();
             index.forget_expired(&mut reduced, &oldest);
-            let (expected, found) = (Index::from_checkpoint(&full), Index::from_checkpoint(&reduced));
+
+            // Both histories give the same bases for each pair of readable points.
+            let expected = Index::from_checkpoint(&full);
+            let actual = Index::from_checkpoint(&reduced);
             let readable = [heads.clone(), self::heads(&oldest)].concat();
             for (n, one) in readable.iter().enumerate() {
                 for other in &readable[..n] {
                     let bases = all_bases(&expected, *one, *other);
-                    prop_assert_eq!(&all_bases(&found, *one, *other), &bases);
+                    prop_assert_eq!(&all_bases(&actual, *one, *other), &bases);
                     let is_kept = |base| pinned.contains(base) || heads.contains(base);
                     prop_assert!(n >= heads.len() || bases.iter().flatten().all(is_kept));
                 }

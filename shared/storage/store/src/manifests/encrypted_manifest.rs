@@ -177,20 +177,23 @@ mod tests {
             decrypt(&bytes).unwrap(),
             (b"plain manifest".to_vec(), vec![[3; 16]])
         );
+
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 0x10;
             assert!(decrypt(&changed).is_err(), "byte {at}");
             assert!(decrypt(&bytes[..at]).is_err(), "cut at {at}");
+
             // The change is detected even with a recomputed checksum.
             let end = changed.len() - 8;
             let sum = checksum(&changed[..end]).to_le_bytes();
             changed[end..].copy_from_slice(&sum);
-            assert!(
-                at >= end || decrypt(&changed).is_err(),
-                "byte {at} with a checksum"
-            );
+            if at < end {
+                assert!(decrypt(&changed).is_err(), "byte {at} with a checksum");
+            }
         }
+
+        // Decryption also fails for another store, another version or another key.
         assert!(super::decrypt(&bytes, StoreId(8), Version(7), &keys).is_err());
         assert!(super::decrypt(&bytes, StoreId(9), Version(8), &keys).is_err());
         assert!(
