@@ -13,7 +13,8 @@ const ORDERS: &str = "PRAGMA foreign_keys = ON; CREATE TABLE t(id INTEGER PRIMAR
 const T: &str = "SELECT * FROM t ORDER BY 1";
 const OWNERS: &str = "SELECT item, name FROM c LEFT JOIN t ON c.t = t.id ORDER BY 1";
 
-/// Two scripts, a query, and for each value of `on_conflict` its rows or `!` and part of the refusal.
+/// Two scripts, a query, and for each value of `on_conflict` its rows or `!` and part of the
+/// refusal.
 type Case<'c> = (&'c str, &'c str, &'c str, &'c [(&'c str, &'c str)]);
 
 /// The operation that combines the two scripts of a case.

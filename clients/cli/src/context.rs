@@ -146,8 +146,8 @@ impl Context {
         }
     }
 
-    /// Like `locate`, but a plain file's store first gets the file's newest commits. If `path` names
-    /// the store itself, that happens only while a capture is running.
+    /// Like `locate`, but a plain file's store first gets the file's newest commits. If `path`
+    /// names the store itself, that happens only while a capture is running.
     pub(crate) fn locate_current(&self, path: &Path) -> Result<Database> {
         let database = self.locate(path)?;
         if path.is_file() {

@@ -2,9 +2,11 @@
 //! Whatever the pair of changes is,
 //!
 //! - both directions have the same conflicts, or give the same tables, rows and objects;
-//! - what a merge leaves is sound: SQLite's integrity check passes, every view, trigger and index that compiled before does,
-//!   and so does ALTER TABLE, no key with AUTOINCREMENT can be given twice;
-//! - where the message of a conflict advises 'ours' and 'theirs' both work, and 'ours' here gives what 'theirs' gives there;
+//! - what a merge leaves is sound: SQLite's integrity check passes, every view, trigger and index
+//!   that compiled before does, and so does ALTER TABLE, no key with AUTOINCREMENT can be given
+//!   twice;
+//! - where the message of a conflict advises 'ours' and 'theirs' both work, and 'ours' here gives
+//!   what 'theirs' gives there;
 //! - where one branch did nothing, it becomes what the other one is.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are.

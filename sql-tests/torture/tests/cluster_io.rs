@@ -137,7 +137,8 @@ fn a_batch_goes_to_another_machine_before_the_last_is_answered_in_a_network() {
         }
     }
 
-    // Without a pipeline, the second entry would follow a timeout, and the first would be sent twice.
+    // Without a pipeline, the second entry would follow a timeout, and the first would be sent
+    // twice.
     assert!(network.received(3) - before < 2 * BYTES);
     nodes[2].signal("CONT");
 }

@@ -16,7 +16,8 @@ use maniac_torture::ledger::{encrypt, prepare};
 use maniac_torture::machine_stop::stop;
 
 const ROUNDS_PER_STORE: u64 = 6;
-/// With FULL, a kill can find every write synced. Further rounds then run until one has lost a write.
+/// With FULL, a kill can find every write synced. Further rounds then run until one has lost a
+/// write.
 const MAX_EXTRA_ROUNDS: u64 = 100;
 
 fn rounds() -> u64 {

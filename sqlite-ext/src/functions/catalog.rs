@@ -242,7 +242,8 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     /// Compares the store with a prefix: equal, ahead, behind, diverged or unrelated.
     _maniac_remote_compare(url, [options]): DirectOnly => remote::compare;
 
-    /// Returns 1 if the last_error of maniac_remote is that the prefix has another writer, or other commits.
+    /// Returns 1 if the last_error of maniac_remote is that the prefix has another writer, or other
+    /// commits.
     _maniac_remote_is_fenced(): DirectOnly => remote::is_fenced;
 
     /// Lists the history of a prefix and its diverged histories, as JSON.
@@ -251,10 +252,12 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     /// Returns 1 if a store's directory was the last writer of a prefix, without opening the store.
     _maniac_remote_last_writer(url, store, [options]): DirectOnly => remote::last_writer;
 
-    /// Returns 1 if the store's directory has written a prefix's root, even if it was rolled back since.
+    /// Returns 1 if the store's directory has written a prefix's root, even if it was rolled back
+    /// since.
     _maniac_remote_is_writer(url, [options]): DirectOnly => remote::is_writer;
 
-    /// Acquires, requests, checks or releases the lease of a prefix, and returns its status as JSON.
+    /// Acquires, requests, checks or releases the lease of a prefix, and returns its status as
+    /// JSON.
     _maniac_remote_lease(url, store, action, [options]): WriteExternal => remote::lease;
 
     /// Checks the settings and the TLS files of a node without starting it.

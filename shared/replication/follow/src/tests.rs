@@ -8,8 +8,8 @@ use crate::files::database::DatabaseHeader;
 use crate::rollback::journal_file::JournalFile;
 use crate::wal::log_file::{End, WalFile};
 
-/// SQLite 3.40 wrote these with pages of 512 bytes. The WAL has commits in its frames 2, 3 and 4, and
-/// the journal has a record of page 2.
+/// SQLite 3.40 wrote these with pages of 512 bytes. The WAL has commits in its frames 2, 3 and 4,
+/// and the journal has a record of page 2.
 const WAL: &[u8] = include_bytes!("../fixtures/app.db-wal");
 const JOURNAL: &[u8] = include_bytes!("../fixtures/app.db-journal");
 const PAGE: usize = 512;

@@ -281,7 +281,8 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
     assert_outcomes(&outcomes, 5);
 }
 
-/// Replaces all the pieces that the store has compressed, and returns the number of compressed objects.
+/// Replaces all the pieces that the store has compressed, and returns the number of compressed
+/// objects.
 fn compact(machine: &Machine) -> usize {
     let store = machine.source();
     let writer = store.upload_state().remote().unwrap().unwrap().writer;

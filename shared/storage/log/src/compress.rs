@@ -76,8 +76,8 @@ impl SegmentCompressor {
         Ok(pending)
     }
 
-    /// Compresses a segment whose entries are all visible and durable. The new file is verified, and
-    /// then replaces the old one atomically while the lock `exclusion` is held.
+    /// Compresses a segment whose entries are all visible and durable. The new file is verified,
+    /// and then replaces the old one atomically while the lock `exclusion` is held.
     ///
     /// Returns false if the segment is gone or already compressed, or if `should_continue` returned
     /// false.

@@ -92,7 +92,7 @@ pub(crate) struct MergePlan {
     pub indexes: Vec<Index>,
     /// The full-text indexes that follow the merged rows.
     pub searches: Vec<SearchIndex>,
-    /// The virtual tables that can't be merged.
+    /// The conflicts that no policy resolves, such as virtual tables that cannot be merged.
     pub refusals: Vec<Conflict>,
     /// The merged tables, which name the fields of the changesets.
     pub tables: Schema,

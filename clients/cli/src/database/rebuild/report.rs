@@ -25,7 +25,8 @@ pub(crate) struct RebuildReport {
     kept: Option<PathBuf>,
     /// `None` if the previous store could not be read.
     lost: Option<Lost>,
-    /// The checksum of the root whose history the store replaces, if it was made from the file alone.
+    /// The checksum of the root whose history the store replaces, if it was made from the file
+    /// alone.
     #[serde(default)]
     pub replaces_root: Option<String>,
 }

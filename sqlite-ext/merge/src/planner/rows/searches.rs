@@ -182,7 +182,8 @@ impl SearchInputs<'_> {
             let versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION]
                 .map(|n| indexes[n].is_some_and(is_same).then_some(&connections[n]));
 
-            // Read the triggers from their side, if the index is theirs or we have not changed ours.
+            // Read the triggers from their side, if the index is theirs or we have not changed
+            // ours.
             let triggers = schemas.map(|schema| {
                 HashSet::<_>::from_iter(
                     Trigger::writers(schema, &name)
