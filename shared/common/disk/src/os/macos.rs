@@ -98,7 +98,7 @@ pub fn boot_id() -> String {
 }
 
 /// macOS frees only whole blocks (fcntl(2)), so the rest of the range is overwritten.
-pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
+pub(crate) fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     let block = rustix::fs::fstatvfs(file)?.f_frsize;
     let start = range.start.next_multiple_of(block).min(range.end);
     let end = (range.end / block * block).max(start);

@@ -19,6 +19,7 @@ pub enum ChangeQueue {}
 
 #[allow(
     missing_docs,
+    clippy::missing_errors_doc,
     reason = "there is no value on which to call the methods"
 )]
 impl ChangeQueue {
@@ -42,14 +43,14 @@ impl ChangeQueue {
 }
 
 /// A file in another descriptor table. Without one, all descriptors stay parked.
-pub enum IsolatedFile {}
+pub(crate) enum IsolatedFile {}
 
 impl IsolatedFile {
-    pub fn open(_: &Path) -> io::Result<Option<IsolatedFile>> {
+    pub(crate) fn open(_: &Path) -> io::Result<Option<IsolatedFile>> {
         Ok(None)
     }
 
-    pub fn with<T>(&self, _: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn with<T>(&self, _: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         match *self {}
     }
 }

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 pub use missing::*;
-pub use socket_name::SocketName;
+pub(crate) use socket_name::SocketName;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_micros(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls the word. The interval grows so that it adds at most an eighth to the wait.
-pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
+pub(crate) fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
     let start = Instant::now();
     while word.load(SeqCst) == value {
         let waited = start.elapsed();
@@ -30,6 +30,6 @@ pub fn wait(word: &AtomicU32, value: u32, timeout: Duration) {
 }
 
 /// The waiters see the change at their next poll.
-pub fn wake(_word: &AtomicU32, _count: u32) -> bool {
+pub(crate) fn wake(_word: &AtomicU32, _count: u32) -> bool {
     false
 }

@@ -19,7 +19,7 @@ use crate::os::fork::forks;
 use crate::os::lock::LockFile;
 
 /// The name of a listening socket. It ends when this is dropped, or with the process.
-pub struct SocketName {
+pub(crate) struct SocketName {
     path: PathBuf,
     _claim: LockFile,
     /// The fork count of the process that has the claim.
@@ -27,12 +27,12 @@ pub struct SocketName {
 }
 
 impl SocketName {
-    pub fn address(name: &str) -> io::Result<SockAddr> {
+    pub(crate) fn address(name: &str) -> io::Result<SockAddr> {
         SockAddr::unix(directory()?.join(number(name).to_string()))
     }
 
     /// Binds `socket` to the name. Fails with `AddrInUse` if a live listener has it.
-    pub fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
+    pub(crate) fn bind(socket: &Socket, name: &str) -> io::Result<SocketName> {
         let directory = directory()?;
         let number = number(name);
         let mutex = LockFile::open(&directory.join("LOCK"))?;
@@ -58,7 +58,7 @@ impl SocketName {
 
     /// Refuses further connections, and wakes a thread that polls the socket. macOS cannot shut a
     /// listening socket down, so a last connection does that.
-    pub fn withdraw(&self, _socket: &Socket) -> io::Result<()> {
+    pub(crate) fn withdraw(&self, _socket: &Socket) -> io::Result<()> {
         let last = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         last.set_nonblocking(true)?;
         last.connect(&SockAddr::unix(&self.path)?)
