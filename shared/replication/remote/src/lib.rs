@@ -68,8 +68,8 @@ pub use restore::freshness::{Freshness, replica_failure};
 pub use restore::replica::replica;
 pub use restore::staging::restore;
 pub use upload::background::{
-    adopt, collect_garbage, connect, disconnect, finish, replace_history, resume,
-    transfer_progress, verify, wait,
+    adopt, collect_garbage, connect, disconnect, finish, replace_history, transfer_progress,
+    verify, wait,
 };
 pub use upload::divergence::{Comparison, compare, is_last_writer, is_writer, upload_diverged};
 pub use upload::garbage::BucketGarbage;
@@ -77,3 +77,4 @@ pub use upload::histories::{History, HistoryKind, acknowledge_diverged, historie
 pub use upload::lease::{Lease, LeaseStatus};
 pub use upload::ownership::{LeaseState, RootState};
 pub use upload::verify::{Depth, Verification};
+pub use upload::worker::resume;

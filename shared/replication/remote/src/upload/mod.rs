@@ -18,4 +18,5 @@ pub(crate) mod rebase;
 pub(crate) mod uploader;
 pub(crate) mod verify;
 mod watcher;
+pub(crate) mod worker;
 pub(crate) mod writer;
