@@ -50,7 +50,12 @@ def large_tables_and_views():
 
 
 def the_cache_of_a_query():
-    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_LOG="info", MANIAC_LOG_FILE="log")
+    # The wrapper records whether the command lets the attach compare the tables.
+    shell = ROOT / ".venv/tools/duckdb"
+    wrapper = pathlib.Path("duckdb").absolute()
+    wrapper.write_text(f'#!/bin/sh\necho $MANIAC_COMPARE_AT_ATTACH >comparison\nexec {shell} "$@"')
+    wrapper.chmod(0o755)
+    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_DUCKDB=str(wrapper))
     schema = "CREATE TABLE a(n INT); INSERT INTO a VALUES (1); CREATE VIEW v AS SELECT n FROM a"
     maniac("sql", "shop.maniac", "--create", schema)
     cache = pathlib.Path("shop.maniac-mirrors/query-main.duckdb")
@@ -67,7 +72,7 @@ def the_cache_of_a_query():
 
     assert not query_resumes()
     assert query_resumes()
-    assert "has been compared" not in pathlib.Path("log").read_text()
+    assert pathlib.Path("comparison").read_text() == "off\n"
 
     for change in [
         "UPDATE shop.a SET n = 5",
@@ -75,7 +80,7 @@ def the_cache_of_a_query():
         "PRAGMA disable_checkpoint_on_shutdown; UPDATE shop.a SET n = 5",
         "CREATE OR REPLACE VIEW shop.v AS SELECT 5 AS n",
     ]:
-        subprocess.run([ROOT / ".venv/tools/duckdb", cache, "-c", change], check=True)
+        subprocess.run([shell, cache, "-c", change], check=True)
         assert not query_resumes(), change
         assert query_resumes(), change
 
