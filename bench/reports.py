@@ -19,7 +19,8 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/support"))
 from lake_catalog import TOOLS
-from running_costs import MANIAC, cores_during, plain_file, processor_seconds, repeat, service
+from polling import eventually
+from running_costs import MANIAC, SECONDS, cores_during, plain_file, processor_seconds, service
 
 ORDERS = 3_000_000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))
 CUSTOMERS = ORDERS // 15
@@ -131,12 +132,10 @@ def measure_served_mirror(expected):
     pathlib.Path("maniac.toml").write_text(settings)
     query = [*QUERY, "--mirror", "app"]
     with service(MANIAC, "serve", "maniac.toml") as pid:
-        while subprocess.run(query, capture_output=True).returncode != 0:
-            assert processor_seconds(pid) < 600, "the mirror does not start"
-            time.sleep(1)
-        # After a restart, the capture compares the file in the background.
-        repeat(0, None)
-        [cores] = cores_during([pid], lambda: repeat(0, None))
+        eventually(lambda: subprocess.run(query, capture_output=True).returncode == 0, interval=1)
+        # After a restart, the capture compares the file in the background. Let that end first.
+        time.sleep(SECONDS)
+        [cores] = cores_during([pid], lambda: time.sleep(SECONDS))
         return Way(median(lambda: run(query, expected, pid)), cores * SECONDS_AN_HOUR)
 
 

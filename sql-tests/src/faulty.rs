@@ -1,4 +1,4 @@
-//! A proxy in front of an HTTP server, which injects the faults of networks and of busy servers.
+//! A proxy for an HTTP server, which injects the faults of networks and of busy servers.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

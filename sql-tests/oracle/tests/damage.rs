@@ -192,7 +192,7 @@ fn corruption_causes_no_panic_or_hang() {
         // With corruption, every reader may fail, but must return.
         let mut errors = 0;
         let mut results = 0;
-        let mut most_reads = 0;
+        let mut max_reads = 0;
         for seed in first..first + cases {
             let mut rng = Rng::new(seed);
             let mut corrupted = Corrupted::of(&case.pages);
@@ -210,10 +210,10 @@ fn corruption_causes_no_panic_or_hang() {
             if let Ok(tracker) = Tracker::new(&corrupted) {
                 let _ = tracker.capture(&corrupted, &case.pages, &all);
             }
-            most_reads = most_reads.max(corrupted.reads.into_inner());
+            max_reads = max_reads.max(corrupted.reads.into_inner());
         }
 
-        println!("{errors} errors, {results} results, at most {most_reads} reads");
+        println!("{errors} errors, {results} results, at most {max_reads} reads");
         assert!(errors > cases / 40);
         assert!(results > cases / 40);
     }

@@ -140,8 +140,12 @@ impl LocalRows {
 
         let from = to_snapshot(&self.snapshot)?;
         let (staging, db) = stage(main, &self.snapshot, origin)?;
-        let copied = copy_all(&from, &db, &self.selections()?);
-        match copied.and_then(|()| self.has_orphans(&db)) {
+        // A constraint may refuse the copy or the check, and both mean that the rows do not fit.
+        let has_orphans = match copy_all(&from, &db, &self.selections()?) {
+            Ok(()) => self.has_orphans(&db),
+            Err(error) => Err(error),
+        };
+        match has_orphans {
             Ok(false) => db.execute_batch("COMMIT")?,
             // The local rows do not fit the origin's rows.
             Ok(true) => return Ok(None),

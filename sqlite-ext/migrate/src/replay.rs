@@ -119,7 +119,7 @@ impl<'r> Replay<'r> {
             figures,
         } in new
         {
-            // The statistics of the source do not describe a table that the script has filled anew.
+            // The statistics of the source do not describe a table that the script has refilled.
             let is_kept = self
                 .plan
                 .outputs

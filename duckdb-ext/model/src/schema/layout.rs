@@ -70,7 +70,7 @@ impl Layout {
             let is_time = ["DATE", "TIMESTAMP"]
                 .iter()
                 .any(|time| data_type.starts_with(time));
-            // `before` is the text in front of the column, such as `year(`, and so names the
+            // `before` is the text preceding the column, such as `year(`, and so names the
             // transform.
             if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
                 let message = format!(

@@ -745,7 +745,7 @@ impl Tier for TieredSink {
         };
         // The marks of the changes that the caller writes next carry this version.
         self.at = at;
-        // `unmarkable` lists the tables whose keys may collide. A reload decides that anew.
+        // `unmarkable` lists the tables whose keys may collide. A reload decides that again.
         self.unmarkable.remove(&table.name);
 
         // Adopt the lake's column types, which may have been widened.

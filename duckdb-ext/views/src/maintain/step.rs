@@ -147,7 +147,7 @@ impl StepState {
         if skips_comparison {
             self.comparisons_to_skip -= 1;
         }
-        table.most_rows_differ.set(skips_comparison);
+        table.is_mostly_changed.set(skips_comparison);
 
         // Write a new table, rewrite all rows in place, or apply the delta. With `Shape::Groups`,
         // each changed group or partition is recomputed, which may be most of the table.
@@ -165,7 +165,7 @@ impl StepState {
             } else {
                 table.update(changes, self.has_removed, self.index.exists)?
             };
-            if table.most_rows_differ.get() && !skips_comparison && self.backfill.is_none() {
+            if table.is_mostly_changed.get() && !skips_comparison && self.backfill.is_none() {
                 self.comparisons_to_skip = SKIPPED_COMPARISONS;
             }
             self.bloat.dead += table.dead_rows.get();
@@ -241,7 +241,7 @@ fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
         statements,
         ..
     } = table;
-    let min_percent = if table.most_rows_differ.get() {
+    let min_percent = if table.is_mostly_changed.get() {
         REPLACE_DIFFERING_ABOVE_PERCENT
     } else {
         REPLACE_ABOVE_PERCENT

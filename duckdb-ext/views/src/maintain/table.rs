@@ -41,7 +41,7 @@ pub(crate) struct ViewTable<'v> {
     demand: Demand,
     /// True if most rows of a large recomputation differ. If it is set beforehand, recomputed rows
     /// are written without a comparison.
-    pub most_rows_differ: Cell<bool>,
+    pub is_mostly_changed: Cell<bool>,
     /// The rows that were deleted or overwritten, and that still occupy space.
     pub dead_rows: Cell<u64>,
 }
@@ -56,7 +56,7 @@ impl<'v> ViewTable<'v> {
             session,
             statements,
             demand,
-            most_rows_differ: Cell::new(false),
+            is_mostly_changed: Cell::new(false),
             dead_rows: Cell::new(0),
         }
     }
@@ -111,7 +111,7 @@ impl<'v> ViewTable<'v> {
             };
             self.capturing(&output, || self.replace_groups(rows, groups))
         };
-        if self.most_rows_differ.get() {
+        if self.is_mostly_changed.get() {
             replace(rows)?;
             return Ok(true);
         }
@@ -130,7 +130,7 @@ impl<'v> ViewTable<'v> {
 
         // Write whichever is smaller: all computed rows, or only those that differ.
         if different > computed {
-            self.most_rows_differ.set(computed >= MIN_ROWS);
+            self.is_mostly_changed.set(computed >= MIN_ROWS);
             replace(&sql!("FROM {COMPUTED}"))?;
         } else if different > 0 {
             // The comparison has noted the rowid of only one stored copy of each row. Deleting by

@@ -143,7 +143,7 @@ impl Freshness {
                 self.is_deferred |= !is_woken;
                 return Ok(());
             }
-            // The last attempt has already waited in vain, and the node is still behind.
+            // The last attempt has already timed out, and the node is still behind.
             Some(Refusal {
                 not_current: Some(reason),
                 ..

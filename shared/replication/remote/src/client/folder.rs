@@ -62,7 +62,7 @@ impl Folder<'_> {
         if !is_exposed(self.0, access).map_err(folder_error(self.0, "reading the mode"))? {
             return Ok(());
         }
-        // Do not change the mode of a directory that also holds somebody else's files.
+        // Do not change the mode of a directory that also holds files of other programs.
         let is_ours =
             |name: &str| NAMES.contains(&name.split_once('#').map_or(name, |(name, _)| name));
         let names = Os.list(self.0).map_err(folder_error(self.0, "listing"))?;

@@ -7,7 +7,7 @@
 //! external table, or is contentless.
 //!
 //! A `Lineage` is one table in the base (the common ancestor), on our side and on their side. Its
-//! `Decision` has `make` set if the merge creates the table anew, and `resolved` if a policy has
+//! `Decision` has `make` set if the merge recreates the table, and `resolved` if a policy has
 //! decided its conflict.
 
 use std::collections::{HashMap, HashSet};
