@@ -789,6 +789,10 @@ pub(crate) struct Publish {
     #[arg(long = "table", value_name = "TABLE")]
     #[serde(default)]
     pub tables: Vec<String>,
+    /// Publish all tables to a sink that has so far received only selected ones
+    #[arg(long, conflicts_with = "tables")]
+    #[serde(default)]
+    pub all_tables: bool,
     /// Start after a version or an event's position, if the sink has no position
     #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub after: Option<String>,

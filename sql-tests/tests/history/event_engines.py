@@ -68,7 +68,7 @@ def publish_history(url, has_nulls=True):
     for script, options in [
         ("", []),
         ("ALTER TABLE t RENAME old TO older", ["--table", "outbox"]),
-        ("ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t", []),
+        ("ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t", ["--all-tables"]),
         (f"ALTER TABLE t ADD seats {COLUMNS['seats'].declared}", ["--snapshot", "always"]),
         ("ALTER TABLE t DROP older; VACUUM", []),
     ]:

@@ -245,7 +245,10 @@ def other_tables_are_undisturbed():
     db.executescript("CREATE TABLE u(id TEXT PRIMARY KEY); INSERT INTO u VALUES ('a')")
     publish("--table", "t")
     assert publish("--table", "t", "--table", "U") == [("u", "r", {"id": "a"})]
-    assert publish() == []
+    # Leaving the selection out must not publish the tables that it has kept back.
+    for options in [], ["--snapshot", "always"]:
+        assert "--all-tables" in maniac("publish", SHOP, File.url, "--once", *options, code=1)
+    assert publish("--all-tables") == []
 
     db.execute("ALTER TABLE u ADD n INT DEFAULT 5")
     assert publish() == [("u", "u", {"id": "a", "n": 5})]
@@ -253,7 +256,7 @@ def other_tables_are_undisturbed():
         "publish", SHOP, File.url, "--table", "typo", code=1
     )
     assert publish("--table", "u") == [("t", "d", None)]
-    assert publish() == [("t", "r", {"id": 1, "v": "row 1"})]
+    assert publish("--all-tables") == [("t", "r", {"id": 1, "v": "row 1"})]
 
 
 def stored_position():
@@ -288,7 +291,7 @@ def random_topics():
         return of_sql(
             db,
             start,
-            tables=tables and json.dumps(tables),
+            tables=json.dumps(tables) if tables else "*",
             snapshot=mode,
             format="connect",
             on_mismatch="text",

@@ -67,7 +67,13 @@ impl<'a> Publisher<'a> {
             session.follow(&args.store)?;
         }
 
-        let tables = (!args.tables.is_empty()).then(|| json!(args.tables).to_string());
+        let tables = if args.all_tables {
+            Some("*".to_owned())
+        } else if args.tables.is_empty() {
+            None
+        } else {
+            Some(json!(args.tables).to_string())
+        };
         // The first event is on the topic NAME.transaction. Reading it also checks the name.
         let topic = session.value(
             "SELECT topic FROM maniac_events WHERE name = ? AND snapshot = 'no_data'",

@@ -27,7 +27,7 @@ use crate::signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The settings, which `docs/guides/events.md` describes.
+/// The settings, which `docs/reference/options.md` describes.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct PublishConfig {
@@ -67,6 +67,9 @@ impl PublishConfig {
             .is_some_and(|path| path.as_os_str().is_empty())
         {
             return Err("has an empty `keyfile`".into());
+        }
+        if args.all_tables && !args.tables.is_empty() {
+            return Err("has both `tables` and `all_tables`: remove one".into());
         }
 
         let kind = source_name(&args.store)

@@ -61,13 +61,17 @@ fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError>
     Ok(name.replace(|character| !is_allowed(character), "_"))
 }
 
-/// Parses a JSON array of table names, and returns them sorted and in lower case.
+/// Parses a JSON array of table names, and returns them sorted and in lower case. For `*`, it
+/// returns no names, which stands for all tables.
 fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
+    if json == "*" {
+        return Ok(Vec::new());
+    }
     let mut names = match serde_json::from_str::<Vec<String>>(json) {
         Ok(names) if !names.is_empty() => names,
         _ => {
             return Err(HistoryError::BadEventOption(format!(
-                "tables must be a JSON array of names, such as '[\"orders\"]'; got '{json}'"
+                "tables must be a JSON array of names, such as '[\"orders\"]', or '*' for all; got '{json}'"
             )));
         }
     };

@@ -29,6 +29,11 @@ impl TableSelection {
         TableSelection([0].into())
     }
 
+    /// Returns true if the selection is a list of names, as opposed to all tables or none.
+    pub(crate) fn is_list(&self) -> bool {
+        !self.0.is_empty() && *self != TableSelection::none()
+    }
+
     /// Returns true if the table is selected by its name.
     pub(crate) fn names(&self, table: &str) -> bool {
         self.0.contains(&hash(table))

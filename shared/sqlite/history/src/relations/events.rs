@@ -25,7 +25,7 @@ pub const EVENTS: Relation = Relation {
     ],
 };
 
-/// The arguments of `maniac_events`, as `docs/guides/events.md` describes them.
+/// The arguments of `maniac_events`, as `docs/reference/options.md` describes them.
 #[derive(Clone, Debug, Default)]
 pub struct EventsOf {
     /// The version, or the position of the event, after which the events start. The default is a
@@ -75,7 +75,21 @@ pub fn events(stream: &Stream, of: EventsOf) -> Result<Rows, HistoryError> {
         Some(point) => Start::Version(resolve(point)?),
     };
 
-    // An option that is not given keeps the value that the position records.
+    // A position has only hashes of the selected names, so `tables` cannot default to them. All
+    // tables would be a harmful default, because it publishes those that were left out on purpose.
+    if let Start::Position(position) = &start
+        && position.step.selection.is_list()
+        && of.tables.is_none()
+    {
+        return Err(HistoryError::BadEventOption(
+            "the earlier events are of selected tables only. Name the tables again (--table, or \
+             `tables`), or ask for all of them (--all-tables, `all_tables = true` in a service, or \
+             tables = '*' in SQL)"
+                .into(),
+        ));
+    }
+
+    // Another option that is not given keeps the value that the position records.
     let earlier = if let Start::Position(position) = &start {
         position.step.encoding
     } else {
