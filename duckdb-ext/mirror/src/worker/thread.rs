@@ -101,6 +101,8 @@ pub(crate) struct Worker {
     is_paused: bool,
     /// A batch has been applied since the worker was last idle.
     has_idle_work: bool,
+    /// The mirror has reached the head of its source since it was attached.
+    has_caught_up: bool,
     has_panicked: bool,
     reopen_guard: Option<ReopenGuard>,
 }
@@ -156,6 +158,7 @@ impl Worker {
             turn: None,
             is_paused: false,
             has_idle_work: false,
+            has_caught_up: false,
             has_panicked: false,
             reopen_guard,
         })
@@ -621,11 +624,21 @@ impl Worker {
         Ok(())
     }
 
+    /// Notes that no commit up to `head` is pending. The first call makes refreshed views due.
+    fn record_caught_up(&mut self, head: Version) {
+        self.scheduler.record_seen(head);
+        if !self.has_caught_up {
+            self.has_caught_up = true;
+            let context = self.pipeline.applier.context();
+            context.state.views.request_first_refreshes();
+        }
+    }
+
     /// Reports that nothing is pending up to `head`. In an idle mirror, also builds indexes until
     /// the next commit.
     fn idle(&mut self, head: Version) -> ActionResult {
         let mirror = &self.mirror.clone();
-        self.scheduler.record_seen(head);
+        self.record_caught_up(head);
         mirror.update(|report| {
             report.complete = report.complete.max(head);
             report.record_success(MirrorState::Streaming);
@@ -676,7 +689,7 @@ impl Worker {
             "batch applied"
         );
         if !has_more {
-            self.scheduler.record_seen(head.max(last));
+            self.record_caught_up(head.max(last));
         }
 
         // Update the translations of the source's views.

@@ -120,13 +120,30 @@ impl MaterializedViews {
         let Some(view) = self.list.iter_mut().find(|view| view.is_named(name)) else {
             return false;
         };
-        // Incremental and plain views have no refreshes.
-        if !view.is_whole() || !view.stores_rows() || view.freshness.is_current() {
+        if !is_behind(view) {
             return false;
         }
         view.freshness = Freshness::new(view.freshness.version, true, Duration::ZERO);
         true
     }
+
+    /// Ends the wait of each view whose rows were computed before this process attached the mirror.
+    ///
+    /// The age of such rows is unknown. If they waited for a whole interval, a program that runs
+    /// for less than that would never refresh them.
+    pub fn request_first_refreshes(&mut self) {
+        for view in &mut self.list {
+            if is_behind(view) && view.computed_at.is_none() {
+                view.freshness.next = view.freshness.next.min(Instant::now());
+            }
+        }
+    }
+}
+
+/// Returns true for a refreshed view whose rows may be old. Incremental and plain views have no
+/// refreshes.
+fn is_behind(view: &View) -> bool {
+    view.is_whole() && view.stores_rows() && !view.freshness.is_current()
 }
 
 /// Returns a statement that fails unless `query` still has the planned columns. Nothing else

@@ -143,7 +143,8 @@ impl View {
             None => ViewState::Live,
         };
         let refresh = stored.refresh.map(Duration::from_secs);
-        // A refreshed view that already has rows waits for one interval before its next refresh.
+        // A refreshed view that already has rows waits for one interval, or until the mirror has
+        // first caught up with its source. An earlier refresh would only compute old rows again.
         let delay = match refresh {
             Some(interval) if stored.version.is_some() => interval,
             _ => Duration::ZERO,
