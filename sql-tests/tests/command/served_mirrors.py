@@ -288,6 +288,16 @@ def crashes_and_reloads():
         assert insert(db) == one("FROM total")
 
 
+def the_cache_never_replaces_a_served_mirror():
+    """The cache lacks the mirror's selection of tables, so it answers only without the service."""
+    application().close()
+    broken = f"{DATABASE}{MIRROR}setup = ['SELECT missing']\noptions = {{ exclude_tables = ['t'] }}"
+    with serving(broken):
+        logged("missing")
+        assert "stop the service" in maniac("query", "app.db", COUNT, code=1)
+    assert one(COUNT) == 1
+
+
 def the_pace_follows_the_readers():
     db = application()
     interval = "SELECT batch_interval_ms FROM maniac_status()"

@@ -51,3 +51,11 @@ fn a_mirror_that_only_commands_read_applies_batches_seconds_apart() {
         &["the_pace_follows_the_readers"],
     );
 }
+
+#[test]
+fn the_cache_never_replaces_a_served_mirror() {
+    run_cases(
+        "command/served_mirrors.py",
+        &["the_cache_never_replaces_a_served_mirror"],
+    );
+}

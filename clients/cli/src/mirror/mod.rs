@@ -8,6 +8,7 @@
 //! A child only reads a store, so following and uploading never depend on it.
 
 mod cache;
+pub(crate) mod claim;
 pub(crate) mod client;
 pub(crate) mod duckdb;
 pub(crate) mod files;

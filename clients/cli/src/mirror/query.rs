@@ -7,20 +7,27 @@ use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_route::protocol::Format;
 use sqlite_maniac::{default_store, store_of};
 
+use super::claim::Claim;
 use super::client::{Mirror, served};
 use super::duckdb::find_program;
 use super::kept;
 use super::progress::with_progress;
+use super::socket::POLL_INTERVAL;
 use crate::args::Query;
 use crate::context::{Context, Session, source_name, utf8};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::service_log::log;
 use crate::output::text;
+use crate::signals;
+
+/// A query waits this long for a served mirror whose process is starting.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn output_format(context: &Context, args: &Query) -> Result<Format> {
     let chosen = [args.csv, args.parquet, context.output.json];
@@ -87,21 +94,47 @@ fn blame_sql(mut failure: Failure) -> Failure {
     failure
 }
 
+/// Returns the served mirror that the arguments select. Waits for one that is starting.
+fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
+    let path = &args.store;
+    let store = store_of(path)?;
+    let start = Instant::now();
+    loop {
+        // A service listens under the names of both a followed file and its store.
+        let mut mirrors = served(path)?;
+        if let Some(store) = &store {
+            mirrors.extend(served(store)?);
+        }
+        let selected = mirrors.into_iter().find(|mirror| match &args.mirror {
+            Some(name) => mirror.name() == name,
+            None => mirror.branch() == branch,
+        });
+        if selected.is_some() || args.mirror.is_some() {
+            return Ok(selected);
+        }
+        if !Claim::exists(store.as_deref().unwrap_or(path), branch) {
+            return Ok(None);
+        }
+
+        // The service cannot start its mirror without DuckDB either, so report that at once.
+        find_program()?;
+        if start.elapsed() > RESTART_TIMEOUT {
+            let message = format!(
+                "a service mirrors {}, but that mirror is not running: see the service's log. To query \
+                 without its mappings and views, stop the service",
+                path.display()
+            );
+            return Err(Failure::new(Kind::Unavailable, message));
+        }
+        signals::sleep(POLL_INTERVAL)?;
+    }
+}
+
 /// Returns the served mirror that the arguments select, or else starts the one of this command.
 fn open(context: &Context, args: &Query) -> Result<Mirror> {
     let path = &args.store;
     let branch = &source_name(path)?.branch_or(args.branch.as_deref());
-    // A service listens under the names of both a followed file and its store.
-    let mut mirrors = served(path)?;
-    if let Some(store) = store_of(path)? {
-        mirrors.extend(served(&store)?);
-    }
-    let selected = mirrors.into_iter().find(|mirror| match &args.mirror {
-        Some(name) => mirror.name() == name,
-        None => mirror.branch() == branch,
-    });
-
-    let Some(mirror) = selected else {
+    let Some(mirror) = find_served(args, branch)? else {
         if let Some(name) = &args.mirror {
             let message = format!(
                 "no service of this user runs a mirror {name} of {}: see its log",

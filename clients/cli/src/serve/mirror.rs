@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::supervisor::Supervised;
 use crate::context::{Context, is_url, utf8};
 use crate::failure::{Failure, Result, at_path};
+use crate::mirror::claim::Claim;
 use crate::mirror::client::Label;
 use crate::mirror::duckdb::DuckDb;
 use crate::mirror::files::{create_private, database_name, directory_of, is_encrypted, resolved};
@@ -51,6 +52,8 @@ pub(crate) struct MirrorService {
     settings: MirrorSettings,
     observer: Arc<MirrorObserver>,
     log: ProblemLog,
+    /// It outlasts the restarts of the mirror's process.
+    claim: Option<Claim>,
 }
 
 impl MirrorService {
@@ -68,6 +71,17 @@ impl MirrorService {
             settings,
             observer,
             log,
+            claim: None,
+        }
+    }
+
+    /// Keeps `maniac query` from using its own cache while this mirror is down.
+    fn claim_branch(&mut self) {
+        let settings = &self.settings;
+        if self.claim.is_none() && settings.is_local() && !settings.has_tenants {
+            // The mirror may lie elsewhere because the store's directory is read-only. It must then
+            // run without a claim.
+            self.claim = Claim::take(&settings.store, settings.branch()).ok();
         }
     }
 
@@ -367,8 +381,11 @@ impl Supervised for MirrorService {
     }
 
     fn start(&mut self) -> Result {
+        let database = self.database();
+        // The store may have been created only during that call.
+        self.claim_branch();
         // `None` keeps DuckDB's default block size.
-        let mut duckdb = DuckDb::start(self.database()?.as_deref(), None, |command| {
+        let mut duckdb = DuckDb::start(database?.as_deref(), None, |command| {
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
                 // httpfs would copy the backup's credentials into settings, so hide them.
