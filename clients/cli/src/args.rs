@@ -130,8 +130,8 @@ pub(crate) enum Command {
     #[command(after_help = examples(&["verify app.db"]))]
     Verify(Verify),
     /// Check all files of a store for corruption
-    #[command(after_help = examples(&["fsck shop.maniac"]))]
-    Fsck(Store),
+    #[command(after_help = examples(&["fsck shop.maniac", "fsck shop.maniac --rebuild"]))]
+    Fsck(Fsck),
     /// Check a store on behalf of a service
     #[command(hide = true)]
     Inspect(Store),
@@ -677,6 +677,14 @@ pub(crate) struct Verify {
     /// Where to write the temporary copy [default: inside the store]
     #[arg(long)]
     pub directory: Option<PathBuf>,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Fsck {
+    pub store: PathBuf,
+    /// First write corrupt checkpoint files again, from the store's other files
+    #[arg(long)]
+    pub rebuild: bool,
 }
 
 #[derive(clap::Args)]

@@ -129,6 +129,19 @@ def errors():
         pack.write(b"corrupt")
     assert maniac_json("fsck", "s.maniac", code=3)[0]["file"].startswith("chunks/")
 
+    # Its advice works even if SQLite cannot read the first page.
+    maniac(
+        "sql", "first.maniac", "--create", "CREATE TABLE t AS SELECT 7; SELECT maniac_checkpoint()"
+    )
+    with open(next(pathlib.Path("first.maniac/chunks").glob("*.pack")), "r+b") as pack:
+        pack.seek(150)
+        pack.write(b"corrupt")
+    assert "page 1" in maniac("sql", "first.maniac", "SELECT * FROM t", code=1)
+    checked = subprocess.run([MANIAC, "fsck", "first.maniac"], capture_output=True, text=True)
+    assert "--rebuild" in checked.stderr, checked
+    assert maniac_json("fsck", "first.maniac", "--rebuild") == []
+    assert maniac("sql", "first.maniac", "SELECT * FROM t").split() == ["7", "7"]
+
 
 def help_and_completions():
     """The help, the completions and the reference all have every command."""

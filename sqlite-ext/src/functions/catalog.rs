@@ -142,8 +142,8 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     /// Deletes obsolete files and lists them as JSON. With 'dry run', only lists them.
     maniac_gc([dry_run]): Write => storage::gc;
 
-    /// Rebuilds corrupt checkpoint files, and returns their number.
-    maniac_rebuild(): Write => storage::rebuild;
+    /// Rebuilds corrupt checkpoint files, of the store at path if given, and returns their number.
+    maniac_rebuild([path]): DirectOnly => storage::rebuild;
 
     /// Sets or returns how much history is kept: a duration or a number of versions, and its size
     /// limits.

@@ -1,7 +1,9 @@
 //! Implements the functions that maintain a store. `catalog` describes each of them.
 
+use std::path::Path;
+
 use maniac_base::size;
-use maniac_store::{Compression, Retention, SizeLimits, StoreError};
+use maniac_store::{Compression, KeyChoice, Retention, SizeLimits, Store, StoreError};
 use rusqlite::types::ValueRef;
 use serde_json::json;
 
@@ -19,8 +21,17 @@ pub(crate) fn checkpoint(call: &Call<'_>) -> VfsResult<Option<i64>> {
     Ok(checkpoint.map(|checkpoint| checkpoint.version.0 as i64))
 }
 
+/// Accepts a path, because SQLite cannot open a store in which a page of the schema is corrupt.
 pub(crate) fn rebuild(call: &Call<'_>) -> VfsResult<i64> {
-    Ok(call.store()?.rebuilder().rebuild()? as i64)
+    let store = if let Some(path) = call.optional(0)? {
+        call.check_connection_writable()?;
+        let options = maniac_remote::open_options();
+        Store::open_with(Path::new(&path), options, &KeyChoice::Ambient)?
+    } else {
+        call.check_writable()?;
+        call.store()?
+    };
+    Ok(store.rebuilder().rebuild()? as i64)
 }
 
 pub(crate) fn gc(call: &Call<'_>) -> VfsResult<String> {

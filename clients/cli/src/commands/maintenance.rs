@@ -10,7 +10,7 @@ use maniac_status::WriteLockRow;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::args::{Gc, Store};
+use crate::args::{Fsck, Gc, Store};
 use crate::context::{Context, Session, source_name, utf8};
 use crate::database::rebuild::RebuildReport;
 use crate::database::{bucket_note, kept};
@@ -54,7 +54,7 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
     let has_bucket =
         source_name(&args.store)?.kind == maniac_base::SourceKind::Bucket || remote.is_some();
     let older = if has_bucket && oldest != 0 {
-        " locally, and older retained versions are read from the bucket"
+        " locally; older versions are read from the bucket if it retains any"
     } else {
         ""
     };
@@ -173,11 +173,15 @@ fn describe_node(id: i64, name: Option<&str>) -> String {
     }
 }
 
-pub(crate) fn fsck(context: &Context, args: &Store) -> Result {
+pub(crate) fn fsck(context: &Context, args: &Fsck) -> Result {
     let database = context.locate(&args.store)?;
-    // The function takes a path, so that it can also check a store that cannot be opened.
-    let issues = Session::without_store(context)?
-        .records("SELECT * FROM maniac_fsck(?)", [utf8(database.path())?])?;
+    // The functions take a path, so that they also work on a store that cannot be opened.
+    let path = utf8(database.path())?;
+    let session = Session::without_store(context)?;
+    if args.rebuild {
+        session.value("SELECT maniac_rebuild(?)", [path])?;
+    }
+    let issues = session.records("SELECT * FROM maniac_fsck(?)", [path])?;
     let Some(first) = issues.first() else {
         return context.output.done("No corruption was found.", &json!([]));
     };
@@ -189,8 +193,10 @@ pub(crate) fn fsck(context: &Context, args: &Store) -> Result {
 
     let advice = if is_node(database.path()) {
         "if the other nodes are healthy, stop this one, delete its store, and let it join again"
+    } else if args.rebuild {
+        "restore a backup"
     } else {
-        "try SELECT maniac_rebuild(), or restore a backup"
+        "try again with --rebuild, or restore a backup"
     };
     Err(Failure::new(
         FailureKind::Problem,
