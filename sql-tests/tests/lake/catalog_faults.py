@@ -17,7 +17,7 @@ import sys
 import threading
 import zlib
 
-from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store
+from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 SCALE = int(os.environ.get("MANIAC_SCALE", 1))
@@ -346,6 +346,18 @@ def lost_files():
         pathlib.Path("files/shop/_maniac_spare.parq").unlink(missing_ok=True)
 
     lose("plain", "_maniac_columns")
+    shop.start()
+    shop.check()
+
+    # An attach that is refused changes nothing, so restoring the state's file is enough.
+    shop.work()
+    shop.duck.kill()
+    os.rename("files/shop/_maniac_state", "state")
+    pathlib.Path("files/shop/_maniac_spare.parq").unlink(missing_ok=True)
+    for _ in range(2):
+        refused(lambda _: shop.start(), None, "restore the files")
+        shop.duck.kill()
+    os.rename("state", "files/shop/_maniac_state")
     shop.start()
     shop.check()
 

@@ -119,8 +119,12 @@ impl Inspection {
                     give_up(&mut inspection.missing, &history.name)?;
                 }
             }
-            // Abandon the state table's missing files, so that the table can be read below.
             if let Some(ids) = inspection.missing.get(STATE_TABLE) {
+                // Refuse before the catalog is changed, so that the file can still be restored.
+                if !options.resync && !is_running {
+                    return Err(lost(target, STATE_TABLE, "resync := true"));
+                }
+                // Abandon the missing files, so that the table can be read below.
                 files.abandon(session, ids)?;
             }
         }
@@ -138,9 +142,6 @@ impl Inspection {
             Err(_) if options.resync || is_running => {
                 inspection.schema_exists = true;
                 inspection.has_lost_state = true;
-            }
-            Err(_) if inspection.missing.contains_key(STATE_TABLE) => {
-                return Err(lost(target, STATE_TABLE, "resync := true"));
             }
             Err(error) => return Err(error),
         }
