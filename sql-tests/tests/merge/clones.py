@@ -203,6 +203,21 @@ def limits_of_renumbering():
     call(restored, "pull")
     assert_same(restored, laptop)
 
+    # Its new row may be a copy of a pushed one, so only an explicit option keeps both.
+    call(laptop, "merge_rule", "notes", "renumber")
+    call(laptop, "push")
+    call(laptop, "backup", "copy.maniac")
+    copy = open_store("copy")
+    laptop.execute("INSERT INTO notes(token) VALUES ('of the original')")
+    copy.execute("INSERT INTO notes(token) VALUES ('of the copy')")
+    call(laptop, "push")
+    fails(lambda: call(copy, "push", ORIGIN), "pull first")
+    fails(lambda: call(copy, "pull"), "conflict")
+    reasons = "SELECT group_concat(reason) FROM maniac_conflicts"
+    assert "maniac_pull('renumber')" in value(copy, reasons)
+    call(copy, "pull", "renumber")
+    assert value(copy, "SELECT count(*) FROM notes WHERE token LIKE 'of the %'") == 2
+
 
 def encryption():
     """An encrypted origin needs its key, and no file contains plain text."""

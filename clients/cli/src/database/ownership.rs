@@ -362,7 +362,11 @@ impl Ownership {
             Lease::Waiting { by } if status.root != RootState::Unclaimed => Err(self.doubt(&by)),
             Lease::Waiting { by } | Lease::Taken { by } => Err(Failure::new(
                 Kind::Busy,
-                format!("standing by: {by} holds the lease of {}", self.url),
+                format!(
+                    "standing by: {by} holds the lease of {}. If that instance has ended, this one takes \
+                     over after `lease_timeout`, by default 30 seconds",
+                    self.url
+                ),
             )),
             _ => Ok(()),
         }

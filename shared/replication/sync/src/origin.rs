@@ -153,8 +153,8 @@ impl<'a> Origin<'a> {
         match self.objects.read_header(&commit_name(position.sequence))? {
             Some(header) if header.position == position => self.check_key(&header),
             _ => Err(self.mismatch(format!(
-                "lacks commit {} of this clone, so it was replaced or is another origin. To publish this store \
-                 again, drop the branch {TRACKING_BRANCH} and push to an empty prefix",
+                "lacks commit {} of this clone, so it was moved, is not mounted, or is another origin. After a move, \
+                 push to its new location. If it is lost, publish this store again: drop the branch {TRACKING_BRANCH} and push to an empty prefix",
                 position.sequence
             ))),
         }

@@ -108,7 +108,7 @@ pub enum LogError {
     /// The store is encrypted, and no key was given.
     #[error(
         "{path} is encrypted with key {wanted}: give it with keyfile=PATH or maniac_key() in SQLite, keyfile := in \
-         DuckDB, or the environment variable MANIAC_KEYFILE or MANIAC_KEY"
+         DuckDB, --keyfile in a command, or the environment variable MANIAC_KEYFILE or MANIAC_KEY"
     )]
     KeyMissing {
         /// The affected file or store.

@@ -12,13 +12,14 @@ use maniac_sync::{Origin, OriginLocation, SyncError, Tracking};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
+use crate::conflict::Conflict;
 use crate::error::{MergeError, Result};
 use crate::identity::reuse::record_reused_ids;
 use crate::local_rows::{LocalRows, divergence};
 use crate::merge::merge_rows;
 use crate::options::{Options, Renumbers};
 use crate::outcome::Merged;
-use crate::rules::{Rules, bad_rule};
+use crate::rules::{Rule, Rules, bad_rule};
 use crate::schema_cache::schema_of;
 use crate::sides::Incoming;
 use crate::upgrade::milestones;
@@ -49,11 +50,34 @@ pub fn pull(
         may_repeat,
         ..options.clone()
     };
-    let merged = merge_fetched(db, main, &tracking, &options, origin.should_continue)?;
+    let mut merged = merge_fetched(db, main, &tracking, &options, origin.should_continue)?;
+    if may_repeat {
+        merged.applied.conflicts.iter_mut().for_each(explain_repeat);
+    }
     if !options.is_dry_run && !merged.applied.rolled_back {
         origin.finish_pull().map_err(MergeError::Sync)?;
     }
     Ok(merged)
+}
+
+/// Replaces the advice of a rule that a pull into a restored clone would not follow.
+fn explain_repeat(conflict: &mut Conflict) {
+    let advises = |rule: Rule| {
+        let suffix = format!("={rule}");
+        conflict.rules.iter().any(|each| each.ends_with(&suffix))
+    };
+    let way_out = if advises(Rule::Renumber) {
+        "If the rows under one id are different ones, keep both with --renumber, or in SQL with \
+         maniac_pull('renumber')"
+    } else if advises(Rule::Sum) {
+        "The rule 'sum' could count them twice, so set the right value here, and pull with the policy 'ours'"
+    } else {
+        return;
+    };
+    conflict.rules.clear();
+    conflict.reason = Some(format!(
+        "this clone was restored or copied, so the origin may already have its changes. {way_out}"
+    ));
 }
 
 /// Merges the tracking branch into `main`. `should_continue` can end the wait for the write lock.
