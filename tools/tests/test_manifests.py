@@ -65,6 +65,17 @@ class Manifests(unittest.TestCase):
             f"sqlite-maniac-{versions[0][0]}-*.tgz", (ROOT / "docs/guides/install.md").read_text()
         )
 
+    def test_the_wheel_and_the_advice_select_the_tested_duckdb(self):
+        setup = (ROOT / "tools/setup.sh").read_text()
+        [tested] = re.findall(r"^DUCKDB_VERSION=(.*)", setup, re.MULTILINE)
+        project = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
+        self.assertEqual(
+            project["optional-dependencies"]["duckdb"],
+            [f"duckdb-cli=={tested}", f"duckdb=={tested}"],
+        )
+        command = (ROOT / "clients/cli/src/mirror/duckdb.rs").read_text()
+        self.assertIn(f"pip install duckdb-cli=={tested}", command)
+
     def test_the_three_lock_files_agree(self):
         """The workspaces share one target directory, so another version would be compiled again."""
         workspaces = [

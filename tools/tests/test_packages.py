@@ -156,9 +156,9 @@ class Wheel(Environment):
         self.sh("maniac sql s.maniac --create 'CREATE TABLE t AS SELECT 7 AS x'")
         query = "PATH=/none venv/bin/maniac query s.maniac 'SELECT x FROM t'"
         self.assertIn("the wheel's extra `duckdb`", self.sh(query, code=1))
-        wheel, pins = next(PACKAGES.glob("*.whl")), ROOT / "tools/requirements/demo.txt"
+        wheel = next(PACKAGES.glob("*.whl"))
         pip = [sys.executable, "-m", "pip", "--python", self.home / "venv/bin/python"]
-        subprocess.run([*pip, "install", "-q", "-c", pins, f"{wheel}[duckdb]"], check=True)
+        subprocess.run([*pip, "install", "-q", f"{wheel}[duckdb]"], check=True)
         self.assertEqual(self.sh(query), "x\n7\n")
 
     def test_errors_name_the_reason(self):

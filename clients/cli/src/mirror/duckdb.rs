@@ -52,7 +52,7 @@ pub(crate) fn find_program() -> Result<PathBuf> {
 }
 
 fn missing_program(problem: &str) -> Failure {
-    let advice = "Install the wheel's extra `duckdb`, run `pip install duckdb-cli`, or set MANIAC_DUCKDB to the shell";
+    let advice = "Install the wheel's extra `duckdb`, run `pip install duckdb-cli==1.5.5`, or set MANIAC_DUCKDB to the shell";
     let message = format!("a mirror needs DuckDB 1.5 or newer, but {problem}. {advice}");
     Failure::new(Kind::Unavailable, message)
 }
