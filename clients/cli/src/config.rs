@@ -1,4 +1,4 @@
-//! Reads and checks the configuration file. `docs/reference/command.md` describes the settings.
+//! Reads and checks the configuration file. `docs/reference/options.md` describes the settings.
 
 use std::collections::HashSet;
 use std::fs;
@@ -25,22 +25,33 @@ pub(crate) struct Config {
     /// The file that a reload reads.
     #[serde(skip)]
     pub path: Option<PathBuf>,
+    /// Each `[[database]]` follows a file, uploads a store or runs a node of a cluster.
     #[serde(default)]
     pub database: Vec<DatabaseSettings>,
+    /// Each `[[mirror]]` keeps a mirror current, in a DuckDB process of its own.
     #[serde(default)]
     pub mirror: Vec<MirrorSettings>,
+    /// With `[dashboard]`, the service answers HTTP requests for its dashboard, its metrics and its
+    /// health. By default, it does not listen for them.
     pub dashboard: Option<DashboardConfig>,
+    /// With `[verify]`, the service regularly verifies its files, backups and mirrors. By default,
+    /// it does not.
     pub verify: Option<VerifySettings>,
+    /// Each `[[publish]]` sends the change events of a store to a sink.
     #[serde(default)]
     pub publish: Vec<PublishConfig>,
 }
 
-/// The section `[verify]`. `docs/guides/verify.md` describes the settings.
+/// The section `[verify]`. `docs/reference/options.md` describes the settings.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct VerifySettings {
+    /// The time between two verifications, such as `1 day`. It is required, and must be at least
+    /// one second.
     #[serde(deserialize_with = "interval")]
     pub interval: Duration,
+    /// The directory that gets the temporary copy which is restored from the bucket. The default is
+    /// the store's directory.
     pub directory: Option<PathBuf>,
 }
 

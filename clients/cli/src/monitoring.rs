@@ -21,14 +21,23 @@ use crate::signals;
 
 type Rows = std::result::Result<Vec<Value>, maniac_monitor::Failure>;
 
-/// The `[dashboard]` of the configuration file. `docs/guides/monitoring.md` describes the settings.
+/// The `[dashboard]` of the configuration file. `docs/reference/options.md` describes the settings.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DashboardConfig {
+    /// The IP address to listen on. The default is 127.0.0.1. An address that other machines can
+    /// reach needs `token_file`, `tls_cert` and `tls_key`.
     address: Option<String>,
+    /// The TCP port. The default is 9477 for the dashboard, and 8181 for an Iceberg catalog. With
+    /// 0, the system chooses a free port.
     port: Option<u16>,
+    /// A file with a token of at least 16 characters, which every request must then present. By
+    /// default, requests need no token.
     token_file: Option<PathBuf>,
+    /// The PEM file with the server's certificate chain, which needs `tls_key`. By default, the
+    /// server uses plain HTTP.
     tls_cert: Option<PathBuf>,
+    /// The PEM file with the private key of that certificate.
     tls_key: Option<PathBuf>,
 }
 

@@ -1,8 +1,9 @@
 //! Checks `docs/reference/functions.md` and the naming rules against `maniac_functions` in both
-//! hosts.
+//! hosts, and `docs/reference/flags.md` against the command's help.
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Command;
 
 use maniac_sql_tests::{Expect, Kind, Session, Tools, Value, workspace_root};
 
@@ -92,13 +93,63 @@ fn section(function: &Function) -> String {
     format!("{}\n", text.trim_end())
 }
 
+/// Returns the help of the subcommand that `words` name, without spaces at the ends of its lines.
+fn help(words: &[&str]) -> String {
+    let output = Command::new(Tools::find().dist.join("bin/maniac"))
+        .args(words)
+        .arg("--help")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{words:?}: {output:?}");
+
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let lines: Vec<&str> = printed.trim_end().lines().map(str::trim_end).collect();
+    lines.join("\n")
+}
+
+/// Returns the names of the subcommands that a help lists, except `help` itself.
+fn subcommands(help: &str) -> Vec<&str> {
+    help.lines()
+        .skip_while(|line| *line != "Commands:")
+        .skip(1)
+        .map_while(|line| line.split_whitespace().next())
+        .filter(|name| *name != "help")
+        .collect()
+}
+
+/// Returns a command's section of the reference, followed by those of its subcommands.
+fn command_sections(words: &[&str]) -> String {
+    let help = help(words);
+    let title = format!("maniac {}", words.join(" "));
+    let mut text = format!("\n## {}\n\n```text\n{help}\n```\n", title.trim_end());
+    for name in subcommands(&help) {
+        let mut subcommand = words.to_vec();
+        subcommand.push(name);
+        text += &command_sections(&subcommand);
+    }
+    text
+}
+
+/// Compares the part of a page after `MARKER` with `generated`, or replaces it on request.
+fn check_page(name: &str, generated: &str) {
+    let path = workspace_root().join(name);
+    let page = std::fs::read_to_string(&path).unwrap();
+    let expected = [page.split_once(MARKER).unwrap().0, MARKER, generated].concat();
+
+    if std::env::var_os("MANIAC_UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, expected).unwrap();
+    } else {
+        assert!(
+            page == expected,
+            "{name} is stale: run this test with MANIAC_UPDATE_REFERENCE=1"
+        );
+    }
+}
+
 #[test]
 fn smoke_the_reference_is_up_to_date() {
     let directory = tempfile::tempdir().unwrap();
-    let path = workspace_root().join("docs/reference/functions.md");
-    let page = std::fs::read_to_string(&path).unwrap();
-
-    let mut expected = [page.split_once(MARKER).unwrap().0, MARKER].concat();
+    let mut expected = String::new();
     for (title, mut session) in ["SQLite", "DuckDB"]
         .into_iter()
         .zip(hosts(directory.path()))
@@ -107,14 +158,15 @@ fn smoke_the_reference_is_up_to_date() {
         expected.extend(functions(&mut session).iter().map(section));
     }
 
-    if std::env::var_os("MANIAC_UPDATE_REFERENCE").is_some() {
-        std::fs::write(path, expected).unwrap();
-    } else {
-        assert!(
-            page == expected,
-            "docs/reference/functions.md is stale: run this test with MANIAC_UPDATE_REFERENCE=1"
-        );
-    }
+    check_page("docs/reference/functions.md", &expected);
+}
+
+#[test]
+fn smoke_the_flags_are_up_to_date() {
+    let expected = command_sections(&[]);
+
+    assert!(expected.contains("\n## maniac cluster start\n"));
+    check_page("docs/reference/flags.md", &expected);
 }
 
 #[test]

@@ -28,18 +28,34 @@ const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_');
 
-/// One `[[database]]` of the configuration file. `docs/reference/command.md` describes the
+/// One `[[database]]` of the configuration file. `docs/reference/options.md` describes the
 /// settings.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DatabaseSettings {
+    /// The plain SQLite file to follow, or a pattern such as `runs/*.db`, for which each matching
+    /// file is a database. A section needs `file` or `store`.
     pub file: Option<PathBuf>,
+    /// The store's directory. The default is `file` with `.maniac` appended. With a pattern, it is
+    /// the directory below which the stores are created.
     pub store: Option<PathBuf>,
+    /// The file with the key that opens an encrypted store, or that encrypts a new one.
     pub keyfile: Option<PathBuf>,
+    /// How much history the store keeps, as a duration such as `"30 days"`, or as a number of
+    /// versions such as `"1000"`. A new store keeps seven days. The store remembers the value, also
+    /// after you remove the setting.
     pub retention: Option<String>,
+    /// The size of the history above which its oldest part is removed early, such as `"50 GB"`. A
+    /// new store has a limit of 10 GB, or twice the checkpointed database if that is more. The
+    /// store remembers the value, and `"default"` restores that limit.
     pub max_size: Option<String>,
+    /// The URL of the bucket to which the store is uploaded. With a pattern, each file's path is
+    /// appended to it. The store remembers its bucket, also after you remove the setting.
     pub remote: Option<String>,
+    /// The options of that bucket, such as `{ upload_interval = "10s" }`. They need `remote`.
     pub remote_options: Option<JsonObject>,
+    /// The settings of the node that the service runs for this store. A node cannot follow a
+    /// `file`.
     pub cluster: Option<JsonObject>,
     /// Present if `file` has wildcards.
     #[serde(skip)]

@@ -38,9 +38,17 @@ const RESTRICTIONS: [&str; 8] = [
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Quack {
+    /// The IP address to listen on. The default is 127.0.0.1. Quack has no TLS, so clients on other
+    /// machines need a proxy that adds it.
     address: Option<IpAddr>,
+    /// The TCP port, which cannot be 0. The default is 9494.
     port: Option<NonZeroU16>,
+    /// The file with the token that clients must present, of at least 16 characters. It is
+    /// required.
     token_file: PathBuf,
+    /// How long a result may stay open, as a duration of at least one second. The default is
+    /// `"5 minutes"`. An unfinished result prevents checkpoints, so after this time the service
+    /// disconnects all clients, which must attach again.
     timeout: Option<String>,
     #[serde(skip)]
     token: String,

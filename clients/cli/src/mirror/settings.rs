@@ -1,4 +1,4 @@
-//! Checks the `[[mirror]]` sections of a configuration. `docs/guides/query.md` describes the
+//! Checks the `[[mirror]]` sections of a configuration. `docs/reference/options.md` describes the
 //! settings.
 //!
 //! A mirror has tenants if it follows many stores or branches at once, each in a mirror of its own.
@@ -39,23 +39,51 @@ const NOT_AMONG_OPTIONS: [&str; 8] = [
     "base_mirror",
 ];
 
-/// One `[[mirror]]`. After `resolve`, its paths are absolute, and `name` and `store` are set.
+/// One `[[mirror]]`, which `docs/reference/options.md` describes. After `resolve`, its paths are
+/// absolute, and `name` and `store` are set.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct MirrorSettings {
+    /// The source, if it is a plain file that a `[[database]]` follows. A section needs either
+    /// `file` or `store`. A pattern in either one mirrors tenants, and needs `name` and `database`.
     pub file: Option<PathBuf>,
+    /// The source, if it is a store's directory or the URL of a bucket or a cluster.
     pub store: PathBuf,
+    /// The file with the store's key. The default is that of the source's `[[database]]`.
     pub keyfile: Option<PathBuf>,
+    /// The mirror's name, which is also the schema of its tables. The default is `app` for
+    /// `app.db`, and `app__dev` for its branch `dev`. No two mirrors may have the same name.
     pub name: String,
+    /// The branch to mirror. The default is `main`.
     pub branch: Option<String>,
+    /// The DuckDB file, which is not encrypted. By default, it is in the directory `STORE-mirrors`
+    /// beside the store. For an encrypted store or a URL, the default is a database in memory.
     pub database: Option<PathBuf>,
+    /// The catalog of the DuckLake that gets the tables: `FILE`, `sqlite:FILE`, `postgres:host=...`
+    /// or `postgresql://...`. Each served mirror is a process, so only a catalog in PostgreSQL can
+    /// have several. By default, the mirror has native tables.
     pub lake: Option<String>,
+    /// The directory or the URL of the lake's files. This setting needs `lake`.
     pub data_path: Option<PathBuf>,
+    /// A configuration file with the mirror's mappings, materialized views and options. The service
+    /// reads it when it starts and when it reloads its own file.
     pub config: Option<PathBuf>,
+    /// The other parameters of `maniac_attach` or `maniac_attach_all`, such as `{ tiered = true }`.
+    /// They take precedence over those in `config`. The parameters `schema`, `branch`, `keyfile`,
+    /// `config`, `lake` and `database` are refused here, because the section has settings for them,
+    /// and so are `base_mirror` and `store_dir`.
     pub options: JsonObject,
+    /// The memory limit of the mirror's DuckDB, such as `"2 GB"`. The default is 80% of the
+    /// machine's memory for each mirror, so set it if there are several.
     pub memory_limit: Option<String>,
+    /// SQL statements that DuckDB runs before the attach, such as `CREATE SECRET` or `SET GLOBAL`.
     pub setup: Vec<String>,
+    /// The settings of the HTTP endpoint at which the mirror serves an Iceberg REST catalog. This
+    /// setting needs `lake`. By default, there is no such endpoint.
     pub iceberg_catalog: Option<DashboardConfig>,
+    /// The settings with which a native mirror lets other DuckDB processes read it. The mirror's
+    /// process then loses its access to files, so this setting excludes `lake`, `setup`, tenants
+    /// and a URL as the source.
     pub quack: Option<Quack>,
     /// The content of `config`, so that only a reload applies a change.
     #[serde(skip)]
@@ -307,7 +335,7 @@ impl MirrorSettings {
             .find(|name| self.options.contains_key(**name))
         {
             return Err(format!(
-                "`{name}` is not among the `options`: see docs/guides/query.md"
+                "`{name}` is not among the `options`: see docs/reference/options.md#served-mirrors"
             ));
         }
         let arguments =

@@ -25,17 +25,26 @@ static CALL_OPTIONS: LazyLock<Vec<OptionInfo>> =
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CallOptions {
-    /// A configuration, as a path or as the text itself.
+    /// A configuration in TOML, as a path or as the text itself. The call's other options take
+    /// precedence over it. The mirror stores its content, so a later call can leave it out. An
+    /// empty text removes the mappings, and NULL is refused.
     pub config: Option<String>,
-    /// Whether the call returns only when the tables have every earlier commit. Default: true.
+    /// Whether the call returns only when the tables have every earlier commit. The default is
+    /// `true`. With `false`, it returns as soon as the tables exist.
     pub wait: Option<bool>,
-    /// How long the wait may make no progress.
+    /// How long that wait may make no progress. The default is one minute. The call then fails, but
+    /// the mirror stays attached and keeps trying.
     pub timeout: Option<Interval>,
-    /// Whether the caller will end its open transaction before it queries the tables.
+    /// Whether the call is allowed inside a transaction, whose snapshot does not show the new rows.
+    /// With `true`, you must end that transaction before you query the tables. The default is
+    /// `false`.
     pub next_transaction: Option<bool>,
-    /// Whether all tables are loaded again.
+    /// Whether all tables are copied again, which is necessary after the source was restored or
+    /// replaced. Mappings, histories and materialized views are kept. The default is `false`. A set
+    /// of tenants has no such option: call `maniac_resync` on a tenant's mirror.
     pub resync: Option<bool>,
-    /// Whether the mirror may leave the database or the lake that has its tables.
+    /// Whether the mirror may leave the database or the lake that has its tables for the one that
+    /// the call names. The old one must be attached. The default is `false`.
     #[serde(rename = "move")]
     pub may_move: Option<bool>,
 }
@@ -108,7 +117,7 @@ impl Arguments {
             let Some(option) = all_parameters().find(|option| option.name == name) else {
                 return Err(OptionError::new(
                     name,
-                    "there is no such option: see docs/guides/duckdb.md",
+                    "there is no such option: see docs/reference/options.md#mirrors",
                 ));
             };
             match value {

@@ -17,10 +17,12 @@ pub struct Config {
     /// The sections that have options.
     #[serde(flatten)]
     pub options: Options,
-    /// The tables that the mirror shows in another form, by their names in the source.
+    /// Each section `[tables.NAME]` has the mapping of the source's table of that name. A table
+    /// without a section is shown as it is.
     #[serde(default, skip_serializing_if = "Mappings::is_empty")]
     pub tables: Mappings,
-    /// The materialized views, by name. A view may read only the views before it.
+    /// Each section `[views.NAME]` defines a materialized view, which may read only the views
+    /// before it. Existing views that have no section stay.
     #[serde(default, skip_serializing_if = "Pairs::is_empty")]
     pub views: Pairs<ViewConfig>,
 }
@@ -31,12 +33,16 @@ pub struct Config {
 pub struct ViewConfig {
     /// The view's query over the mirror's tables.
     pub query: String,
-    /// The interval between full refreshes, such as `1 minute`, or `always`.
+    /// The interval at which a query that is not incremental is recomputed in the background, such
+    /// as `1 minute`. It must be at least one second. With `always`, the view keeps no rows, and
+    /// every read runs its query. By default, a query that needs an interval is refused.
     pub refresh: Option<String>,
-    /// True if the view is recomputed in the background, and never in the mirror's transaction.
+    /// Whether the view is recomputed in the background, every second or at its `refresh` interval,
+    /// and never in the mirror's transaction. Views that read it must be deferred too. The default
+    /// is `false`.
     #[serde(skip_serializing_if = "is_default")]
     pub deferred: bool,
-    /// The partition keys of the view's table in a lake.
+    /// The partition keys of the view's table in a lake, in the same form as for a mapping.
     #[serde(skip_serializing_if = "is_default")]
     pub partition_by: Vec<String>,
 }

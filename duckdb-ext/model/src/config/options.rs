@@ -1,5 +1,6 @@
 //! Declares the options of a mirror. A field's name is its key in a configuration file and its
-//! parameter in SQL, and its comment is its description in `docs/config.schema.json`.
+//! parameter in SQL, and its comment is its description in `docs/config.schema.json` and in
+//! `docs/reference/options.md`.
 //!
 //! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
 //! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
@@ -25,22 +26,22 @@ const DEFAULT_TENANT_THREADS: u32 = 4;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Options {
-    /// What is mirrored, and where to.
+    /// This section says what is mirrored, and where its tables are.
     #[serde(skip_serializing_if = "is_default")]
     pub mirror: MirrorSection,
-    /// How transactions are gathered into batches.
+    /// This section says how transactions are gathered into batches.
     #[serde(skip_serializing_if = "is_default")]
     pub ingestion: Ingestion,
-    /// How a mirror maintains its tables in a DuckLake.
+    /// This section says how a mirror maintains its tables in a DuckLake.
     #[serde(skip_serializing_if = "is_default")]
     pub maintenance: Maintenance,
-    /// Where a tiered mirror keeps which rows. See docs/guides/tiers.md.
+    /// This section says where a tiered mirror keeps which rows.
     #[serde(skip_serializing_if = "is_default")]
     pub tiers: Tiers,
-    /// The options of a set of tenants. See docs/guides/tenants.md.
+    /// This section has the options that only a set of tenants takes.
     #[serde(skip_serializing_if = "is_default")]
     pub tenants: Tenants,
-    /// What the DuckDB process may use. Limits are lowered, and never raised.
+    /// This section limits the resources of the whole DuckDB process.
     #[serde(skip_serializing_if = "is_default")]
     pub duckdb: Limits,
 }
@@ -49,27 +50,42 @@ pub struct Options {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MirrorSection {
-    /// The branch to mirror.
+    /// The branch to mirror. The default is `main`.
     pub branch: Option<String>,
-    /// The mirror of another branch, whose tables a new mirror shares as far as they agree.
+    /// An attached mirror of another branch. The new mirror begins with that mirror's tables, and
+    /// shares them as far as the two branches agree. This option is not remembered, and a tiered
+    /// mirror or a tenant cannot have it.
     pub base_mirror: Option<String>,
-    /// The file with the key of an encrypted store.
+    /// The file with the key of an encrypted store. A mirror in a database file remembers the path,
+    /// but never the key. A mirror in a lake needs the option at each attach, because others may
+    /// write the lake. For a set of tenants, `{tenant}` in the path stands for the tenant's name,
+    /// except with `branches`.
     pub keyfile: Option<String>,
-    /// The store of a plain SQLite file.
+    /// The directory of the store, if the source is a plain SQLite file. The default for `app.db`
+    /// is `app.db.maniac`. A tenant cannot have this option.
     pub store_dir: Option<String>,
-    /// The mirror's name, and the schema that its tables are in.
+    /// The mirror's name, which is also the schema that its tables are in. The default is `shop`
+    /// for `shop.maniac`, and `shop__dev` for its branch `dev`. A set of tenants is by default
+    /// named after its directory or its store.
     pub schema: Option<String>,
-    /// The attached DuckDB database for native tables.
+    /// The attached DuckDB database that gets the native tables. The default is the database that
+    /// DuckDB was opened with, and `USE` has no effect on it. Only a tiered mirror can have both
+    /// `database` and `lake`.
     pub database: Option<String>,
-    /// The attached DuckLake.
+    /// The attached DuckLake that gets the tables. Without this option, the mirror has native
+    /// tables.
     pub lake: Option<String>,
-    /// The names or patterns of the tables to mirror. By default, all are mirrored.
+    /// The tables to mirror, as names or as patterns with `*` and `?`. By default, all ordinary
+    /// tables are mirrored. A name must exist, so use a pattern for a table that will be created
+    /// later. A virtual table is mirrored only if the list has its exact name.
     pub tables: Option<Vec<String>>,
-    /// The names or patterns of the tables to leave out.
+    /// The tables and views to leave out, in the same form as `tables`. A table that is no longer
+    /// chosen is dropped from the mirror.
     pub exclude_tables: Option<Vec<String>>,
-    /// The policy for a value that does not fit its column's type.
+    /// What becomes of a value that does not fit its column's type. The default is `widen`.
     pub on_mismatch: Option<OnMismatch>,
-    /// Whether the mirror answers routed queries.
+    /// Whether the mirror answers the queries that SQLite connections route to it. The default is
+    /// `false`. A tenant cannot have this option.
     pub routing: Option<bool>,
 }
 
@@ -77,11 +93,17 @@ pub struct MirrorSection {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ingestion {
-    /// Whether transactions are applied at once or in micro-batches.
+    /// Whether transactions are applied at once or collected in batches. The default is
+    /// `micro_batch`.
     pub mode: Option<Mode>,
-    /// The maximum number of transactions in a micro-batch.
+    /// The maximum number of transactions in a batch, which cannot be 0. The default is 1000 for a
+    /// native or tiered mirror, and 100000 in a lake.
     pub batch_size: Option<u32>,
-    /// The time between two batches. By default, the mirror chooses it.
+    /// The time between two batches. By default, a native or tiered mirror chooses 60 to 100 ms,
+    /// which keeps the median age of its rows below 50 ms unless its batches are expensive. In a
+    /// lake, where each batch costs files and a snapshot, the default is two seconds, or a minute
+    /// if the files are in object storage. A commit after a pause is applied at once, and so is one
+    /// for which `maniac_wait` waits.
     pub batch_interval: Option<Interval>,
 }
 
@@ -89,9 +111,9 @@ pub struct Ingestion {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// Transactions accumulate for the batch interval.
+    /// Transactions accumulate for `batch_interval`, and are then applied together.
     MicroBatch,
-    /// Transactions are applied as soon as possible.
+    /// Transactions are applied as soon as possible, and `batch_interval` has no effect.
     Streaming,
 }
 
@@ -99,13 +121,17 @@ pub enum Mode {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Maintenance {
-    /// The time between maintenance runs. Zero disables them.
+    /// The time between two maintenance runs, which compact files and expire snapshots. The default
+    /// is one minute. With 0, the tables are maintained only when you call `maniac_maintain`.
     pub maintenance_interval: Option<Interval>,
-    /// How long the mirror's snapshots are kept.
+    /// How long the mirror's snapshots are kept, which limits the lake's time travel. The default
+    /// is seven days.
     pub snapshot_retention: Option<Interval>,
-    /// The age up to which all of the mirror's snapshots are kept.
+    /// The age up to which all of the mirror's snapshots are kept. The default is two hours. Of the
+    /// older ones, one a minute stays up to an age of six hours, and then one an hour up to
+    /// `snapshot_retention`.
     pub thin_after: Option<Interval>,
-    /// Whether the mirror publishes its tables to Iceberg.
+    /// Whether the mirror also publishes its tables to Iceberg. The default is `false`.
     pub iceberg: Option<bool>,
 }
 
@@ -113,29 +139,45 @@ pub struct Maintenance {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tiers {
-    /// Whether native tables hold the changes that the lake lacks. The other keys need this one.
+    /// Whether the mirror has tiers, so that native tables hold the changes that the lake still
+    /// lacks. The default is `false`. Tiers need a `lake`, and all other options of this section
+    /// need `tiered`.
     pub tiered: Option<bool>,
-    /// How long new rows also stay in native tables.
+    /// Rows that are younger than this stay in native tables too, where queries read them faster.
+    /// The default is 0.
     pub hot_for: Option<Interval>,
-    /// The age at which files move to `cold_path`.
+    /// A file moves to `cold_path` when its newest row is older than this. The default is 30 days.
+    /// This option needs `cold_path`.
     pub cold_after: Option<Interval>,
-    /// The URL or the absolute path of cold storage.
+    /// The URL or the absolute path to which old files move. Every reader of the lake needs access
+    /// to it. By default, all files stay in the lake's data path.
     pub cold_path: Option<String>,
-    /// The number of changed rows that triggers a flush to the lake.
+    /// The number of changed rows that triggers a flush to the lake. The default is 1000000.
     pub flush_rows: Option<u32>,
-    /// The maximum time that a change waits for a flush.
+    /// The maximum time that a change waits for a flush, which must be at least one second. The
+    /// default is five seconds, or a minute if the lake's files are in object storage.
     pub flush_interval: Option<Interval>,
-    /// The percentage of deleted rows at which a file is rewritten.
+    /// Maintenance rewrites a file when more than this percentage of its rows are deleted. It
+    /// ranges from 0 to 100, and the default is 5.
     pub dirty_percent: Option<u32>,
-    /// The half-life of access counts. Without it, accesses are not counted.
+    /// With this option, the mirror counts reads and changes, and keeps the rows hot that are in
+    /// demand. It is the time after which an access counts half as much, and must be at least one
+    /// second. By default, nothing is counted.
     pub temperature_half_life: Option<Interval>,
-    /// The maximum number of rows that are kept hot for their temperature.
+    /// The maximum number of rows that are hot because of their temperature. The default is ten
+    /// million. This option needs `temperature_half_life`.
     pub temperature_rows: Option<u32>,
-    /// The weights of frequency, recency and size.
+    /// The weights of the three parts of a temperature. The default is
+    /// `{frequency: 6, recency: 4, size: 1}`, and a weight that you leave out keeps its default.
+    /// The first two cannot both be 0. This option needs `temperature_half_life`.
     pub temperature_weights: Option<Pairs<u32>>,
-    /// The column that gives a row's age, by table.
+    /// For each table, the `DATE` or `TIMESTAMP` column that gives a row's age in UTC, as in
+    /// `{orders: 'created'}`. By default, the age is the time since the row's rowid was first
+    /// reached. A table with another key needs this option, or it stays hot unless `hot_for` is 0.
     pub age_column: Option<Pairs>,
-    /// The condition for rows that stay hot, optionally with a season, by table.
+    /// For each table, a SQL condition for rows that stay hot whatever their age. The condition may
+    /// follow a season, which is a month or a day of the week in UTC, and a lead time, as in
+    /// `{orders: 'every January, 3 days ahead: year(created) = year(now()) - 1'}`.
     pub keep_hot: Option<Pairs>,
 }
 
@@ -143,13 +185,18 @@ pub struct Tiers {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tenants {
-    /// A pattern of branch names. Each matching branch of one store is a tenant.
+    /// A pattern of branch names, such as `tenant_*`. Each matching branch of one store is then a
+    /// tenant, so this option excludes `branch`. By default, the tenants are the stores or files
+    /// that the source's pattern matches.
     pub branches: Option<String>,
-    /// Whether each table name also gets one view of all tenants.
+    /// Whether each table name also gets one view with the rows of all tenants. The default is
+    /// `false`.
     pub combine: Option<bool>,
-    /// The number of threads and connections that apply commits.
+    /// The number of threads and connections that apply the commits of all tenants. It ranges from
+    /// 1 to 16, and the default is 4.
     pub threads: Option<u32>,
-    /// The path of a tenant's own configuration, such as `configs/{tenant}.toml`.
+    /// The path of a tenant's own configuration, which must contain `{tenant}`, as in
+    /// `configs/{tenant}.toml`. Where that file exists, it replaces `config` for the tenant.
     pub tenant_config: Option<String>,
 }
 
@@ -157,11 +204,13 @@ pub struct Tenants {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// An upper bound for DuckDB's `memory_limit`, such as `8GB`.
+    /// An upper bound for DuckDB's setting `memory_limit`, such as `8GB`. A lower setting stays as
+    /// it is.
     pub memory_limit: Option<String>,
-    /// An upper bound for DuckDB's `threads`.
+    /// An upper bound for DuckDB's setting `threads`. A lower setting stays as it is.
     pub threads: Option<u32>,
-    /// DuckDB's `temp_directory`.
+    /// The directory to which DuckDB writes the data that does not fit in memory. It replaces
+    /// DuckDB's setting `temp_directory`.
     pub temp_directory: Option<String>,
 }
 

@@ -20,40 +20,52 @@ use crate::source::TableChange;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Mapping {
-    /// The table's name in the mirror, if it differs from the source's.
+    /// The table's name in the mirror. The default is its name in the source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// Another schema that exposes the table through a view.
+    /// Another schema that shows the table too, through a view. It is created if it is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema: Option<String>,
-    /// Names or patterns of the columns to include. An empty list includes all.
+    /// The columns to show, as names or as patterns such as `addr*`. By default, all are shown. The
+    /// columns of the primary key are always shown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<String>,
-    /// The columns to leave out, in the same form.
+    /// The columns to leave out, in the same form as `columns`. The columns of the primary key
+    /// cannot be left out.
     #[serde(rename = "exclude_columns", skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
-    /// An expression that is true for the rows to show.
+    /// An expression in DuckDB's SQL that is true for the rows to show. A row for which it fails
+    /// with an error is left out. By default, all rows are shown.
     #[serde(rename = "filter", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
-    /// The partition keys: output columns or transforms of them.
+    /// The keys by which a lake partitions the table's files. A key is a column of the mapped
+    /// table, the `year`, `month`, `day` or `hour` of one, as in `year(created)`, or
+    /// `bucket(n, column)`, which spreads the rows over n partitions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub partition_by: Vec<String>,
-    /// Columns of the mapped table, with `DESC` or without, in whose order its rows are written.
+    /// Columns of the mapped table, with `DESC` or without, in whose order its rows are written. A
+    /// lake sorts each file. A native table has this order when it is copied, and rows that change
+    /// later are appended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sort_by: Vec<String>,
-    /// Columns of the mapped table that get a secondary index each.
+    /// Columns of the mapped table that each get a secondary index in a native mirror. In lakes and
+    /// tiers, use `sort_by` instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<String>,
-    /// The name of the history table.
+    /// The name of a table that keeps every version of each row, with the times and versions
+    /// between which it was valid.
     #[serde(rename = "history_table", skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
-    /// The name of the soft-delete table.
+    /// The name of a table that keeps the last version of each row, also of a deleted one. It needs
+    /// a primary key, and cannot be combined with `history_table`.
     #[serde(rename = "soft_delete_table", skip_serializing_if = "Option::is_none")]
     pub soft_deletes: Option<String>,
-    /// Columns' names in the source, and in the mirror.
+    /// The new names of columns, by their names in the source, as in `{id: 'order_id'}`.
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     pub rename: Pairs,
-    /// Columns' names in the mirror, and the expressions that give their values.
+    /// Further columns, each with the expression that gives its value, as in
+    /// `{order_date: 'created::DATE'}`. One with the name of an existing column replaces it, but a
+    /// column of the primary key cannot be replaced. If an expression fails, the value is NULL.
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     pub computed: Pairs,
 }

@@ -28,46 +28,66 @@ const ELECTIONS_PER_FAILOVER: u64 = 5;
 /// The part of the bound on reads that does not depend on the election timeout.
 const MIN_READ_BOUND: Duration = Duration::from_secs(2);
 
-/// The options of `maniac_cluster_create` and `maniac_cluster_start`; see docs/guides/cluster.md.
+/// The options of `maniac_cluster_create` and `maniac_cluster_start`. The comments of the fields
+/// are their entries in `docs/reference/options.md`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The node id. It must never be reused within the cluster.
+    /// The node's number, which is required unless `members` is given. Never reuse the number of a
+    /// node whose disk was lost.
     pub id: u64,
-    /// The address on which the node accepts connections.
+    /// The address and port on which the node accepts connections. It is required unless `members`
+    /// is given. The default is then the member's port on all interfaces, or its loopback address
+    /// if it has one.
     pub listen: SocketAddr,
-    /// The address that other nodes connect to. Defaults to `listen`.
+    /// The address at which other nodes reach this one. The default is `listen`, so this setting is
+    /// required if the node listens on all interfaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) advertise: Option<String>,
-    /// The address of any member of the cluster to join.
+    /// The address of any member of the cluster that this empty store joins. It matters only at the
+    /// first start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
-    /// The address of each member by its name. This replaces `id`, `advertise` and `join`.
+    /// The address of each member by its name, such as `{"a": "10.0.0.1:5001"}`. The nodes then
+    /// found or join the cluster by themselves. This setting replaces `id`, `advertise` and `join`,
+    /// and must be the same on all nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) members: BTreeMap<String, String>,
-    /// This node's name among the members.
+    /// This node's name among the `members`, which is required with them. `maniac serve` takes a
+    /// missing name from the environment variable `MANIAC_NODE`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
-    /// The member that may have data when the cluster is founded.
+    /// The name of the one member whose store may already have data when the cluster is founded. By
+    /// default, all stores must be empty then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) seed: Option<String>,
     /// The URL and options of the bucket that must be empty then. They may contain credentials.
     #[serde(skip_serializing)]
     pub(crate) bucket: Option<(String, String)>,
-    /// PEM files: this node's certificate, its private key, and the cluster's CA certificate.
+    /// The PEM file with this node's certificate. The three TLS files are required as soon as an
+    /// address is not on this machine. Without them, every user of the machine can read and write
+    /// the store through the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tls_cert: Option<PathBuf>,
+    /// The PEM file with the private key of this node's certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tls_key: Option<PathBuf>,
+    /// The PEM file of the authority that has signed the certificates of all nodes. Any holder of a
+    /// certificate from this authority has the full rights of a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// How long a commit waits for a quorum.
+    /// How long a commit waits for a majority of the nodes, and a read for a node that has not
+    /// caught up. The default is five seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) timeout: Option<Millis>,
-    /// A follower starts an election after three to four times this long without a heartbeat.
+    /// A follower starts an election after three to four times this long without a heartbeat, so
+    /// that is how long a failover takes. It ranges from 400 ms, the default, to one minute. Raise
+    /// it for slow networks and disks. A default read may be two seconds plus five times this long
+    /// out of date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) election_timeout: Option<Millis>,
-    /// The amount of log beyond the retention that the leader keeps for nodes that lag.
+    /// The amount of log beyond the retention that the leader keeps for nodes that lag. The default
+    /// is 1 GB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) catch_up_size: Option<Bytes>,
 }

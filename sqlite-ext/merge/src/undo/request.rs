@@ -35,7 +35,7 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
 }
 
 impl Undo {
-    /// Parses the JSON object that docs/guides/undo.md describes.
+    /// Parses the JSON object that `docs/reference/options.md` describes.
     ///
     /// # Errors
     /// `BadArgument` if it is invalid, `Unconfirmed` if it reverts a resync without confirming
