@@ -61,16 +61,16 @@ def query(sql):
     return db.execute(sql).fetchall()
 
 
-def sell(rate, seconds):
+def sell(rate, seconds, customers=200_000, seed=1):
     """Returns the transactions a second that it has reached."""
-    start, count, pick = time.monotonic(), 0, random.Random(1).randint
+    start, count, pick = time.monotonic(), 0, random.Random(seed).randint
     while (now := time.monotonic()) < start + seconds:
         if (early := start + count / rate - now) > 0:
             time.sleep(early)
-        customer, product = pick(1, 200_000), pick(1, 5000)
+        customer, product = pick(1, customers), pick(1, 5000)
         db.execute("BEGIN IMMEDIATE")
         order = db.execute(
-            "INSERT INTO orders(customer, clock) VALUES (?, ?)", (customer, time.monotonic())
+            "INSERT INTO orders(customer, clock) VALUES (?, ?)", (customer, time.time())
         ).lastrowid
         db.executemany("INSERT INTO lines(order_id, product) VALUES (?, ?)", [(order, product)] * 2)
         db.execute("UPDATE customers SET spent = spent + 1 WHERE id = ?", [customer])
@@ -80,8 +80,8 @@ def sell(rate, seconds):
     return count / seconds
 
 
-def start_cluster(nodes):
-    """Returns its URL."""
+def start_cluster(nodes, script=SCHEMA):
+    """Runs `script` in the store of the first node, and returns the URL of the cluster."""
     addresses = []
     for number, node in enumerate(nodes, 1):
         with socket.create_server(("127.0.0.1", 0)) as free:
@@ -89,7 +89,7 @@ def start_cluster(nodes):
         settings = {"id": number, "listen": addresses[-1]}
         if number == 1:
             node.submit(
-                open_node, 1, f"{SCHEMA}; SELECT maniac_cluster_create('{json.dumps(settings)}')"
+                open_node, 1, f"{script}; SELECT maniac_cluster_create('{json.dumps(settings)}')"
             ).result()
         else:
             node.submit(
@@ -103,7 +103,7 @@ def start_cluster(nodes):
     return f"maniac://{','.join(addresses)}/main?cache_dir={os.getcwd()}/cache"
 
 
-def attach(mirror, source):
+def attach(mirror, source, schema="shop"):
     global duck
     sys.path.insert(0, str(TOOLS.parent / "hosts/1.5.5"))
     import duckdb
@@ -113,17 +113,17 @@ def attach(mirror, source):
     duck.execute(f"""SET enable_progress_bar = false;
         LOAD '{TOOLS}/ducklake.duckdb_extension'; LOAD '{DIST}/maniac.duckdb_extension';
         ATTACH 'ducklake:catalog.ducklake' AS lake (DATA_PATH 'files');
-        CALL maniac_attach('{source}', schema := 'shop', {options}); USE {database}.shop""")
+        CALL maniac_attach('{source}', schema := '{schema}', {options}); USE {database}.{schema}""")
 
 
 def observe(seconds):
     """Returns the lags and the durations of the answers, and the cores without the asking thread."""
     background = lambda: time.process_time() - time.thread_time()
-    start, before, lags, durations = time.monotonic(), background(), [], []
-    while (asked := time.monotonic()) < start + seconds:
+    start, before, lags, durations = time.time(), background(), [], []
+    while (asked := time.time()) < start + seconds:
         [(newest,)] = duck.execute("SELECT max(clock) FROM orders").fetchall()
         lags.append(max(0, asked - max(newest, start)))
-        durations.append(time.monotonic() - asked)
+        durations.append(time.time() - asked)
         time.sleep(0.1)
     return (
         statistics.quantiles(lags, n=100, method="inclusive"),
@@ -132,8 +132,10 @@ def observe(seconds):
     )
 
 
-def digest():
-    return duck.execute(f"CALL maniac_wait('shop', timeout := '10 minutes'); {DIGEST}").fetchall()
+def digest(schema="shop"):
+    return duck.execute(
+        f"CALL maniac_wait('{schema}', timeout := '10 minutes'); {DIGEST}"
+    ).fetchall()
 
 
 def measure(mirror, source, limit, seconds):

@@ -16,9 +16,13 @@ START_SECONDS = 900
 
 
 class TrinoCluster:
-    """A coordinator and its workers, each a process with a folder in `directory`."""
+    """A coordinator and its workers, each a process with a folder in `directory`.
 
-    def __init__(self, directory, catalog_url, workers):
+    `properties` are added to those of the catalog, for example the credentials of a bucket.
+    """
+
+    def __init__(self, directory, catalog_url, workers, properties=None):
+        self.properties = properties or {}
         self.directory, self.catalog_url, self.nodes = directory.resolve(), catalog_url, {}
         with contextlib.ExitStack() as stack:
             sockets = [
@@ -62,6 +66,7 @@ class TrinoCluster:
             "iceberg.catalog.type": "rest",
             "iceberg.rest-catalog.uri": self.catalog_url,
             "iceberg.security": "READ_ONLY",
+            **self.properties,
         }
         folder = self.directory / name
         (folder / "etc/catalog").mkdir(parents=True)

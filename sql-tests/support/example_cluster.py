@@ -61,7 +61,7 @@ class Cluster:
         names = ",".join(f"IP:{address.split(':')[0]}" for address in self.addresses.values())
         subprocess.run([EXAMPLE / "certificates.sh", names], check=True, capture_output=True)
 
-    def _configuration(self, name):
+    def configuration(self, name):
         """Returns the example's configuration of a machine, with the test's addresses and paths."""
         text = (EXAMPLE / ("node.toml" if name in self.addresses else "lake.toml")).read_text()
         changes = {
@@ -84,7 +84,7 @@ class Cluster:
         for name in names:
             if name == "lake" and not self.catalog:
                 self.catalog = Postgres().catalog
-            pathlib.Path(f"{name}.toml").write_text(self._configuration(name))
+            pathlib.Path(f"{name}.toml").write_text(self.configuration(name))
 
             prefix = self.network.prefix(name) if self.network and name in self.addresses else []
             with open(f"{name}.log", "a") as log:

@@ -184,9 +184,14 @@ class SqlError(Exception):
 
 
 class DuckDB:
-    """A DuckDB process with the lake attached as `lake`. Calling it runs SQL, and returns tuples."""
+    """A DuckDB process with the lake attached as `lake`. Calling it runs SQL, and returns tuples.
 
-    def __init__(self, catalog, options="DATA_PATH 'files'", maniac=True, database=":memory:"):
+    `setup` is SQL that runs before the lake is attached.
+    """
+
+    def __init__(
+        self, catalog, options="DATA_PATH 'files'", maniac=True, database=":memory:", setup=""
+    ):
         command = [
             TOOLS / "duckdb",
             "-unsigned",
@@ -213,6 +218,8 @@ class DuckDB:
             extensions.append(DIST / "maniac")
         for extension in extensions:
             self(f"LOAD '{extension}.duckdb_extension'")
+        if setup:
+            self(setup)
         self(f"ATTACH 'ducklake:{catalog}' AS lake ({options})")
 
     def __call__(self, sql):
