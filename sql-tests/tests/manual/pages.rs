@@ -239,32 +239,32 @@ fn smoke_readme() {
 
 #[test]
 fn smoke_history() {
-    assert_eq!(run("docs/guides/history.md"), 4);
+    assert_eq!(run("docs/guides/history.md"), 7);
 }
 
 #[test]
 fn smoke_events() {
-    assert_eq!(run("docs/guides/events.md"), 3);
+    assert_eq!(run("docs/guides/events.md"), 6);
 }
 
 #[test]
 fn smoke_tutorial() {
-    assert_eq!(run("docs/tutorial.md"), 5);
+    assert_eq!(run("docs/tutorial.md"), 6);
 }
 
 #[test]
 fn smoke_routing() {
-    assert_eq!(run("docs/guides/routing.md"), 2);
+    assert_eq!(run("docs/guides/routing.md"), 4);
 }
 
 #[test]
 fn smoke_tenants() {
-    assert_eq!(run("docs/guides/tenants.md"), 2);
+    assert_eq!(run("docs/guides/tenants.md"), 3);
 }
 
 #[test]
 fn smoke_follow() {
-    assert_eq!(run("docs/guides/follow.md"), 3);
+    assert_eq!(run("docs/guides/follow.md"), 5);
 }
 
 #[test]
@@ -274,37 +274,38 @@ fn smoke_command() {
 
 #[test]
 fn smoke_recipes() {
-    assert_eq!(run("docs/guides/recipes.md"), 1);
+    assert_eq!(run("docs/guides/recipes.md"), 3);
 }
 
 #[test]
 fn smoke_sqlite() {
-    assert!(run("docs/guides/sqlite.md") >= 5);
+    assert_eq!(run("docs/guides/sqlite.md"), 15);
 }
 
 #[test]
 fn smoke_merges() {
-    assert!(run("docs/guides/merges.md") >= 5);
+    assert_eq!(run("docs/guides/merges.md"), 11);
 }
 
 #[test]
 fn smoke_migrations() {
-    assert!(run("docs/guides/migrations.md") >= 3);
+    assert_eq!(run("docs/guides/migrations.md"), 6);
 }
 
 #[test]
 fn smoke_clones() {
-    assert_eq!(run("docs/guides/clones.md"), 3);
+    assert_eq!(run("docs/guides/clones.md"), 7);
 }
 
 #[test]
 fn smoke_merge_rules() {
-    assert_eq!(run("docs/guides/merge-rules.md"), 1);
+    assert_eq!(run("docs/guides/merge-rules.md"), 3);
 }
 
+/// This is no smoke test, because the page needs `curl`.
 #[test]
-fn smoke_monitoring() {
-    assert_eq!(run("docs/guides/monitoring.md"), 1);
+fn monitoring() {
+    assert_eq!(run("docs/guides/monitoring.md"), 3);
 }
 
 #[test]
@@ -314,7 +315,7 @@ fn smoke_iceberg() {
 
 #[test]
 fn smoke_duckdb() {
-    assert!(run("docs/guides/duckdb.md") >= 5);
+    assert_eq!(run("docs/guides/duckdb.md"), 7);
 }
 
 #[test]
@@ -324,12 +325,12 @@ fn smoke_types() {
 
 #[test]
 fn smoke_views() {
-    assert!(run("docs/guides/views.md") >= 3);
+    assert_eq!(run("docs/guides/views.md"), 6);
 }
 
 #[test]
 fn smoke_wide_tables() {
-    assert_eq!(run("docs/guides/wide-tables.md"), 2);
+    assert_eq!(run("docs/guides/wide-tables.md"), 3);
 }
 
 #[test]
@@ -339,32 +340,77 @@ fn smoke_evolution() {
 
 #[test]
 fn smoke_mappings() {
-    assert!(run("docs/guides/mappings.md") >= 4);
+    assert_eq!(run("docs/guides/mappings.md"), 5);
 }
 
 #[test]
 fn smoke_branches() {
-    assert!(run("docs/guides/branches.md") >= 3);
+    assert_eq!(run("docs/guides/branches.md"), 3);
 }
 
 #[test]
 fn smoke_lakes() {
-    assert!(run("docs/guides/lakes.md") >= 2);
+    assert_eq!(run("docs/guides/lakes.md"), 5);
 }
 
 #[test]
 fn smoke_tiers() {
-    assert!(run("docs/guides/tiers.md") >= 3);
+    assert_eq!(run("docs/guides/tiers.md"), 4);
 }
 
 #[test]
 fn smoke_buckets() {
-    assert_eq!(run("docs/guides/remote.md"), 4);
+    assert_eq!(run("docs/guides/remote.md"), 6);
 }
 
 #[test]
 fn smoke_clusters() {
-    assert!(run("docs/guides/cluster.md") >= 1);
+    assert_eq!(run("docs/guides/cluster.md"), 5);
+}
+
+#[test]
+fn smoke_undo() {
+    assert_eq!(run("docs/guides/undo.md"), 7);
+}
+
+#[test]
+fn smoke_erasing() {
+    assert_eq!(run("docs/guides/erasing.md"), 3);
+}
+
+#[test]
+fn smoke_operations() {
+    assert_eq!(run("docs/guides/operations.md"), 6);
+}
+
+#[test]
+fn smoke_frameworks() {
+    assert_eq!(run("docs/guides/frameworks.md"), 2);
+}
+
+#[test]
+fn smoke_install() {
+    assert_eq!(run("docs/guides/install.md"), 1);
+}
+
+#[test]
+fn smoke_query() {
+    assert_eq!(run("docs/guides/query.md"), 4);
+}
+
+#[test]
+fn smoke_deploy() {
+    assert_eq!(run("docs/guides/deploy.md"), 4);
+}
+
+#[test]
+fn smoke_verify() {
+    assert_eq!(run("docs/guides/verify.md"), 4);
+}
+
+#[test]
+fn smoke_lake_operations() {
+    assert_eq!(run("docs/guides/lake-operations.md"), 2);
 }
 
 /// A page with SQL that a person would paste has a test above.
