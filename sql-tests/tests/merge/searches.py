@@ -142,7 +142,14 @@ def devices():
                 write(db, rng, key)
             call(hub, "gc")
             for db in rng.sample(stores, 3):
-                call(db, "pull", rng.choice(["ours", "theirs"]) + ", renumber")
+                options = rng.choice(["ours", "theirs"]) + ", renumber"
+                try:
+                    call(db, "pull", options)
+                except sqlite3.OperationalError as error:
+                    # The hub has pruned its log, so no device can tell whether it has reused an id.
+                    if "notes=ids not reused" not in str(error):
+                        raise
+                    call(db, "pull", f"{options}, notes=ids not reused")
                 assert_indexed(db)
                 call(db, "push")
         os.chdir("..")

@@ -112,8 +112,8 @@ impl Case {
             }
         }
 
-        for (mirror, (name, _)) in MIRRORS.into_iter().enumerate() {
-            self.duck(&format!("CALL maniac_wait('{name}')"));
+        for mirror in 0..MIRRORS.len() {
+            self.wait(mirror);
             // Commits that change nothing there leave no snapshot in a lake, which has the head's
             // rows all the same.
             let head = self.head();
@@ -130,6 +130,25 @@ impl Case {
 
         for session in [&mut self.duckdb, &mut self.reader, &mut self.writer] {
             session.exit().unwrap();
+        }
+    }
+
+    /// Waits for the head. The wait must fail exactly if one of the mappings no longer fits.
+    fn wait(&mut self, mirror: usize) {
+        let mut has_stopped_table = false;
+        for table in TABLES {
+            let columns = self.columns_at(table, i64::MAX);
+            if let Some((mapping, _)) = self.mappings.get(&(table, mirror)) {
+                has_stopped_table |= !mapping.fits(&columns);
+            }
+        }
+
+        let call = format!("CALL maniac_wait('{}')", MIRRORS[mirror].0);
+        if has_stopped_table {
+            let error = self.duckdb.run(&call).unwrap_err().to_string();
+            assert!(error.contains("a table has stopped"), "{error}");
+        } else {
+            self.duck(&call);
         }
     }
 
