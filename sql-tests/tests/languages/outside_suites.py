@@ -28,7 +28,10 @@ EXPECTED = {
         testConnectionPragma testErrorCodes testExecutable testIssue106 testIssue98 testShell testVFS
         testVFSWithWAL testWAL
     """,
-    "django": "test_check_database_version_supported test_commit_debug_log test_default_transaction_mode",
+    "django": """
+        test_check_database_version_supported test_commit_debug_log test_default_transaction_mode
+        test_unrelated_applied_migrations_mutate_state
+    """,
 }
 
 
