@@ -188,7 +188,16 @@ def random_graph(seed, seen, keeps_history):
 def contested_graphs():
     """Branches or clones write without regard to each other, and policies decide."""
     # In the fixed seeds, rows replace each other through policies, also as children and in merge bases.
-    for seed in [7, 62, 71, 83, 296, 299, *range(SEED * 1000, SEED * 1000 + 4 * SCALE)]:
+    for seed in [
+        7,
+        62,
+        71,
+        83,
+        296,
+        299,
+        716876826030,
+        *range(SEED * 1000, SEED * 1000 + 4 * SCALE),
+    ]:
         contested_graph(seed)
 
 

@@ -207,17 +207,9 @@ impl<'t> Tracer<'t> {
 
         // Where a node is a virtual merge, follow the rows through each of its two sides.
         if !base.sides.is_empty() {
-            for (part, new_ids) in base.sides.iter() {
-                // Translate the ids back to those that the rows had in this part.
-                let inverse = new_ids
-                    .of(self.table)
-                    .iter()
-                    .map(|(old, new)| (*new, Some(*old)))
-                    .collect();
-                fill(
-                    &mut side_ids,
-                    self.follow(part, side, moved(&ids, &inverse))?,
-                );
+            for (index, (part, _)) in base.sides.iter().enumerate() {
+                let part_ids = self.ids_in_part(base, index, &ids)?;
+                fill(&mut side_ids, self.follow(part, side, part_ids)?);
             }
         } else if !side.sides.is_empty() {
             for (part, new_ids) in side.sides.iter() {
@@ -242,6 +234,54 @@ impl<'t> Tracer<'t> {
             rows.retain_present(&mut side_ids)?;
         }
         Ok(side_ids)
+    }
+
+    /// Returns the ids that rows of the virtual merge `merged` had in its side `index`.
+    fn ids_in_part(&self, merged: &Node, index: usize, ids: &Ids) -> Result<Ids> {
+        let before_merge = |(_, new_ids): &(Node, NewIds)| {
+            let changes = new_ids.of(self.table);
+            let inverse = changes.iter().map(|(old, new)| (*new, Some(*old)));
+            moved(ids, &inverse.collect())
+        };
+        let mut part_ids = before_merge(&merged.sides[index]);
+        let other_ids = before_merge(&merged.sides[1 - index]);
+        let (part, _) = &merged.sides[index];
+        let (other, _) = &merged.sides[1 - index];
+
+        // Rows can be compared only between stored versions that all have the table.
+        if !part.sides.is_empty() || !other.sides.is_empty() {
+            return Ok(part_ids);
+        }
+        let [merged_rows, part_rows, other_rows] =
+            [merged, part, other].map(|node| RowsById::open(&node.snapshot, self.table));
+        let (Some(merged_rows), Some(part_rows), Some(other_rows)) =
+            (merged_rows?, part_rows?, other_rows?)
+        else {
+            return Ok(part_ids);
+        };
+
+        // Find the rows of this side in whose place the merge has the other side's values.
+        let mut overwritten = vec![None; ids.len()];
+        for (n, id) in ids.iter().enumerate() {
+            if let (Some(id), Some(part_id), Some(other_id)) = (*id, part_ids[n], other_ids[n]) {
+                let record = merged_rows.record(id)?;
+                if other_rows.record(other_id)? == record && part_rows.record(part_id)? != record {
+                    overwritten[n] = Some(part_id);
+                }
+            }
+        }
+
+        // The other side has either updated such a row, or replaced it by another one. A replaced
+        // row is not in the merge, so its later fate must not count as that of its successor.
+        // `None` means that the history no longer shows which of the two has happened.
+        if let Some(in_other) = self.correspond(&part.snapshot, &other.snapshot, &overwritten)? {
+            for n in 0..ids.len() {
+                if overwritten[n].is_some() && in_other[n] != other_ids[n] {
+                    part_ids[n] = None;
+                }
+            }
+        }
+        Ok(part_ids)
     }
 
     /// Returns the ids that rows of `base` have in `other`, which need not be its descendant.
