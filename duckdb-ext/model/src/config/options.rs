@@ -99,7 +99,7 @@ pub struct Ingestion {
     /// The maximum number of transactions in a batch, which cannot be 0. The default is 1000 for a
     /// native or tiered mirror, and 100000 in a lake.
     pub batch_size: Option<u32>,
-    /// The time between two batches. By default, a native or tiered mirror chooses 60 to 100 ms,
+    /// The time between two batches. By default, a native or tiered mirror chooses 48 to 100 ms,
     /// which keeps the median age of its rows below 50 ms unless its batches are expensive. In a
     /// lake, where each batch costs files and a snapshot, the default is two seconds, or a minute
     /// if the files are in object storage. A commit after a pause is applied at once, and so is one
