@@ -50,8 +50,6 @@ pub const REPEATED_SECRET: &str = "hunter2hunter2";
 
 pub struct Proxy {
     pub address: String,
-    /// The percentage of connections that get a fault.
-    percent: Arc<AtomicU64>,
     ended: Arc<AtomicBool>,
     trap: Arc<Trap>,
 }
@@ -65,6 +63,8 @@ struct Trap {
     /// Requests that have this in their first line, in lower case, are refused.
     forbidden: Mutex<Option<&'static str>>,
     is_closed: AtomicBool,
+    /// The percentage of new connections that get a fault.
+    percent: AtomicU64,
     /// True once [`Proxy::fail`] has affected a connection.
     has_failed: AtomicBool,
     /// The server does not see this header of requests.
@@ -84,6 +84,10 @@ struct PlannedKill {
 }
 
 impl Trap {
+    fn is_first_fault_due(&self) -> bool {
+        self.percent.load(Ordering::Acquire) > 0 && !self.has_failed.load(Ordering::Acquire)
+    }
+
     /// Records a chunk that begins a request, and waits while that request is stalled. Returns true
     /// if the request is forbidden.
     fn forbids(&self, piece: &[u8]) -> bool {
@@ -143,9 +147,7 @@ impl Proxy {
     pub fn before(server: &str, seed: u64) -> io::Result<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?.to_string();
-        let percent = Arc::new(AtomicU64::new(0));
         let ended = Arc::new(AtomicBool::new(false));
-        let failing = percent.clone();
         let over = ended.clone();
         let server = server.to_owned();
         let trap = Arc::<Trap>::default();
@@ -156,9 +158,8 @@ impl Proxy {
                 if over.load(Ordering::Acquire) {
                     break;
                 }
-                let percent = failing.load(Ordering::Acquire);
-                let is_first_fault = percent > 0 && !set.has_failed.load(Ordering::Acquire);
-                let is_chosen = dice.chance(percent) || is_first_fault;
+                let percent = set.percent.load(Ordering::Acquire);
+                let is_chosen = dice.chance(percent) || set.is_first_fault_due();
                 let fault = if set.is_closed.load(Ordering::Acquire) {
                     Fault::Closed
                 } else if is_chosen {
@@ -177,15 +178,16 @@ impl Proxy {
         });
         Ok(Proxy {
             address,
-            percent,
             ended,
             trap,
         })
     }
 
     /// Injects faults into a share of the new connections. The first one always gets a fault.
+    /// Until then, kept-alive connections are closed when they are next used, because a client may
+    /// otherwise never open a new one.
     pub fn fail(&self, percent: u64) {
-        self.percent.store(percent, Ordering::Release);
+        self.trap.percent.store(percent, Ordering::Release);
     }
 
     /// Stops injecting faults. Panics if none was injected.
@@ -325,6 +327,7 @@ fn copy(
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read) = from.read(&mut buffer)
         && !trap.is_closed.load(Ordering::Acquire)
+        && !trap.is_first_fault_due()
     {
         let passed = read.min(most);
         if trap.forbids(&buffer[..read]) {
