@@ -682,9 +682,9 @@ def random_kills(sink, steps=STEPS):
     history = History(SEED + 1)
     name = f"shop{os.getpid()}"
     publisher = None
-    history.db.executescript(
-        f"CREATE TABLE large_table(id INTEGER PRIMARY KEY, v); INSERT INTO large_table {ROWS.format(30)}"
-    )
+    create = f"""CREATE TABLE large_table(id INTEGER PRIMARY KEY, v);
+        INSERT INTO large_table {ROWS.format(30)}"""
+    history.db.executescript(create)
     with sink:
         if isinstance(sink, Kafka) and sink.is_mock:
             # The mock would deliver an aborted snapshot, and its newer replacement too.
@@ -695,6 +695,11 @@ def random_kills(sink, steps=STEPS):
                     publisher = Service(*PUBLISH, SHOP, sink.url, "--name", name)
                 history.step()
                 if history.random.random() < 0.1 or step == steps // 2:
+                    # A reset may have gone back to a version without that table.
+                    if not value(
+                        history.db, "SELECT count(*) FROM pragma_table_info('large_table')"
+                    ):
+                        history.db.executescript(create)
                     history.db.execute("UPDATE large_table SET v = random()")
                     time.sleep(history.random.random() * 0.03)
                     assert publisher.process.poll() is None, publisher.process.stderr.read()

@@ -377,9 +377,14 @@ impl Case {
                 "{schema} c{n} {}, {before} before and {now} now",
                 column.declared
             );
-            // Only a VARCHAR column gets a narrower type back.
+            // A column gets a narrower type back only instead of being or becoming VARCHAR.
             let has_narrowed = rank(&column.declared, &now) < rank(&column.declared, &before);
-            assert!(!has_narrowed || before == "VARCHAR", "{what}: went back");
+            if has_narrowed && before != "VARCHAR" {
+                assert!(before.starts_with("DECIMAL"), "{what}: went back");
+                let values = Vec::from_iter(held.values().cloned());
+                let wider = narrowest(&before, &values, false, false, index == 1);
+                assert!(!wider.starts_with("DECIMAL"), "{what}: {wider} would do");
+            }
 
             let rounds = self.policies[index] == "round" && column.declared.starts_with("DECIMAL(");
             let rows = self
