@@ -86,11 +86,11 @@ def judged(text, is_met):
 
 def delay_ms(mirror, percentile):
     """Returns the time from a commit to an answer that has it: the lag plus the query's time."""
-    row = f"{mirror}, cluster, 200,"
-    [rate] = values("pipeline", "rate", row)
+    row = f"{mirror},"
+    [rate] = values("aged_lake", "rate", row)
     assert rate >= 195, f"the pipeline reached only {rate} commits a second: use an idle machine"
-    [lag] = values("pipeline", f"lag {percentile}, ms", row)
-    [query] = values("pipeline", "query, ms", row)
+    [lag] = values("aged_lake", f"lag {percentile}, ms", row)
+    [query] = values("aged_lake", "query, ms", row)
     return lag + query
 
 
@@ -110,7 +110,7 @@ def delay_goal(percentile, goal_ms):
 
 def speed_goal(query, goal):
     """Returns the cells of the goal and of each mirror."""
-    speeds = (values("analytics", "speed", f"{mirror}, {query}") for mirror in MIRRORS)
+    speeds = (values("aged_lake", "speed", f"{mirror}, {query}") for mirror in MIRRORS)
     return " | ".join(
         [
             rounded(goal),
