@@ -149,7 +149,7 @@ proto-generate:
 bench: ## run every benchmark with a tenth of its work, into target/bench/quick/
 	MANIAC_BENCH_SCALE=10 bench/run.sh
 
-bench-full: ## run every benchmark in full, for half an hour, and generate docs/performance.md
+bench-full: ## run the usual benchmarks in full, for over half an hour, and generate docs/performance.md
 	bench/run.sh
 
 torture: setup build ## run the sweeps in full, with new seeds, for MINUTES=30; ONLY=lake or SUITES='a b' selects some

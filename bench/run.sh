@@ -49,13 +49,13 @@ for name; do
     # The sqlite3 module of Debian's Python can load extensions. Only .venv has APSW.
     python=${MANIAC_PYTHON:-/usr/bin/python3}
     [ "$name" != tpc_views ] || python=.venv/bin/python
-    # The usual directory for temporary files may be in memory.
-    data=$(mktemp -d "$work/data-XXXXXX")
     if [ "$name" = aged_lake ]; then
         # The lake stays in one directory until it is measured, so an interrupted run can continue.
-        rmdir "$data"
         data=$work/aged
         "$python" bench/ageing.py "$PWD/dist/maniac" "$data" "${MANIAC_MINUTES:-130}"
+    else
+        # The usual directory for temporary files may be in memory.
+        data=$(mktemp -d "$work/data-XXXXXX")
     fi
     load=$(cut -d' ' -f1 /proc/loadavg) began=$(date +%s)
     if install_peer "$name" && report=$("$python" "bench/$name.py" "$PWD/dist/maniac" "$data"); then
