@@ -638,7 +638,8 @@ impl Bucket {
     }
 
     /// Replaces an object if it still has the version `seen` (compare-and-swap). Returns the new
-    /// version, or `None` if the condition failed. With `single_writer`, that is not atomic.
+    /// version, or `None` if the condition failed, which includes that the object was deleted. With
+    /// `single_writer`, the comparison and the write are not atomic.
     ///
     /// # Errors
     /// `Storage` if the request fails. `Interrupted` if cancelled. The write may still take effect.
@@ -673,6 +674,11 @@ impl Bucket {
         match self.write(name, write, should_continue)? {
             Ok(put) => Ok(Some(ObjectVersion(Some(put.into())))),
             Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(None),
+            // A folder and some servers report a deleted object as missing, and not as a failed
+            // condition. A missing bucket is reported in the same way, but must remain an error.
+            Err(error @ Error::NotFound { .. }) if seen.0.is_some() && !lacks_bucket(&error) => {
+                Ok(None)
+            }
             Err(error) => Err(self.request_error("writing", name, &error)),
         }
     }
@@ -837,4 +843,26 @@ async fn swap_file(
     storage
         .put_opts(path, payload, PutOptions::from(mode))
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The caller rereads the object after a failed condition, and so reports a deletion in the
+    /// same way whether a read or a write has met it first.
+    #[test]
+    fn the_condition_of_a_write_fails_if_the_object_was_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = format!("file://{}", directory.path().display());
+        for url in [folder.as_str(), "memory:///deleted"] {
+            let bucket = Bucket::open(url, "").unwrap();
+            let swap = |seen| bucket.swap("root", seen, b"bytes".to_vec(), &|| true);
+            let version = swap(&ObjectVersion::ABSENT).unwrap().unwrap();
+            bucket.delete("root", &|| true).unwrap();
+
+            assert!(swap(&version).unwrap().is_none(), "{url}");
+            assert!(bucket.get("root", &|| true).unwrap().is_none(), "{url}");
+        }
+    }
 }

@@ -13,7 +13,7 @@
 //! `UploadProgress` is saved in the store, where all processes read it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::Release;
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
@@ -259,11 +259,17 @@ pub fn wait(
                 reason: progress.error.unwrap_or_default(),
             });
         }
-        let lacks_root = || running(store).is_some_and(|upload| upload.lacks_root.load(Acquire));
-        if progress.refused || (progress.failures > failures_before && lacks_root()) {
+        if progress.refused {
             return Err(RemoteError::Refused {
                 reason: progress.error.unwrap_or_default(),
             });
+        }
+        // The error in `progress` may be that of an earlier attempt, so report the thread's own.
+        if progress.failures > failures_before
+            && let Some(upload) = running(store)
+            && let Some(reason) = upload.root_error.lock().clone()
+        {
+            return Err(RemoteError::Refused { reason });
         }
         if start.elapsed() >= timeout {
             let cause = match progress.error {

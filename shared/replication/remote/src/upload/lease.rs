@@ -364,16 +364,13 @@ impl Lease {
         let version = &protocol.lease_version;
         match self
             .bucket
-            .swap(LEASE_NAME, version, record.encode(), should_continue)
+            .swap(LEASE_NAME, version, record.encode(), should_continue)?
         {
-            Ok(Some(version)) => {
+            Some(version) => {
                 protocol.lease_version = version;
                 Ok(Reply::Written)
             }
-            Ok(None) => Ok(Reply::Conflict),
-            // Servers report a lease that was deleted as missing, and not as a failed condition.
-            Err(error) if error.kind() == Kind::NotFound && !is_first => Ok(Reply::Conflict),
-            Err(error) => Err(error),
+            None => Ok(Reply::Conflict),
         }
     }
 

@@ -49,8 +49,9 @@ pub(super) struct Upload {
     pub bucket: Arc<Bucket>,
     /// True if the last upload failed, and must be retried even without new commits.
     pub failed: AtomicBool,
-    /// True if it failed because the root or index is missing or unreadable, which no retry fixes.
-    pub lacks_root: AtomicBool,
+    /// Its error, if it failed because the root or index is missing or unreadable, which no retry
+    /// fixes.
+    pub root_error: Mutex<Option<String>>,
     /// The number of closing connections that wait for the upload. Compaction yields to them.
     pub draining: AtomicUsize,
     /// The newest version that this process knows to be in the bucket.
@@ -107,7 +108,7 @@ pub(super) fn start_thread(store: &Arc<Store>, remote: Remote, uploader: Uploade
         bucket: uploader.bucket().clone(),
         uploader: Mutex::new(uploader),
         failed: AtomicBool::new(false),
-        lacks_root: AtomicBool::new(false),
+        root_error: Mutex::new(None),
         draining: AtomicUsize::new(0),
         confirmed: Mutex::new(
             store
@@ -242,6 +243,11 @@ impl Watched for Upload {
 }
 
 impl Upload {
+    /// Returns true if the last attempt found the root or the index missing or unreadable.
+    fn lacks_root(&self) -> bool {
+        self.root_error.lock().is_some()
+    }
+
     /// Runs the upload thread, until the watcher takes the idle upload over or the upload ends.
     fn upload_until_idle(self: Arc<Self>) {
         let mut backoff = BACKOFF;
@@ -282,7 +288,7 @@ impl Upload {
                     tracing::warn!(%error, "cannot compact the log in the bucket; the next upload retries");
                 }
                 // A verification can rebuild a lost root, so it runs after that failure too.
-                if (sent.is_ok() || self.lacks_root.load(Acquire))
+                if (sent.is_ok() || self.lacks_root())
                     && let Err(error) = self.verify_if_due(&store, &mut uploader)
                 {
                     tracing::warn!(%error, "cannot record the verification of the bucket");
@@ -364,11 +370,7 @@ impl Upload {
                 Err(RemoteError::Interrupted { .. }) => {
                     return refused("the bucket does not answer");
                 }
-                Err(error)
-                    if keeps_failing
-                        || progress.is_store_corrupt
-                        || self.lacks_root.load(Acquire) =>
-                {
+                Err(error) if keeps_failing || progress.is_store_corrupt || self.lacks_root() => {
                     return Err(error);
                 }
                 _ if progress.refused || keeps_failing => {
@@ -597,13 +599,14 @@ impl Upload {
             ..before.clone()
         };
         self.failed.store(sent.is_err(), Release);
-        let lacks_root = matches!(
-            sent,
-            Err(RemoteError::Empty { .. }
+        *self.root_error.lock() = match &sent {
+            Err(
+                error @ (RemoteError::Empty { .. }
                 | RemoteError::Corrupt { .. }
-                | RemoteError::OtherFormat { .. })
-        );
-        self.lacks_root.store(lacks_root, Release);
+                | RemoteError::OtherFormat { .. }),
+            ) => Some(error.to_string()),
+            _ => None,
+        };
         match sent {
             Ok(Some((end, time_ms))) if writes || end.version > before.version => {
                 let LogPosition {
