@@ -123,6 +123,11 @@ def run(kind, rows):
 
 
 def main():
+    print(f"""## Large tables in a lake
+
+Each batch updates {UPDATED_ROWS} random rows, and the import inserts {IMPORTED_ROWS:,} rows. Times are processor time,
+and memory is the peak of DuckDB's anonymous memory. The later batches are the median of five.
+""")
     print("| key | rows | initial load | first batch | later batches | their memory | import |")
     print("|---|--:|--:|--:|--:|--:|--:|")
     home = pathlib.Path(sys.argv[2]).resolve()

@@ -1,11 +1,12 @@
-"""Generates docs/performance.md and the README's figures from the results in bench/results/.
+"""Generates docs/performance.md and the figures of other pages from the results in bench/results/.
 
 Usage: report.py
 
 In a template, each `{{ call }}` is replaced with the result of a function of this file.
-performance.md.in becomes the page, and figures.md.in goes between the README's two comments.
+performance.md.in becomes the page. Each template of `PARTS` goes between two comments of its page.
 """
 
+import math
 import pathlib
 import re
 import statistics
@@ -14,11 +15,22 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 RESULTS = ROOT / "bench/results"
 MIRRORS = "native tables", "tiers", "a lake"
 MISSING = "not measured"
-README_PART = re.compile(r"<!-- figures -->.*<!-- end of figures -->", re.DOTALL)
+PART = re.compile(r"<!-- figures -->.*<!-- end of figures -->", re.DOTALL)
+#: The pages of which one part is generated, and the template of that part.
+PARTS = {
+    "README.md": "figures.md.in",
+    "docs/comparison.md": "reports.md.in",
+    "docs/guides/lake-operations.md": "lake_scale.md.in",
+    "docs/guides/scale.md": "deployment.md.in",
+}
 
 
 def result(name):
     return (RESULTS / f"{name}.md").read_text()
+
+
+def tables(name):
+    return re.findall(r"(?:^\|.*\n)+", result(name), re.MULTILINE)
 
 
 def cells(line):
@@ -32,8 +44,8 @@ def values(name, column, row=""):
     them. Raises LookupError if no row matches, so that a changed benchmark cannot go unnoticed.
     """
     found = []
-    for table in re.findall(r"(?:^\|.*\n)+", result(name), re.MULTILINE):
-        columns, _, *rows = map(cells, table.splitlines())
+    for text in tables(name):
+        columns, _, *rows = map(cells, text.splitlines())
         if column in columns:
             found += [
                 each[columns.index(column)]
@@ -74,6 +86,12 @@ def spread(name, column, row=""):
 def quote(name, pattern):
     """Returns the first group of a regular expression in a result."""
     return re.search(pattern, result(name))[1]
+
+
+def table(name, column):
+    """Returns the table of a result that has this column, without its final line break."""
+    [found] = [text for text in tables(name) if column in cells(text.splitlines()[0])]
+    return found.rstrip()
 
 
 def by_mirror(name, column, row, unit):
@@ -122,6 +140,36 @@ def speed_goal(query, goal):
     )
 
 
+def report_costs(way):
+    """Returns the processor seconds of one report, and those of an hour without reports."""
+    [report] = values("reports", "its processor time, s", f"way: {way}")
+    [hourly] = values("reports", "an hour without reports, s", f"way: {way}")
+    return report, hourly
+
+
+def report_cells(way):
+    """Returns three cells: the time of a report, its cost, and the cost of an idle hour."""
+    [seconds] = values("reports", "a report, s", f"way: {way}")
+    report, hourly = report_costs(way)
+    return f"{seconds:.2f} s | {report:.2f} | {hourly:.0f}"
+
+
+def reports_a_minute(way, other):
+    """Returns the rate of reports above which `way` costs less processor time than `other`."""
+    report, hourly = report_costs(way)
+    other_report, other_hourly = report_costs(other)
+    assert report < other_report, f"{way} is never cheaper than {other}: rewrite the advice"
+    return round((hourly - other_hourly) / (other_report - report) / 60)
+
+
+def reports_to_repay_first_query():
+    """Returns the number of further reports after which `maniac query` has cost less in all."""
+    [first] = values("reports", "processor, s", "first answer: `maniac query`")
+    scan, _ = report_costs("`sqlite_scanner`")
+    later, _ = report_costs("`maniac query`")
+    return math.ceil((first - scan) / (scan - later))
+
+
 def build(name):
     return f"{quote(name, '- Commit: (.*)')}, profile {quote(name, '- Profile: (.*)')}"
 
@@ -139,18 +187,18 @@ def builds():
 def render(template):
     """Returns the text of a template in bench/, with its figures."""
     text = (ROOT / "bench" / template).read_text()
-    return re.sub(r"\{\{ (.*?) \}\}", lambda call: eval(call[1]), text)
+    return re.sub(r"\{\{ (.*?) \}\}", lambda call: str(eval(call[1])), text)
 
 
 def pages():
     """Returns the text that each page with figures should have, by its path."""
-    readme = ROOT / "README.md"
-    before, after = README_PART.split(readme.read_text())
-    figures = f"<!-- figures -->\n\n{render('figures.md.in')}\n<!-- end of figures -->"
-    return {
-        ROOT / "docs/performance.md": render("performance.md.in"),
-        readme: before + figures + after,
-    }
+    texts = {ROOT / "docs/performance.md": render("performance.md.in")}
+    for name, template in PARTS.items():
+        page = ROOT / name
+        before, after = PART.split(page.read_text())
+        figures = f"<!-- figures -->\n\n{render(template)}\n<!-- end of figures -->"
+        texts[page] = before + figures + after
+    return texts
 
 
 if __name__ == "__main__":
