@@ -58,6 +58,7 @@ impl BatchReader {
         let mut batch: Vec<Commit> = Vec::new();
         let mut coalesce = Coalesce::new(applier.sink().capabilities().renames_altered);
         let mut memory = 0;
+        let mut contents = BatchContents::default();
         let mut unreadable = None;
         let mut left_out = HashSet::new();
         self.copy_costs
@@ -100,8 +101,8 @@ impl BatchReader {
                 && (batch.len() >= limit || memory + commit_memory > MAX_BATCH_BYTES);
             // A commit that alters or reloads a table with a history needs a batch of its own.
             let is_alone = needs_own_batch(applier.state(), &commit);
-            let must_start_batch = is_full
-                || (!batch.is_empty() && (is_alone || mixes_pieces_and_schemas(&batch, &commit)));
+            let must_start_batch =
+                is_full || (!batch.is_empty() && (is_alone || contents.would_mix(&commit)));
             // `takes` refuses a commit that alters a table whose rows the batch has changed
             // already.
             if must_start_batch || !coalesce.takes(&commit) {
@@ -109,9 +110,14 @@ impl BatchReader {
             }
 
             // A reload replaces the pieces of earlier commits too, so do not apply those.
-            for earlier in &mut batch {
-                earlier.in_pieces.retain(|table| !commit.reloads(table));
+            let reloads_a_table = commit.left_out.iter().any(|table| commit.reloads(table));
+            if contents.has_pieces && reloads_a_table {
+                for earlier in &mut batch {
+                    earlier.in_pieces.retain(|table| !commit.reloads(table));
+                }
+                contents.has_pieces = batch.iter().any(|earlier| !earlier.in_pieces.is_empty());
             }
+            contents = contents.with(&commit);
             memory += commit_memory;
             // If this commit leaves a table out, the batch needs no earlier rows of it either.
             let leaves_out_new_table = commit
@@ -340,11 +346,28 @@ impl BatchReader {
     }
 }
 
-/// Returns true if the commit would put pieces and another commit's schema change into one batch.
-/// Pieces are the difference between a table before and after the batch, which needs one
-/// definition.
-fn mixes_pieces_and_schemas(batch: &[Commit], commit: &Commit) -> bool {
-    let commits = || batch.iter().chain([commit]);
-    let has_pieces = commits().any(|commit| !commit.in_pieces.is_empty());
-    has_pieces && commits().any(|commit| commit.schema.is_some())
+/// The kinds of changes in the commits of a batch. A batch can have many thousand commits, so
+/// searching them again for each further commit would cost more than applying them.
+#[derive(Clone, Copy, Default)]
+struct BatchContents {
+    has_pieces: bool,
+    has_schema_change: bool,
+}
+
+impl BatchContents {
+    /// Returns the contents of the batch after the commit has been added.
+    fn with(self, commit: &Commit) -> BatchContents {
+        BatchContents {
+            has_pieces: self.has_pieces || !commit.in_pieces.is_empty(),
+            has_schema_change: self.has_schema_change || commit.schema.is_some(),
+        }
+    }
+
+    /// Returns true if the commit would put pieces and another commit's schema change into one
+    /// batch. Pieces are the difference between a table before and after the batch, which needs one
+    /// definition.
+    fn would_mix(self, commit: &Commit) -> bool {
+        let contents = self.with(commit);
+        contents.has_pieces && contents.has_schema_change
+    }
 }
