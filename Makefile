@@ -91,15 +91,15 @@ test-hosts: setup build ## run the other tests, with servers and other languages
 	@tools/test.sh test-hosts '$(SELECTION)'
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
-	cd tools && MANIAC_PACKAGES=$(CURDIR)/dist/packages/$(TARGET) ../$(PYTHON) -m unittest -v tests.test_packages
+	cd tools && MANIAC_PACKAGES=$(CURDIR)/dist/packages/$(TARGET) ./forbid_repairs.sh ../$(PYTHON) -m unittest -v tests.test_packages
 
 test-arm: setup-test-arm build ## build the packages for Arm Linux, and test them under QEMU
 	$(MAKE) dist TARGET=$(ARM)
-	cd tools && ../$(PYTHON) -m unittest -v tests.platforms.Arm
+	cd tools && ./forbid_repairs.sh ../$(PYTHON) -m unittest -v tests.platforms.Arm
 
 test-musl: setup-test-musl build ## build the packages and the image for musl, and test them in empty roots
 	$(MAKE) dist TARGET=$(MUSL)
-	cd tools && ../$(PYTHON) -m unittest -v tests.platforms.Musl
+	cd tools && ./forbid_repairs.sh ../$(PYTHON) -m unittest -v tests.platforms.Musl
 
 test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portable code paths
 	tools/portable.sh
@@ -159,7 +159,7 @@ torture: setup build ## run the sweeps in full, with new seeds, for MINUTES=30; 
 soak: setup-soak build ## run a service beside real applications for an hour, and plot its resources
 	rm -rf $(BUILD)/soak && mkdir -p $(BUILD)/soak
 	cd $(BUILD)/soak && PYTHONPATH=$(CURDIR)/sql-tests/support:$(CURDIR)/.venv/hosts/s3:$(CURDIR)/.venv/hosts/plots \
-	    /usr/bin/python3 $(CURDIR)/sql-tests/tests/command/soak.py $(CURDIR)/dist/maniac soak
+	    $(CURDIR)/tools/forbid_repairs.sh /usr/bin/python3 $(CURDIR)/sql-tests/tests/command/soak.py $(CURDIR)/dist/maniac soak
 
 clean: ## remove what builds and tests leave (the virtual environment stays)
 	cargo clean

@@ -88,8 +88,8 @@ enter_clients() { cd clients && export MANIAC_LIB_DIR="$root/dist"; }
 suite() (
     # shellcheck disable=SC2046 # a list of file names
     case $1 in
-    tools) cd tools && ../.venv/bin/python -m unittest -q $(find tests/test_*.py ! -name test_packages.py) ;;
-    packages) cd tools && ../.venv/bin/python -m unittest -q tests.test_packages ;;
+    tools) cd tools && ./forbid_repairs.sh ../.venv/bin/python -m unittest -q $(find tests/test_*.py ! -name test_packages.py) ;;
+    packages) cd tools && ./forbid_repairs.sh ../.venv/bin/python -m unittest -q tests.test_packages ;;
     workflows) .venv/hosts/actionlint/bin/actionlint .github/workflows/*.yml ;;
     doctests) cargo test --locked --workspace --doc && enter_clients && cargo test --locked --workspace --doc ;;
     root) workspace --lib --test '*' ;;

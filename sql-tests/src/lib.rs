@@ -22,6 +22,7 @@ pub mod lakes;
 pub mod port;
 pub mod process;
 pub mod python;
+pub mod repairs;
 pub mod script;
 pub mod session;
 mod step;

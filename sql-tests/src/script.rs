@@ -9,6 +9,7 @@ use sqllogictest::{Connection, DB, DBOutput, QueryExpect, Record, RecordOutput, 
 
 use crate::lakes::Lake;
 use crate::port::Port;
+use crate::repairs::REPAIR_LOG;
 use crate::session::Failure;
 use crate::step::Sessions;
 use crate::tools::Tools;
@@ -180,9 +181,9 @@ impl Script {
                 self.variables.extend(variables.into_iter().zip(values));
             }
         }
-        lock(&self.sessions)
-            .exit_all()
-            .map_err(|error| error.to_string())
+        let mut sessions = lock(&self.sessions);
+        sessions.exit_all().map_err(|error| error.to_string())?;
+        sessions.check_repairs()
     }
 
     /// Puts variables in, and notes the connection's name.
@@ -239,7 +240,12 @@ impl Script {
         match connection {
             Some(Connection::Named(name)) => lock(naming).clone_from(name),
             Some(Connection::Default) => *lock(naming) = DEFAULT_CONNECTION.into(),
-            None => *text = format!("cd '{}' && {{ {text}\n}}", self.variables["DIR"]),
+            None => {
+                let sessions = lock(&self.sessions);
+                let log = sessions.repair_log.path().display();
+                let directory = &self.variables["DIR"];
+                *text = format!("export {REPAIR_LOG}='{log}'; cd '{directory}' && {{ {text}\n}}");
+            }
         }
         Ok(record)
     }

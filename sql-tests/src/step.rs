@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use tempfile::NamedTempFile;
+
 use crate::compare;
+use crate::repairs::{self, REPAIR_LOG};
 use crate::session::{Failure, Kind, Session};
 use crate::tools::Tools;
 use crate::value::{Dialect, Value};
-
-/// After a kill, the repairs of an attach would hide a lost or repeated commit.
-const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
 
 /// The sessions of one running file.
 pub(crate) struct Sessions {
@@ -18,7 +18,8 @@ pub(crate) struct Sessions {
     by_name: BTreeMap<String, Session>,
     /// See `Config::stock`.
     stock: bool,
-    has_killed: bool,
+    /// The file to which the mirrors of all sessions append their repairs.
+    pub repair_log: NamedTempFile,
     /// Set when a process was lost or a step makes no sense: the file has failed, whatever its
     /// record expected.
     pub fatal: Option<String>,
@@ -31,7 +32,7 @@ impl Sessions {
             directory,
             by_name: BTreeMap::new(),
             stock,
-            has_killed: false,
+            repair_log: NamedTempFile::new().expect("a temporary file"),
             fatal: None,
         }
     }
@@ -57,6 +58,17 @@ impl Sessions {
         Ok(())
     }
 
+    /// Fails if a mirror has made a repair that no step `\repaired` has returned.
+    pub(crate) fn check_repairs(&self) -> Result<(), String> {
+        let log = std::fs::read_to_string(&self.repair_log).map_err(|error| error.to_string())?;
+        if log.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the file has not announced these repairs with \\repaired:\n{log}"
+        ))
+    }
+
     fn step(&mut self, name: &str, step: &str) -> Result<Vec<Vec<Value>>, Failure> {
         let (verb, rest) = step.split_once(char::is_whitespace).unwrap_or((step, ""));
         let rest = rest.trim();
@@ -70,17 +82,18 @@ impl Sessions {
                     session.run("PRAGMA journal_mode = wal")?;
                 }
             }
-            ("kill", "") => {
-                session.kill()?;
-                self.has_killed = true;
-                for session in self.by_name.values_mut() {
-                    session.set_variable(COMPARE_AT_ATTACH, "off");
-                }
-            }
+            ("kill", "") => session.kill()?,
             ("exit", "") => session.exit()?,
             ("send", sql) if !sql.is_empty() => session.send(sql)?,
             ("receive", "") => return session.receive(),
             ("compare", what) => self.compare(name, what)?,
+            ("repaired", "") => {
+                let names = repairs::take_from(self.repair_log.path());
+                return Ok(names
+                    .into_iter()
+                    .map(|name| vec![Value::Text(name)])
+                    .collect());
+            }
             _ => return Err(Failure::Usage(format!("no such step: \\{step}"))),
         }
         Ok(Vec::new())
@@ -127,10 +140,7 @@ impl Sessions {
                 kind
             };
             let mut session = Session::new(kind, &self.tools, &self.directory);
-            session.set_variable(
-                COMPARE_AT_ATTACH,
-                if self.has_killed { "off" } else { "on" },
-            );
+            session.set_variable(REPAIR_LOG, &self.repair_log.path().to_string_lossy());
             self.by_name.insert(name.into(), session);
         }
         Ok(self.by_name.get_mut(name).expect("it was just made"))

@@ -1,9 +1,12 @@
 //! A test runner that passes everything is worse than none: each kind of failure must be reported,
 //! with its reason.
 
+use std::process::Command;
+
+use maniac_sql_tests::repairs::assert_repaired;
 use maniac_sql_tests::script::{Config, run_text};
 use maniac_sql_tests::session::TIMEOUT;
-use maniac_sql_tests::{Kind, Session, Tools};
+use maniac_sql_tests::{Kind, Session, Tools, workspace_root};
 
 #[track_caller]
 fn fails_with(script: &str, reason: &str) {
@@ -123,6 +126,59 @@ fn a_step_or_a_name_that_does_not_exist() {
         "connection plain-sqlite:a\nstatement ok\nSELECT ${nothing}\n",
         "no variable",
     );
+}
+
+/// A client deletes a mirror's row. The statements that follow let the mirror find that out.
+const DAMAGED_MIRROR: &str = "
+connection sqlite:a
+statement ok
+\\open file:shop.maniac?vfs=maniac
+
+connection sqlite:a
+statement ok
+CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER); INSERT INTO t VALUES (1, 1), (2, 2)
+
+connection duckdb:d
+statement ok
+CALL maniac_attach('shop.maniac'); DELETE FROM shop.t WHERE id = 1
+";
+
+#[test]
+fn a_repair_that_is_not_announced() {
+    let at_the_attach = "
+connection duckdb:d
+statement ok
+CALL maniac_detach('shop'); CALL maniac_attach('shop.maniac')
+";
+    let in_a_batch_before_a_kill = "
+connection sqlite:a
+statement ok
+UPDATE t SET n = 0 WHERE id = 1
+
+connection duckdb:d
+statement ok
+CALL maniac_wait('shop')
+
+connection duckdb:d
+statement ok
+\\kill
+";
+    for repair in [at_the_attach, in_a_batch_before_a_kill] {
+        fails_with(&format!("{DAMAGED_MIRROR}{repair}"), "memory.shop.t: ");
+    }
+}
+
+/// Cargo runs this test in the same script, which has given it a log.
+#[test]
+fn a_repair_in_any_other_test() {
+    assert_repaired(&[]);
+
+    let output = Command::new(workspace_root().join("tools/forbid_repairs.sh"))
+        .args(["sh", "-c", "echo 'a.b.c: a reason' >>$MANIAC_REPAIR_LOG"])
+        .output()
+        .unwrap();
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a.b.c: a reason"));
 }
 
 #[test]

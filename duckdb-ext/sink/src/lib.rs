@@ -48,6 +48,7 @@ mod open;
 mod owner;
 mod plain_keys;
 mod ranges;
+pub mod repairs;
 mod rows_job;
 mod schema_pin;
 pub mod state;

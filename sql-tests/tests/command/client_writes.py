@@ -6,6 +6,7 @@ import subprocess
 
 from following import ROOT, duckdb, maniac, maniac_json, run_case
 from polling import eventually
+from repairs import assert_repaired
 
 NUMBERS = (
     "(WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT 120000) SELECT i FROM s)"
@@ -13,7 +14,7 @@ NUMBERS = (
 
 
 def large_tables_and_views():
-    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_LOG="info", MANIAC_LOG_FILE="log")
+    os.environ.update(MANIAC_LOG="info", MANIAC_LOG_FILE="log")
     table = (
         "CREATE TABLE {0}(id INTEGER PRIMARY KEY, n INT); INSERT INTO {0} SELECT i, 1 FROM "
         + NUMBERS
@@ -46,6 +47,7 @@ def large_tables_and_views():
     assert attach_again() == (0, 0)
     run("UPDATE shop.a SET n = 0 WHERE id = 77777; DELETE FROM shop.few WHERE id = 1")
     assert attach_again() == (2, 2)
+    assert_repaired("olap.shop.a", "olap.shop.few")
     assert run("SELECT sum(n), (SELECT count(*) FROM shop.few) FROM shop.a") == ["120000,3"]
 
 
@@ -55,7 +57,7 @@ def the_cache_of_a_query():
     wrapper = pathlib.Path("duckdb").absolute()
     wrapper.write_text(f'#!/bin/sh\necho $MANIAC_COMPARE_AT_ATTACH >comparison\nexec {shell} "$@"')
     wrapper.chmod(0o755)
-    os.environ.update(MANIAC_COMPARE_AT_ATTACH="on", MANIAC_DUCKDB=str(wrapper))
+    os.environ.update(MANIAC_DUCKDB=str(wrapper))
     schema = "CREATE TABLE a(n INT); INSERT INTO a VALUES (1); CREATE VIEW v AS SELECT n FROM a"
     maniac("sql", "shop.maniac", "--create", schema)
     cache = pathlib.Path("shop.maniac-mirrors/query-main.duckdb")

@@ -10,6 +10,7 @@ import urllib.request
 
 from following import ROOT, STORE, Service, catch_up, connect, create, maniac, maniac_json, run_case
 from polling import eventually
+from repairs import assert_repaired
 
 URL = f"file://{os.getcwd()}/bucket"
 FILL = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s LIMIT 300) INSERT INTO t(v) SELECT hex(randomblob(200)) FROM s"
@@ -101,6 +102,7 @@ def a_changed_mirror():
     )
 
     assert results("app.db", code=3) == [("file", "equal"), ("mirror", "t reloaded")]
+    assert_repaired("query-main.app.t")
     assert maniac_json("query", "app.db", "SELECT count(v) AS n FROM t") == [{"n": 300}]
 
 

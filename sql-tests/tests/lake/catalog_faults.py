@@ -18,6 +18,7 @@ import threading
 import zlib
 
 from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
+from repairs import allow_repairs, assert_repaired
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 SCALE = int(os.environ.get("MANIAC_SCALE", 1))
@@ -27,6 +28,10 @@ WAIT = "CALL maniac_wait('shop')"
 MAINTAIN = "CALL maniac_maintain('shop')"
 RELATIVE = "DATA_PATH 'files'"
 GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
+# DuckLake deletes the new files of a commit whose answer is lost. The mirror then reloads the tables
+# that the commit has written, but never a history.
+WRITTEN_TABLES = "lake.shop.t", "lake.shop.plain", "lake.shop._maniac_view_groups"
+HOT_TABLES = "hot.shop.t", "hot.shop.plain"
 
 
 class Shop:
@@ -165,6 +170,8 @@ def sweep(shop, faults, stride, wanted=b""):
         shop.proxy.fault = lambda statement: None
 
         shop.check()
+        if any(fault.endswith("answer") for fault, _ in done):
+            allow_repairs(*WRITTEN_TABLES, *HOT_TABLES)
         if not done and stride > 1:
             stride = 1  # This seed selects none of the statements.
         elif len(done) == before:
@@ -230,6 +237,7 @@ def death_after_lost_answer():
 
         shop.start()
         shop.check()
+        assert_repaired(*(WRITTEN_TABLES if call == WAIT else []))
 
 
 def set_backs():
@@ -332,6 +340,8 @@ def tier_set_back():
     shop.write()
     shop.check()
     shop.check_iceberg()
+    # The hot tier read this table's old rows from a snapshot that is lost.
+    assert_repaired("hot.shop.plain")
 
 
 def lost_files():
@@ -348,6 +358,7 @@ def lost_files():
     lose("plain", "_maniac_columns")
     shop.start()
     shop.check()
+    assert_repaired("lake.shop._maniac_state")
 
     # An attach that is refused changes nothing, so restoring the state's file is enough.
     shop.work()
@@ -381,6 +392,7 @@ def lost_files():
         shop.duck(f"{harm}; CALL maniac_resync('shop')")
     shop.write()
     shop.check()
+    assert_repaired("lake.shop._maniac_state")
 
 
 globals()[sys.argv[2]]()

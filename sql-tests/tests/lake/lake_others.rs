@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use maniac_sql_tests::repairs::assert_repaired;
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -89,6 +90,7 @@ fn a_failed_batch_is_retried_after_the_snapshots_of_others_expired() {
         .unwrap();
 
     compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap();
+    assert_repaired(&["lake.shop.t"]);
 }
 
 /// A compaction whose commit has to start over because of another one makes the database unusable.

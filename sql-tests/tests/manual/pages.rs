@@ -15,6 +15,7 @@ use std::process::Command;
 use maniac_sql_tests::Tools;
 use maniac_sql_tests::port::Port;
 use maniac_sql_tests::process::{Output, Process};
+use maniac_sql_tests::repairs::assert_repaired;
 use maniac_sql_tests::session::TIMEOUT;
 use maniac_sql_tests::tools::workspace_root;
 
@@ -406,11 +407,13 @@ fn smoke_deploy() {
 #[test]
 fn smoke_verify() {
     assert_eq!(run("docs/guides/verify.md"), 4);
+    assert_repaired(&["memory.shop.orders"]);
 }
 
 #[test]
 fn smoke_lake_operations() {
     assert_eq!(run("docs/guides/lake-operations.md"), 2);
+    assert_repaired(&["lake.shop.orders"]);
 }
 
 /// A page with SQL that a person would paste has a test above.

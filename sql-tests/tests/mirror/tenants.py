@@ -16,6 +16,7 @@ import urllib.parse
 from descriptors import open_paths
 from following import DIST, ROOT, connect, run_case
 from polling import eventually
+from repairs import assert_repaired
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 LAKE = (
@@ -211,6 +212,7 @@ def restart():
     with contextlib.suppress(Failure):
         db("CALL enable_logging('QueryLog', storage := 'memory')")
     db(attach)
+    assert_repaired("olap.tenants__c.orders")
     assert db(
         "SELECT count(*) FROM duckdb_logs WHERE message LIKE 'SELECT schema_name, view_name%'"
     ) == [(1,)]

@@ -29,7 +29,7 @@ use maniac_model::source::{Commit, SourceTable, TableChange};
 use maniac_sink::netting::{NetTable, Nets};
 use maniac_sink::state::VersionChange;
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Batch, Connection, Sink, versions};
+use maniac_sink::{Batch, Connection, Sink, repairs, versions};
 
 use super::evolution_records as records;
 use crate::apply::context::Context;
@@ -330,10 +330,13 @@ fn reload(cx: &mut Context, index: usize, at: Version, outcome: Outcome) -> Resu
                 cx.options.on_mismatch,
             )?;
         }
-        // `Clashed` means that two source keys have become the same key in the mirror.
         Outcome::Diverged | Outcome::Clashed => {
-            let table = &cx.state.tables[index].source;
-            tracing::warn!(table, "the table has drifted from its source");
+            let reason = if outcome == Outcome::Clashed {
+                "a batch has found several rows with one key"
+            } else {
+                "a batch has found other rows or columns than it expected"
+            };
+            repairs::report(cx.sink.target(), &cx.state.tables[index].name, reason);
             stats.repaired = 1;
         }
         Outcome::Applied | Outcome::Unsuitable => {}

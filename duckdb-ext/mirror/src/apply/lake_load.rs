@@ -15,9 +15,9 @@ use maniac_model::error::Result;
 use maniac_model::schema::{OnMismatch, REJECTS_TABLE};
 use maniac_model::source::{ChangePieces, Source};
 use maniac_model::sql::{literal, sql};
-use maniac_sink::Target;
 use maniac_sink::tiered::LakeInventory;
 use maniac_sink::upsert::Outcome;
+use maniac_sink::{Target, repairs};
 
 use crate::apply::context::Context;
 use crate::apply::rows::RowChanges;
@@ -56,7 +56,11 @@ pub(crate) fn load_from_lake(
     };
     // If the changes cannot be applied row by row, remove what was created, so that the caller can
     // copy the table from the source.
-    if changes.write_pieces(cx, difference, &mut WriteStats::default())? != Outcome::Applied {
+    let outcome = changes.write_pieces(cx, difference, &mut WriteStats::default())?;
+    if outcome == Outcome::Diverged {
+        repairs::report(cx.sink.target(), &table.name, "its lake has wrong rows");
+    }
+    if outcome != Outcome::Applied {
         cx.rejects.delete(cx.sink.connection(), &table.name)?;
         // The `true` lets other branches' mirrors keep any rows that they share with this table.
         cx.sink.drop_table(&table.name, true)?;

@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use maniac_model::error::Result;
 use maniac_model::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE, Tables};
 use maniac_model::sql::sql;
-use maniac_sink::{Connection, Drift, state};
+use maniac_sink::{Connection, Drift, repairs, state};
 
 use crate::apply::context::Context;
 use crate::apply::loader;
@@ -64,7 +64,7 @@ fn reload_tables(
     let indexes: Vec<usize> = (0..cx.state.tables.len()).filter(has_drifted).collect();
     for index in &indexes {
         let name = cx.state.tables[*index].name.clone();
-        tracing::warn!(table = name, "the table has drifted from its source");
+        repairs::report(cx.sink.target(), &name, "it has drifted from its source");
         // The `false` says that the rows are wrong, so the mirrors of other branches must not keep
         // sharing them.
         cx.sink.retire_table(&name, false)?;
@@ -80,7 +80,7 @@ pub(crate) fn recreate_internal_tables(cx: &Context) -> Result<()> {
     let Connection {
         session, target, ..
     } = cx.sink.connection();
-    tracing::warn!("recreating the mirror's metadata tables");
+    repairs::report(target, STATE_TABLE, "the mirror's metadata is incomplete");
     for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
         session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(table)))?;
     }

@@ -11,7 +11,7 @@ use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, sql};
-use maniac_sink::{Connection, Drift};
+use maniac_sink::{Connection, Drift, repairs};
 use maniac_views::{Class, MaterializedView};
 
 use crate::apply::applier::Applier;
@@ -56,6 +56,7 @@ impl Subject {
                 Ok("reloaded")
             }
             Subject::View(name) => {
+                repairs::report(applier.sink().target(), name, "it differs from its query");
                 applier.context().state.views.request_rebuild(name);
                 // The tables have kept their columns, so the view need not be planned again.
                 applier.recompute_stale_views(false)?;

@@ -24,6 +24,7 @@ use maniac_model::schema::{
 };
 use maniac_model::source::{Commit, Identity, Row};
 use maniac_sink::netting::{Net, Nets};
+use maniac_sink::repairs;
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Fork, Sink, delta, state};
 use maniac_views::MaterializedViews;
@@ -254,7 +255,11 @@ impl Overlay {
         )?;
         // If the rows cannot be written, drop the overlay, so that the caller loads the table in
         // full.
-        if sink.write(table, &changes)? != Outcome::Applied {
+        let outcome = sink.write(table, &changes)?;
+        if outcome == Outcome::Diverged {
+            repairs::report(sink.target(), &table.name, "its base mirror has wrong rows");
+        }
+        if outcome != Outcome::Applied {
             sink.drop_table(&table.name, false)?;
             return Ok(None);
         }

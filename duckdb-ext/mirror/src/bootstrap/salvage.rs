@@ -21,7 +21,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE};
 use maniac_model::sql::sql;
 use maniac_sink::state::{self, StateRow};
-use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target};
+use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target, repairs};
 use maniac_views::Functions;
 
 use crate::apply::applier::Applier;
@@ -231,6 +231,9 @@ pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles)
     let tables: Vec<&String> = missing.keys().filter(is_derived).collect();
     if tables.is_empty() {
         return Ok(());
+    }
+    for table in &tables {
+        repairs::report(applier.sink().target(), table, "its files are missing");
     }
     applier.change_views("tables with missing files dropped", "", |cx| {
         cx.state.views.clear(&mut *cx.sink)?;

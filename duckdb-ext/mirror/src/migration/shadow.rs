@@ -24,6 +24,7 @@ use maniac_model::schema::{MirrorTable, OnMismatch};
 use maniac_model::source::{Commit, Extent, Reader, Row, Source, TableChange};
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::netting::{Net, NetTable, net};
+use maniac_sink::repairs;
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Connection, RowsJob, Sink};
 
@@ -382,7 +383,15 @@ impl Shadow {
                 self.on_mismatch,
                 self.version,
             )?;
-            if sink.write(&self.table, &changes)? != Outcome::Applied {
+            let outcome = sink.write(&self.table, &changes)?;
+            if outcome == Outcome::Diverged {
+                repairs::report(
+                    sink.target(),
+                    &self.table.name,
+                    "a batch has found wrong rows",
+                );
+            }
+            if outcome != Outcome::Applied {
                 return Err(Error::source(format!(
                     "the rows of {} do not match the source",
                     self.table.name
@@ -456,6 +465,7 @@ impl Shadow {
         if actual != expected {
             let name = &self.table.name;
             let version = self.version;
+            repairs::report(target, name, "it differs from its source");
             return Err(Error::source(format!(
                 "the {} rows of {name} are not the {} that the source has at version {version}",
                 actual.rows, expected.rows

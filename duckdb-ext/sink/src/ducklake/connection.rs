@@ -20,7 +20,7 @@ use super::metadata::AUTHOR;
 use super::metadata::MetadataWriter;
 use super::settings;
 use super::snapshots::{current_snapshot, own_snapshot_filter};
-use crate::{Connection, repeat_aborted, state};
+use crate::{Connection, repairs, repeat_aborted, state};
 use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{literal, sql};
@@ -221,7 +221,7 @@ impl LakeConnection {
         );
         let misplaced = numbers(session, &query)?;
         if !misplaced.is_empty() {
-            tracing::warn!(count = misplaced.len(), "repairing misplaced tables");
+            repairs::report(target, "*", "DuckLake has put tables into another schema");
             MetadataWriter::open(session, &catalog)?.move_tables(&misplaced, &schema_id)?;
             // DuckLake has cached the wrong location. Changing a comment makes a new schema
             // version, which outdates that cache.

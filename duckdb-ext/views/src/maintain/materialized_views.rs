@@ -23,7 +23,7 @@ use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
 use maniac_model::sql::{Sql, ident, sql};
-use maniac_sink::{Connection, RowWriter, Sink, Target};
+use maniac_sink::{Connection, RowWriter, Sink, Target, repairs};
 
 /// The materialized views of one mirror.
 ///
@@ -327,6 +327,9 @@ impl MaterializedViews {
                     // A view over stale views is only as new as the oldest of them.
                     let version = self.input_version(&self.list[index]).unwrap_or(version);
                     self.list[index].rebuild(writer, version)?;
+                    if std::mem::take(&mut self.list[index].has_failed_update) {
+                        repairs::report(writer.target(), &name, "its incremental update failed");
+                    }
                     // A rebuild yields no delta, so the views that read this one are rebuilt too.
                     self.table_reloaded(&name);
                     changed = true;
@@ -473,6 +476,7 @@ impl MaterializedViews {
             return false;
         };
         // A failed update is followed by a rebuild, and a failed rebuild stops the view.
+        view.has_failed_update = state == ViewState::Live;
         view.state = match state {
             ViewState::Live => ViewState::NeedsRebuild,
             _ => ViewState::Failed(reason),

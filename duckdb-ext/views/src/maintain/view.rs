@@ -79,6 +79,8 @@ pub(crate) struct View {
     /// The steps of `plan` that have been created. Only a shadow may lack some.
     pub steps: Vec<StepState>,
     pub state: ViewState,
+    /// True if the pending rebuild replaces an incremental update that has failed.
+    pub has_failed_update: bool,
     /// The refresh interval, used if the query cannot be maintained incrementally.
     pub refresh: Option<Duration>,
     pub is_deferred: bool,
@@ -107,6 +109,7 @@ impl View {
             plan: None,
             steps: Vec::new(),
             state: ViewState::NeedsRebuild,
+            has_failed_update: false,
             refresh: None,
             is_deferred: false,
             partition_by: Vec::new(),
