@@ -275,7 +275,7 @@ impl MergedTable {
         // The cached index from keys to rowids is discarded, because deleted rows return.
         locators.forget(&self.hot());
         // The predicate `true` takes the place of the read counter, since this is no user's query.
-        let rows = self.lake_rows_query(target, lake, ranges, "true");
+        let rows = self.lake_rows_query(&target.table(&self.delta()), lake, ranges, "true");
         let rows = session.run(&sql!(
             "INSERT INTO {} FROM ({rows})",
             target.table(&self.hot())
@@ -368,7 +368,8 @@ impl MergedTable {
             target.table_in_view(&self.hot())
         )];
         if !self.ranges.is_empty() {
-            parts.push(self.lake_rows_query(target, lake, &self.ranges, &counted));
+            let delta = target.table_in_view(&self.delta());
+            parts.push(self.lake_rows_query(&delta, lake, &self.ranges, &counted));
         }
         if let Some(reads) = reads {
             let columns = self
@@ -439,18 +440,17 @@ impl MergedTable {
         Ok(())
     }
 
-    /// Returns the query for the rows in `ranges` that are not in the hot table. `counted` is a
-    /// predicate that counts the reads, or `true`.
+    /// Returns the query for the rows in `ranges` that are not in the hot table. `delta` is the name
+    /// by which it reads the delta. `counted` is a predicate that counts the reads, or `true`.
     fn lake_rows_query(
         &self,
-        target: &Target,
+        delta: &Sql,
         lake: &Target,
         ranges: &Ranges,
         counted: impl AsSql,
     ) -> Sql {
         let names = self.column_list();
         let key = ident(&self.key);
-        let delta = target.table_in_view(&self.delta());
         let lake_columns = self
             .columns
             .iter()
