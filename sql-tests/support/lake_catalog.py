@@ -27,11 +27,12 @@ DIST = pathlib.Path(sys.argv[1]).parent
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-def open_store(name="shop"):
+def open_store(name="shop", parameters=""):
     loader = sqlite3.connect(":memory:")
     loader.enable_load_extension(True)
     loader.load_extension(sys.argv[1])
-    return sqlite3.connect(f"file:{name}.maniac?vfs=maniac", uri=True, isolation_level=None)
+    uri = f"file:{name}.maniac?vfs=maniac{parameters}"
+    return sqlite3.connect(uri, uri=True, isolation_level=None)
 
 
 def eventually(condition, seconds=90):
@@ -240,6 +241,11 @@ class DuckDB:
             json.loads(line, object_pairs_hook=lambda pairs: tuple(v for _, v in pairs))
             for line in lines
         ]
+
+    def exit(self):
+        """Ends the process as a user does, by closing its input."""
+        self.process.stdin.close()
+        self.process.wait()
 
     def kill(self):
         self.process.kill()

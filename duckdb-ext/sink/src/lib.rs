@@ -16,6 +16,7 @@
 //!   target, connection     the database and schema of a mirror, and its session
 //!   state, owner           the metadata tables: applied version, owning process, columns
 //!   continuity, lake_files prove that a lake still has the mirror's commits and files
+//!   lake_snapshots         reads a lake's snapshots and their labels
 //!   netting                reduces a batch to one change per key
 //!   copy_cost              chooses between applying changes and reloading a table
 //!   upsert                 turns net changes into statements, using key_filter and rows_job
@@ -25,6 +26,7 @@
 //!   forking/               tables shared between the mirrors of two branches
 //!   maintenance            maintenance settings, requests and reports
 //!   ranges                 sets of rowids or timestamps
+//!   repairs                reports the tables that a mirror repairs
 //!   wal                    checkpoints DuckDB's write-ahead log
 //! ```
 
@@ -40,6 +42,7 @@ mod ducklake;
 mod forking;
 mod key_filter;
 mod lake_files;
+mod lake_snapshots;
 mod locator;
 mod maintenance;
 mod native;
@@ -63,12 +66,13 @@ pub use catalog_location::CatalogLocation;
 pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    AUTHOR, CatalogFiles, Pins, history, own_snapshot_filter, prepare_catalog, reuse,
-    snapshot_at_version, starvation_advice, upgrade,
+    AUTHOR, CatalogFiles, Pins, prepare_catalog, reuse, snapshot_at_version, starvation_advice,
+    upgrade,
 };
 pub use forking::Fork;
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
+pub use lake_snapshots::{history, own_snapshot_filter};
 pub use locator::{Locators, ROW_FILTER};
 pub use maintenance::{
     MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport,

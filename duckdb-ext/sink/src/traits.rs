@@ -303,6 +303,15 @@ pub trait Sink: Transactional {
     /// that fails, or that `is_cancelled` interrupts, is retried by a later call.
     fn build_indexes(&mut self, _tables: &Tables, _is_cancelled: &(dyn Fn() -> bool + Sync)) {}
 
+    /// Gives the tables of a lake the partitions and the sort order of their mappings, if they lack
+    /// them. Call it between transactions. `version` is the applied version.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be read or written.
+    fn restore_layouts(&mut self, _tables: &Tables, _version: Version) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns the parts of the mirror that other clients have invalidated. The sink may limit how
     /// often it checks, and returns no drift in between.
     ///

@@ -2,16 +2,20 @@
 
 import os
 import pathlib
-import re
+import random
 import shutil
 import sqlite3
 import sys
 
-from feed_consumer import FeedConsumer, newest_snapshot
-from lake_catalog import TOOLS, DuckDB, eventually, open_store, refused
+from feed_check import FeedCheck
+from lake_catalog import DuckDB, eventually, open_store, refused
+from lake_consumer import Consumer
+from repairs import assert_repaired
 
 ATTACH = "CALL maniac_attach('{}/shop.maniac', lake := 'lake', maintenance_interval := 0{})"
 WAIT = "CALL maniac_wait('shop')"
+EXPIRE_ALL = """CALL ducklake_expire_snapshots('lake', older_than => now());
+    CALL ducklake_cleanup_old_files('lake', cleanup_all => true)"""
 SQLITE = "sqlite:catalog.sqlite"
 SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
 HOME = os.getcwd()
@@ -37,7 +41,9 @@ def feed_of_rebuilt_tables():
     duck = attach(DuckDB("lake.ducklake"))
     duck("CALL maniac_map('shop', 'orders', history_table := 'past')")
     duck("CALL maniac_view('shop', 'large', 'SELECT id, note FROM orders WHERE id > 50')")
-    consumers = [FeedConsumer(duck, table, "id", "note") for table in ("orders", "past", "large")]
+    consumers = [FeedCheck(duck, table, "id", "note") for table in ("orders", "past", "large")]
+    consumers += [Consumer(duck, "orders"), Consumer(duck, "large")]
+    consumers.append(Consumer(duck, "past", ["id", "from_version"]))
     rebuild = """BEGIN;
         CREATE TABLE new(id INTEGER PRIMARY KEY, amount REAL, extra TEXT, note TEXT);
         INSERT INTO new SELECT id, amount, 'x', 'b' FROM orders WHERE id % 3 > 0;
@@ -70,38 +76,73 @@ def feed_of_a_table_that_stays_widened():
     app.execute("CREATE TABLE orders(amount INTEGER, id UUID PRIMARY KEY)")
     app.execute("INSERT INTO orders VALUES (1.5, 'legacy')")
     duck = attach(DuckDB("lake.ducklake"))
-    consumer = FeedConsumer(duck, "orders", "id", "amount")
+    feed = FeedCheck(duck, "orders", "id", "amount")
 
     for call in "maniac_resync('shop')", "maniac_map('shop', 'orders', sort_by := ['id'])":
         duck(f"CALL {call}")
-        consumer.catch_up(duck)
+        feed.catch_up(duck)
 
 
-def feed_of_a_replaced_table():
-    """The guide's check fails exactly if the feed does not show all that has happened to a table."""
-    guide = (TOOLS.parent.parent / "docs/guides/lakes.md").read_text()
-    [check] = re.findall(r"SELECT error\(.*?;", guide, re.DOTALL)
+def consumer_of_a_replaced_table():
+    """The guide's poll fails exactly if a table or a column was replaced, also after a long pause."""
     app = create_shop()
     duck = attach(DuckDB("lake.ducklake"))
+    consumer = Consumer(duck, "orders")
 
-    def apply_since_last_seen(*statements):
-        duck(f"SET VARIABLE last_seen = {newest_snapshot(duck)}")
+    def poll_after(*statements):
+        """Returns true if the poll is refused."""
         for statement in statements:
             app.execute(statement)
             duck(WAIT)
+        duck(EXPIRE_ALL)
+        refusals = consumer.refusals
+        consumer.catch_up(duck)
+        return consumer.refusals > refusals
 
-    apply_since_last_seen("UPDATE orders SET amount = 1")
     duck("CALL maniac_resync('shop')")
-    assert duck(check) == []
+    assert not poll_after("UPDATE orders SET amount = 1")
+    assert poll_after("UPDATE orders SET amount = 'many' WHERE id = 1")
+    assert poll_after("ALTER TABLE orders DROP note", "ALTER TABLE orders ADD note TEXT")
+    assert poll_after("ALTER TABLE orders RENAME note TO remark")
+    assert poll_after("ALTER TABLE orders DROP remark")
+    assert poll_after("ALTER TABLE orders RENAME TO old", "CREATE TABLE orders AS SELECT 1 AS id")
+    assert poll_after("DROP TABLE orders", "ALTER TABLE old RENAME TO orders")
 
-    for statements in (
-        ["UPDATE orders SET amount = 'many' WHERE id = 1"],
-        ["ALTER TABLE orders DROP note", "ALTER TABLE orders ADD note TEXT"],
-        ["ALTER TABLE orders RENAME TO old", "CREATE TABLE orders AS SELECT 1 AS id"],
-        ["DROP TABLE orders", "ALTER TABLE old RENAME TO orders"],
-    ):
-        apply_since_last_seen(*statements)
-        refused(duck, check, "were replaced")
+
+def consumer_after_any_compaction_and_pause():
+    """The guide's poll needs no old snapshot, and no full copy, whichever client compacts."""
+    rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
+    app = create_shop()
+    duck = attach(DuckDB("lake.ducklake"))
+    duck("CALL maniac_map('shop', 'orders', sort_by := ['amount'])")
+    consumer = Consumer(duck, "orders")
+    compactions = [
+        "CALL maniac_maintain('shop')",
+        "CALL ducklake_merge_adjacent_files('lake')",
+        "CALL ducklake_rewrite_data_files('lake', delete_threshold => 0.1)",
+        EXPIRE_ALL,
+    ]
+
+    for _ in range(60):
+        app.execute("BEGIN")
+        amounts = [[rng.randrange(1000)] for _ in range(3)]
+        app.executemany("INSERT INTO orders(amount) VALUES (?)", amounts)
+        # Most commits only insert, because DuckLake merges only files without deletions.
+        if rng.random() < 0.3:
+            recent = "id = (SELECT max(id) FROM orders) - ?"
+            app.execute(f"DELETE FROM orders WHERE {recent}", [rng.randrange(3, 20)])
+            app.execute(f"UPDATE orders SET note = 'b' WHERE {recent}", [rng.randrange(3, 20)])
+        app.execute("COMMIT")
+        duck(WAIT)
+        if rng.random() < 0.4:
+            duck(rng.choice(compactions))
+        if rng.random() < 0.2:
+            consumer.catch_up(duck)
+
+    consumer.catch_up(duck)
+    assert consumer.refusals == 0
+    orders = app.execute("SELECT * FROM orders").fetchall()
+    assert duck("FROM lake.shop.orders ORDER BY id") == orders
 
 
 def catalog_in_sqlite():
@@ -170,6 +211,7 @@ def relative_data_path():
     duck = DuckDB(catalog, f"DATA_PATH '{HOME}/files', OVERRIDE_DATA_PATH")
     refused(attach, duck, "resync := true")
     assert attach(duck, ", resync := true")("SELECT count(amount) FROM lake.shop.orders") == [(40,)]
+    assert_repaired("lake.shop._maniac_state")
 
 
 def options_that_protect_data():

@@ -11,9 +11,14 @@ fn smoke_the_change_feed_survives_reloads() {
         &[
             "feed_of_rebuilt_tables",
             "feed_of_a_table_that_stays_widened",
-            "feed_of_a_replaced_table",
+            "consumer_of_a_replaced_table",
         ],
     );
+}
+
+#[test]
+fn random_compactions_and_pauses_keep_the_consumer_right() {
+    run_cases(PROGRAM, &["consumer_after_any_compaction_and_pause"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 import pathlib
 import sys
 
-from feed_consumer import FeedConsumer
+from feed_check import FeedCheck
 from lake_catalog import DuckDB, open_store
 
 SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
@@ -102,6 +102,31 @@ def foreign_writes_are_seen_by_the_index():
     shop.assert_equal()
 
 
+def the_index_is_kept_only_with_a_proof():
+    """The keys are read again exactly if another client may have touched the table."""
+    shop = Shop(300_000, has_text_keys=True)
+    shop.duck("CREATE TABLE lake.theirs(n INTEGER)")
+    update = "UPDATE t SET body = body || 'b' WHERE rowid = 7"
+    key_bytes = shop.bytes_read_for(update)
+
+    def reads_keys_after(sql):
+        shop.commit("INSERT INTO t VALUES (hex(randomblob(16)), 0, 'a')")
+        shop.duck(sql)
+        return shop.bytes_read_for(update) > key_bytes / 2
+
+    theirs = "INSERT INTO lake.theirs VALUES (1)"
+    assert not reads_keys_after(theirs)
+    assert not reads_keys_after(
+        f"{theirs}; CALL maniac_maintain('shop', step := 'expire', older_than := 0)"
+    )
+    assert reads_keys_after("CALL ducklake_merge_adjacent_files('lake', 't', schema => 'shop')")
+    assert reads_keys_after("COMMENT ON TABLE lake.shop.t IS 'no row has changed'")
+    assert reads_keys_after(
+        f"{theirs}; CALL ducklake_expire_snapshots('lake', older_than => now())"
+    )
+    shop.assert_equal()
+
+
 def large_transactions(has_text_keys, options=""):
     """Each transaction has about nine pieces, and is one snapshot."""
     shop = Shop(50_000, has_text_keys, options)
@@ -111,7 +136,7 @@ def large_transactions(has_text_keys, options=""):
     )
     shop.duck(sync)
     first_files = shop.files()
-    consumer = FeedConsumer(shop.duck, "t", "id", "body[:2]")
+    feed = FeedCheck(shop.duck, "t", "id", "body[:2]")
     key = "hex(randomblob(16))" if has_text_keys else "NULL"
 
     for sql in (
@@ -124,7 +149,7 @@ def large_transactions(has_text_keys, options=""):
         sizes = shop.app.execute("SELECT length(body), count(*) FROM t GROUP BY 1").fetchall()
         assert shop.duck(f"FROM {'' if options else 'lake.'}shop.sizes ORDER BY 1") == sizes
         shop.duck(sync)
-        consumer.catch_up(shop.duck)
+        feed.catch_up(shop.duck)
         assert first_files <= shop.files()
     assert shop.repaired_tables() == 0
 
@@ -145,7 +170,7 @@ def pieces_of_a_backlog():
     """A batch with several large transactions writes only their net changes."""
     shop = Shop(100_000, has_text_keys=True)
     first_files = shop.files()
-    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    feed = FeedCheck(shop.duck, "t", "id", "n")
     insert = f"{SERIES.format(3600)} INSERT INTO t SELECT '{{}}' || i, -i, printf('%.10000c', 'b') FROM s"
     between = [
         "UPDATE t SET n = 0 WHERE n = 7; DELETE FROM t WHERE n < -10",
@@ -159,7 +184,7 @@ def pieces_of_a_backlog():
         shop.app.executescript(f"{insert.format(f'x{step}-')}; {sql}; DELETE FROM t WHERE n = -1")
         shop.duck(f"CALL maniac_resume('shop'); {WAIT}")
         shop.assert_equal()
-        consumer.catch_up(shop.duck)
+        feed.catch_up(shop.duck)
         if step == 0:
             assert shop.duck("SELECT max(rowid) FROM lake.shop.t") == [(100_009,)]
     assert shop.repaired_tables() == 0
@@ -168,13 +193,13 @@ def pieces_of_a_backlog():
 def a_late_piece_needs_a_reload():
     """A transaction's last piece has a value that does not fit, and the table still ends right."""
     shop = Shop(100, has_text_keys=True)
-    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    feed = FeedCheck(shop.duck, "t", "id", "n")
     rows = f"{SERIES.format(3600)} INSERT INTO t SELECT {{}}, printf('%.10000c', 'b') FROM s"
 
     for key_and_n in "'a' || i, iif(i = 3600, 0.5, i)", "iif(i = 3600, NULL, 'b' || i), i":
         shop.commit(f"BEGIN; DELETE FROM t WHERE rowid % 9 = 0; {rows.format(key_and_n)}; COMMIT")
         shop.assert_equal()
-        consumer.catch_up(shop.duck)
+        feed.catch_up(shop.duck)
     assert shop.repaired_tables() == 0
 
 

@@ -11,6 +11,7 @@ fn rows_with_text_keys_are_deleted_by_position() {
         &[
             "text_keys_are_not_read",
             "foreign_writes_are_seen_by_the_index",
+            "the_index_is_kept_only_with_a_proof",
         ],
     );
 }

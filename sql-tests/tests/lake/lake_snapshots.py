@@ -1,5 +1,5 @@
 """Every kept snapshot of a lake equals SQLite at its version, for readers without the extension.
-A consumer of `table_changes` arrives at the same rows.
+The guide's consumer arrives at the same rows, and `table_changes` has all changes.
 
 MANIAC_SEED selects the history, and MANIAC_STEPS its length. With MANIAC_STRIDE=1, each other
 implementation reads both kinds of catalog.
@@ -14,8 +14,10 @@ import sys
 import tempfile
 import threading
 
-from feed_consumer import FeedConsumer
+from feed_check import FeedCheck
 from lake_catalog import TOOLS, DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
+from lake_consumer import Consumer
+from repairs import assert_repaired
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 STEPS = int(os.environ.get("MANIAC_STEPS", 15))
@@ -171,11 +173,12 @@ class Shop:
         self.commit("UPDATE bulk SET n = ? WHERE id = 1", [value])
 
     def consumers(self):
-        """Returns a consumer of the change feed for each of the three tables."""
+        """Returns a consumer and a check of the change feed for each of the three tables."""
         return [
-            FeedConsumer(self.duck, "t", "id", "concat(n, note)"),
-            FeedConsumer(self.duck, "docs", "id", "concat(n, body[:2])"),
-            FeedConsumer(self.duck, "bulk", "id", "concat(n, tag)"),
+            *(Consumer(self.duck, table) for table in ("t", "docs", "bulk")),
+            FeedCheck(self.duck, "t", "id", "concat(n, note)"),
+            FeedCheck(self.duck, "docs", "id", "concat(n, body[:2])"),
+            FeedCheck(self.duck, "bulk", "id", "concat(n, tag)"),
         ]
 
     def versions(self, reader, condition="true"):
@@ -355,7 +358,7 @@ def options_of_the_lake():
 def options_that_are_set_later():
     """The options of a table take precedence over those that the mirror has set for its schema."""
     shop = Shop("lake.ducklake")
-    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    feed = FeedCheck(shop.duck, "t", "id", "n")
 
     for scope in "schema => 'shop'", "schema => 'shop', table_name => 't'":
         for option in "'write_deletion_vectors', true", "'data_inlining_row_limit', 50":
@@ -364,7 +367,7 @@ def options_that_are_set_later():
             shop.commit("DELETE FROM t WHERE id = (SELECT min(id) FROM t)")
             shop.duck(WAIT)
 
-    consumer.catch_up(shop.duck)
+    feed.catch_up(shop.duck)
     shop.check()
 
 
@@ -457,7 +460,7 @@ def beside_another_writer():
     shop = Shop(proxy.catalog)
     other = DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false", maniac=False)
     other("CREATE TABLE lake.theirs(n INTEGER)")
-    consumer = FeedConsumer(other, "t", "id", "n")
+    feed = FeedCheck(other, "t", "id", "n")
 
     def overtake(times, work):
         """Runs `work`, while the other writer commits just before the mirror `times` times."""
@@ -488,7 +491,7 @@ def beside_another_writer():
     update(3)
     overtake(3, lambda: update(4))
     assert shop.duck("SELECT errors FROM maniac_status()") == [(0,)]
-    consumer.catch_up(other)
+    feed.catch_up(other)
 
     # A writer that wins every time starves batches and compactions, and no snapshot lacks a row.
     def always_overtake(statement):
@@ -507,7 +510,7 @@ def beside_another_writer():
     proxy.fault = lambda _: None
     eventually(lambda: shop.duck(WAIT))
     assert shop.duck(status) == [("Streaming", None)]
-    consumer.catch_up(shop.duck)
+    feed.catch_up(shop.duck)
     shop.check()
 
     # The advice ends the starvation while the other writer goes on.
@@ -558,7 +561,7 @@ def two_mirrors():
     server = Postgres()
     proxy = Proxy(server)
     shop = Shop(proxy.catalog)
-    consumer = FeedConsumer(shop.duck, "t", "id", "n")
+    feed = FeedCheck(shop.duck, "t", "id", "n")
     neighbour = DuckDB(server.catalog, "CREATE_IF_NOT_EXISTS false")
     busy_app = open_store("busy")
     busy_app.executescript("CREATE TABLE counter(n INTEGER); INSERT INTO counter VALUES (0)")
@@ -587,7 +590,7 @@ def two_mirrors():
     assert neighbour("SELECT n FROM lake.busy.counter") == expected
     errors = neighbour("SELECT last_error FROM maniac_status() WHERE mirror = 'busy'")
     assert errors == [(None,)], errors
-    consumer.catch_up(shop.duck)
+    feed.catch_up(shop.duck)
 
 
 def second_process():
@@ -673,6 +676,7 @@ def earlier_release():
     tables = "SELECT table_name, table_id FROM lake.table_info() ORDER BY 1"
     shop.options = ", thin_after := '1 day'"
     shop.start()
+    assert_repaired("lake.shop.t", "lake.shop.log")
     [(first,)] = shop.duck(NEWEST)
     converted = shop.duck(tables)
     assert shop.duck("FROM lake.shop.past ORDER BY ALL") == rows

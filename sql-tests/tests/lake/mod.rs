@@ -5,6 +5,7 @@ mod iceberg;
 mod lake_ageing;
 mod lake_consumers;
 mod lake_costs;
+mod lake_files;
 mod lake_maintenance;
 mod lake_options;
 mod lake_others;

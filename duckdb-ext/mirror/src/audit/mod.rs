@@ -72,7 +72,7 @@ impl Audit {
         } = applier.connection();
         let is_in_bucket = branch.kind() == maniac_base::SourceKind::Bucket;
         let written = if target.lake {
-            Some(lake_writes::by_clients(connection)?)
+            Some(lake_writes::suspect_tables(connection)?)
         } else {
             None
         };
@@ -119,8 +119,7 @@ impl Audit {
         let mut total = 0_u64;
         for (cost, subject) in costs {
             total = total.saturating_add(cost);
-            // A lake's snapshots prove that a client has written the table, so it is compared at
-            // any cost.
+            // A lake's snapshots show that the table may be wrong, so it is compared at any cost.
             if written.is_some() || total <= ATTACH_VALUES {
                 check(applier, &subject, &mut audit.repairs)?;
                 continue;

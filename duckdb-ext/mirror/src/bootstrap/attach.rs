@@ -34,8 +34,8 @@ use maniac_model::schema::{Mappings, OnMismatch, Tables};
 use maniac_model::sql::sql;
 use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
-    Connection, Continuity, Discontinuity, MaintenanceChange, MaintenanceSettings, Target,
-    new_owner, prepare_catalog, state,
+    Connection, Continuity, Discontinuity, Locators, MaintenanceChange, MaintenanceSettings,
+    Target, new_owner, prepare_catalog, state,
 };
 use parking_lot::Mutex;
 
@@ -137,13 +137,14 @@ pub fn attach(
         .clone()
         .filter(|link| link.lake == target)
         .map(LakeTier::new);
+    let locators = Locators::new(source.identity());
     let connection = Connection {
         session,
         target,
         owner: new_owner(),
         branch: source.identity(),
         source,
-        locators: Default::default(),
+        locators,
         continuity: continuity.map(Mutex::new),
     };
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);

@@ -135,6 +135,8 @@ pub(crate) fn resume(
         }
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
+    let cx = applier.context();
+    cx.sink.restore_layouts(&cx.state.tables, version)?;
 
     // Create the missing indexes, and load the tables that are selected but absent.
     let tables = applier.state().tables.clone();

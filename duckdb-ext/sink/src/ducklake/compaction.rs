@@ -1,4 +1,11 @@
-//! Targeted compaction in the lake of a tiered mirror.
+//! Plans the compactions of a table (docs/design/lakes.md#maintenance). [`super::reinsert`] runs
+//! them.
+//!
+//! A file is copied only if its deletions are costly, or together with at least as many bytes of
+//! other files. The bytes written therefore follow the changes, and not the size of the table.
+//!
+//! Most tables are compacted by whole files. The lake of a tiered mirror also keeps the key ranges
+//! of its files apart, unless a mapping declares the table's layout:
 //!
 //! ```text
 //!   keys     1 ......................................... 9,000
@@ -7,46 +14,51 @@
 //!                          └─ rewritten ┘└───── merged ──────┘
 //! ```
 //!
-//! DuckLake's own rewrite drops deleted rows, but leaves their new versions in the delta files.
-//! This module instead deletes a key range and reinserts it in order, in an ordinary transaction.
-//! DuckLake removes files whose rows are all deleted.
-//!
 //! The catalog's bounds distinguish base files from deltas only for rowid keys. For other keys, a
 //! file's range is computed from its rows, and much smaller files count as its deltas.
-//!
-//! A *tiered* mirror keeps recent rows in native tables and all rows in a lake. Its old files may
-//! have been moved to cold storage; these are *cold*, and the others *warm*. A table's *layout* is
-//! the partitioning and sort order that its mapping declares.
 
 use std::cmp::Reverse;
 
-use maniac_base::Version;
 use maniac_model::config::TierRules;
 
-use super::connection::LakeConnection;
-use super::settings::FILE_BYTES;
-use crate::Connection;
 use crate::tiered::{DataFile, TieringKey};
-use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{Joined, Sql, ident, literals, sql};
+use maniac_model::sql::{Joined, Sql, sql};
 
-/// The minimum number of small files for a merge.
+/// The number of small files that a merge waits for.
 pub(crate) const MANY_FILES: usize = 8;
-/// The commit message of every compaction has this text between its table and its version.
-pub(crate) const COMPACTED: &str = " compacted at version ";
-const STAGING_TABLE: &str = "temp.main._maniac_compacted";
+/// DuckLake writes a file's whole list of deleted rows in each batch that extends it, at about four
+/// bytes for each. A list is expensive if it has this many rows, and `LIST_WRITES` copies of it are
+/// larger than the file.
+const LONG_LIST_ROWS: u64 = 16_384;
+const LIST_WRITES: u64 = 256;
+const BYTES_PER_DELETED_ROW: u64 = 4;
 
-/// A set of rows to be rewritten into one or a few files.
+/// A set of rows that one transaction deletes and inserts again.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Compaction {
     /// An inclusive key range, and the number of base files in it.
     Keys((i64, i64), usize),
-    /// The paths of whole files. Their key range, if known, lets DuckLake skip other files.
-    Files(Vec<String>, Option<(i64, i64)>),
+    /// Whole files.
+    Files(Vec<DataFile>),
     /// The paths of a base file and of its deltas. Only delta rows within the base file's range of
     /// the first sort column are included.
     Around(String, Vec<String>),
+}
+
+impl Compaction {
+    fn of(files: &[&DataFile]) -> Compaction {
+        Compaction::Files(files.iter().copied().cloned().collect())
+    }
+
+    /// Returns the number of files that the report of this compaction counts.
+    pub(crate) fn files(&self) -> u64 {
+        match self {
+            Compaction::Keys(_, files) => *files as u64,
+            Compaction::Files(files) => files.len() as u64,
+            Compaction::Around(..) => 1,
+        }
+    }
 }
 
 /// Returns true if a mapping specifies the table's partitions or sort order.
@@ -64,7 +76,7 @@ pub(crate) fn is_by_rowids(table: &MirrorTable) -> bool {
 
 /// Returns the indexes of the visible columns by which files are sorted: the tiering time column,
 /// if any, and then the key. The result is empty for a table with a layout.
-fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
+pub(crate) fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
     if has_layout(table) {
         return Vec::new();
     }
@@ -122,14 +134,49 @@ pub(crate) fn dirty_around(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
         .collect()
 }
 
-/// Plans the rewrites for a table with its own partitions or sort order: one for each file with too
-/// many deleted rows.
-pub(crate) fn dirty_files(files: &[DataFile], ratio: f64) -> Vec<Compaction> {
-    files
+/// Plans to rewrite the files in which the share of deleted rows exceeds `ratio`, and those with an
+/// expensive list of deleted rows. `file_bytes` is the size of a new file.
+pub(crate) fn dirty_files(files: &[DataFile], ratio: f64, file_bytes: u64) -> Vec<Compaction> {
+    let mut dirty: Vec<&DataFile> = files
         .iter()
-        .filter(|file| is_dirty(file, ratio))
-        .map(|file| Compaction::of(&[file]))
-        .collect()
+        .filter(|file| is_dirty(file, ratio) || has_expensive_list(file))
+        .collect();
+    // Neighbours end in one file, whose range of keys should stay narrow.
+    dirty.sort_by_key(|file| (file.is_cold(), &file.partition, file.keys));
+    combine(dirty.chunks(1), file_bytes)
+}
+
+fn has_expensive_list(file: &DataFile) -> bool {
+    file.deleted >= LONG_LIST_ROWS
+        && file.deleted * BYTES_PER_DELETED_ROW * LIST_WRITES >= file.bytes
+}
+
+/// Puts consecutive groups of files into one compaction as long as they fit into one file, so that
+/// a table with many partitions needs few transactions. Cold and warm files stay apart.
+fn combine<'s, 'f: 's>(
+    groups: impl Iterator<Item = &'s [&'f DataFile]>,
+    file_bytes: u64,
+) -> Vec<Compaction> {
+    let mut compactions = Vec::new();
+    let mut combined: Vec<&DataFile> = Vec::new();
+    let mut combined_bytes = 0;
+    for group in groups {
+        let group_bytes: u64 = group.iter().map(|file| file.live_bytes()).sum();
+        if let Some(first) = combined.first() {
+            let fits = combined_bytes + group_bytes <= file_bytes;
+            if !fits || first.is_cold() != group[0].is_cold() {
+                compactions.push(Compaction::of(&combined));
+                combined.clear();
+                combined_bytes = 0;
+            }
+        }
+        combined.extend_from_slice(group);
+        combined_bytes += group_bytes;
+    }
+    if !combined.is_empty() {
+        compactions.push(Compaction::of(&combined));
+    }
+    compactions
 }
 
 fn is_dirty(file: &DataFile, ratio: f64) -> bool {
@@ -138,7 +185,7 @@ fn is_dirty(file: &DataFile, ratio: f64) -> bool {
 
 /// Plans merges of adjacent small base files, and of deltas that are numerous or mostly deleted.
 /// Cold and warm files are merged separately.
-pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
+pub(crate) fn small(files: &[DataFile], file_bytes: u64) -> Vec<Compaction> {
     let (bases, deltas) = bases_and_deltas(files);
     let mut compactions = Vec::new();
 
@@ -151,7 +198,7 @@ pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
             .extract_if(.., |file| file.deleted > file.live())
             .collect();
         deltas.sort_by_key(|file| Reverse(file.bytes));
-        if let Some(run) = runs(&deltas).first() {
+        if let Some(run) = runs(&deltas, file_bytes).first() {
             chosen.extend_from_slice(run);
         }
         if !chosen.is_empty() {
@@ -160,8 +207,8 @@ pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
     }
 
     for same_tier in bases.chunk_by(|one, other| one.is_cold() == other.is_cold()) {
-        for run in runs(same_tier) {
-            if let Some(keys) = keys_of(run) {
+        for run in runs(same_tier, file_bytes) {
+            if let Some(keys) = keys_of(run.iter().copied()) {
                 compactions.push(Compaction::Keys(keys, run.len()));
             }
         }
@@ -170,28 +217,18 @@ pub(crate) fn small(files: &[DataFile]) -> Vec<Compaction> {
 }
 
 /// Plans merges of small files within each partition and tier, ignoring their keys.
-pub(crate) fn small_files(files: &[DataFile]) -> Vec<Compaction> {
-    small_runs(files.iter())
-        .iter()
-        .map(|run| Compaction::of(run))
-        .collect()
-}
-
-/// Returns the groups of small files that are worth merging, within each partition and tier.
-pub(crate) fn small_runs<'f>(files: impl Iterator<Item = &'f DataFile>) -> Vec<Vec<&'f DataFile>> {
-    let group = |file: &DataFile| (file.is_cold(), file.partition.clone());
-    let mut files: Vec<&DataFile> = files.collect();
-    files.sort_by_cached_key(|file| (group(file), Reverse(file.bytes)));
-    files
-        .chunk_by(|one, other| group(one) == group(other))
-        .flat_map(runs)
-        .map(<[_]>::to_vec)
-        .collect()
+pub(crate) fn small_files(files: &[DataFile], file_bytes: u64) -> Vec<Compaction> {
+    let mut files: Vec<&DataFile> = files.iter().collect();
+    files.sort_by_key(|file| (file.is_cold(), &file.partition, Reverse(file.bytes)));
+    let groups = files
+        .chunk_by(|one, other| one.is_cold() == other.is_cold() && one.partition == other.partition)
+        .flat_map(|same_partition| runs(same_partition, file_bytes));
+    combine(groups, file_bytes)
 }
 
 /// Returns the minimum and maximum key, if every file has key statistics.
-fn keys_of(files: &[&DataFile]) -> Option<(i64, i64)> {
-    let keys: Vec<(i64, i64)> = files.iter().map(|file| file.keys).collect::<Option<_>>()?;
+pub(crate) fn keys_of<'f>(files: impl Iterator<Item = &'f DataFile>) -> Option<(i64, i64)> {
+    let keys: Vec<(i64, i64)> = files.map(|file| file.keys).collect::<Option<_>>()?;
     keys.into_iter()
         .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
 }
@@ -223,21 +260,23 @@ fn bases_and_deltas(files: &[DataFile]) -> (Vec<&DataFile>, Vec<&DataFile>) {
 
 /// Finds runs of files that fit into one file. No file exceeds half of its run, so a row is
 /// rewritten only when the size of its file at least doubles.
-fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
+fn runs<'s, 'f>(files: &'s [&'f DataFile], file_bytes: u64) -> Vec<&'s [&'f DataFile]> {
     let mut runs = Vec::new();
     let mut start = 0;
     while start < files.len() {
         let mut end = start;
         let mut bytes = 0;
-        while end < files.len() && bytes + files[end].bytes <= FILE_BYTES {
+        while end < files.len() && bytes + files[end].bytes <= file_bytes {
             bytes += files[end].bytes;
             end += 1;
         }
 
         let run = &files[start..end];
-        let is_worthwhile =
-            run.len() >= MANY_FILES && run.iter().all(|file| file.bytes * 2 <= bytes);
-        if is_worthwhile {
+        // If many files wait but fewer fit into one, a run that fills half of a file suffices.
+        let are_many_waiting = files.len() - start >= MANY_FILES;
+        let is_full = are_many_waiting && bytes * 2 > file_bytes;
+        let is_long = run.len() >= MANY_FILES || is_full;
+        if is_long && run.iter().all(|file| file.bytes * 2 <= bytes) {
             runs.push(run);
             start = end;
         } else {
@@ -247,153 +286,24 @@ fn runs<'s, 'f>(files: &'s [&'f DataFile]) -> Vec<&'s [&'f DataFile]> {
     runs
 }
 
-impl Compaction {
-    fn of(files: &[&DataFile]) -> Compaction {
-        Compaction::Files(
-            files.iter().map(|file| file.path.clone()).collect(),
-            keys_of(files),
-        )
-    }
-
-    /// Returns the number of files that the report of this compaction counts.
-    pub(crate) fn files(&self) -> u64 {
-        match self {
-            Compaction::Keys(_, files) => *files as u64,
-            Compaction::Files(paths, _) => paths.len() as u64,
-            Compaction::Around(..) => 1,
-        }
-    }
-
-    /// Returns the predicate that selects the rows.
-    fn condition(&self, connection: &Connection, rules: &TierRules, table: &MirrorTable) -> Sql {
-        let name = connection.target.table(&table.name);
-        let is_in = |paths: &[String]| is_in(connection, &table.name, paths);
-        let between =
-            |(first, last): (i64, i64)| sql!("{} BETWEEN {first} AND {last}", table.key_list());
-        match self {
-            Compaction::Keys(keys, _) => between(*keys),
-            Compaction::Files(paths, keys) => {
-                sql!(
-                    "{} AND {}",
-                    keys.map_or_else(|| Sql::new("true"), between),
-                    is_in(paths)
-                )
-            }
-            // This selects the base file's rows, and those of its deltas that sort within it.
-            Compaction::Around(base, deltas) => {
-                let base = std::slice::from_ref(base);
-                let in_base = is_in(base);
-                let in_any = is_in(&[base, deltas].concat());
-                if deltas.is_empty() {
-                    return in_base;
-                }
-                // Without a sort column, the base file has no range by which delta rows could be
-                // chosen.
-                let Some(&first) = order(rules, table).first() else {
-                    return in_base;
-                };
-                let column = ident(table.output_columns()[first].0);
-                let bound = |function: &'static str| {
-                    sql!("(SELECT {function}({column}) FROM {name} WHERE {in_base})")
-                };
-                let min = bound("min");
-                let max = bound("max");
-                sql!("{in_any} AND ({in_base} OR {column} BETWEEN {min} AND {max})")
-            }
-        }
-    }
-
-    /// Runs the compaction in its own transaction. `version` is the applied version.
-    pub(crate) fn run(
-        &self,
-        lake: &mut LakeConnection,
-        rules: &TierRules,
-        table: &MirrorTable,
-        version: Version,
-    ) -> Result<()> {
-        let condition = self.condition(&lake.connection, rules, table);
-        let order = order_by(rules, table);
-        reinsert(lake, &table.name, &condition, &order, version)
-    }
-}
-
-/// Rewrites whole files that DuckLake's own compaction cannot select, by deleting and inserting
-/// their rows.
-pub(crate) fn reinsert_files(
-    lake: &mut LakeConnection,
-    table: &str,
-    paths: &[String],
-    version: Version,
-) -> Result<()> {
-    let condition = is_in(&lake.connection, table, paths);
-    reinsert(lake, table, &condition, &Sql::default(), version)
-}
-
-/// Returns the predicate that selects a table's rows in these files.
-fn is_in(
-    Connection {
-        session, target, ..
-    }: &Connection,
-    table: &str,
-    paths: &[String],
-) -> Sql {
-    let names = paths
-        .iter()
-        .map(|path| path.rsplit('/').next().unwrap_or_default());
-    let is_in = sql!("parse_filename(filename) IN ({})", literals(names));
-    let columns = target.columns(session, table).unwrap_or_default();
-    let shadows_filename = columns
-        .iter()
-        .any(|(name, _)| name.eq_ignore_ascii_case("filename"));
-    if !shadows_filename {
-        return is_in;
-    }
-
-    // The table's own column `filename` hides DuckLake's virtual column of that name. Renaming all
-    // of the table's columns uncovers it.
-    let aliases = (0..columns.len())
-        .map(|index| sql!("c{index}"))
-        .joined(", ");
-    sql!(
-        "rowid IN (SELECT rowid FROM {} AS renamed({aliases}) WHERE {is_in})",
-        target.table(table)
-    )
-}
-
-/// Deletes the rows that match `condition` and inserts them again, in a new transaction. `order` is
-/// an ORDER BY clause with a leading space, or empty.
-fn reinsert(
-    lake: &mut LakeConnection,
-    table: &str,
-    condition: &Sql,
-    order: &Sql,
-    version: Version,
-) -> Result<()> {
-    let name = lake.connection.target.table(table);
-    let message = format!("{table}{COMPACTED}{version}");
-    lake.transaction(&message, Some(version), |connection| {
-        // No metadata table is written, so the commit need not look for new files of those.
-        connection.with_continuity(|continuity| continuity.files().writes_only(table));
-        let session = &connection.session;
-        // The statements may take minutes without being reported as stuck.
-        let _bulk = session.activity().bulk_work();
-        session.run(&sql!("CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"))?;
-        let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;
-        let inserted = session.run(&sql!("INSERT INTO {name} FROM {STAGING_TABLE}{order}"))?;
-        session.run(&sql!("DROP TABLE {STAGING_TABLE}"))?;
-
-        if deleted != inserted {
-            return Err(Error::source(format!(
-                "compaction of {table} was rolled back: it deleted {deleted} rows but inserted {inserted}"
-            )));
-        }
-        Ok(())
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const FILE_BYTES: u64 = 48_000_000;
+
+    fn small(files: &[DataFile]) -> Vec<Compaction> {
+        super::small(files, FILE_BYTES)
+    }
+
+    /// Returns the ids of the files of each compaction.
+    fn ids(compactions: &[Compaction]) -> Vec<Vec<i64>> {
+        let ids_of = |compaction: &Compaction| match compaction {
+            Compaction::Files(files) => files.iter().map(|file| file.id).collect(),
+            other => panic!("{other:?} has no list of files"),
+        };
+        compactions.iter().map(ids_of).collect()
+    }
 
     /// Builds files from (first key, last key, rows, deleted rows), at ten bytes per row.
     fn files(files: impl IntoIterator<Item = (i64, i64, u64, u64)>) -> Vec<DataFile> {
@@ -443,12 +353,11 @@ mod tests {
         for file in files.iter_mut() {
             file.partition = (file.id % 2).to_string();
         }
+        // The partition of even ids has only seven warm files.
+        files.pop();
         assert_eq!(
-            small_files(&files)
-                .iter()
-                .map(Compaction::files)
-                .collect::<Vec<_>>(),
-            [8, 8]
+            ids(&small_files(&files, FILE_BYTES)),
+            [[1, 3, 5, 7, 9, 11, 13, 15]]
         );
     }
 
@@ -460,16 +369,10 @@ mod tests {
                 .chain((0..count).map(|n| (n + 1, 9_990 + n, 10, 0)))
         };
         assert_eq!(small(&files(deltas(7))), []);
+        assert_eq!(ids(&small(&files(deltas(8)))), [[1, 2, 3, 4, 5, 6, 7, 8]]);
         assert_eq!(
-            small(&files(deltas(8))),
-            [Compaction::Files(
-                (1..=8).map(|id| id.to_string()).collect(),
-                Some((1, 9_997))
-            )]
-        );
-        assert_eq!(
-            small(&files([(1, 1000, 1000, 0), (5, 995, 30, 16)])),
-            [Compaction::Files(vec!["1".to_string()], Some((5, 995)))]
+            ids(&small(&files([(1, 1000, 1000, 0), (5, 995, 30, 16)]))),
+            [[1]]
         );
     }
 
@@ -483,6 +386,28 @@ mod tests {
         assert_eq!(
             jobs.iter().map(Compaction::files).collect::<Vec<_>>(),
             [9, 9]
+        );
+    }
+
+    #[test]
+    fn many_files_are_merged_although_few_fit_into_one() {
+        let megabytes = |sizes: &[u64]| files(sizes.iter().map(|size| (0, 0, size * 100_000, 0)));
+        let merged = |sizes: &[u64]| ids(&small_files(&megabytes(sizes), FILE_BYTES));
+
+        assert!(merged(&[10; 7]).is_empty());
+        assert_eq!(merged(&[10; 8]), [[0, 1, 2, 3]]);
+        assert!(merged(&[512, 256, 256, 48, 48, 30, 30, 30, 1]).is_empty());
+    }
+
+    #[test]
+    fn dirty_files_share_a_transaction_up_to_the_size_of_a_file() {
+        // Each file has 20 MB of live rows, and the last one is clean.
+        let mut files = files((0..5).map(|n| (n, n, 4_000_000, 2_000_000)));
+        files[0].path = "s3://cold/1-ducklake-0".into();
+        files[4].deleted = 0;
+        assert_eq!(
+            ids(&dirty_files(&files, 0.25, FILE_BYTES)),
+            [vec![1, 2], vec![3], vec![0]]
         );
     }
 }

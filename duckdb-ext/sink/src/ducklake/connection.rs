@@ -19,7 +19,7 @@ use super::files::numbers;
 use super::metadata::AUTHOR;
 use super::metadata::MetadataWriter;
 use super::settings;
-use super::snapshots::{current_snapshot, own_snapshot_filter};
+use crate::lake_snapshots::{current_snapshot, own_snapshot_filter};
 use crate::{Connection, repairs, repeat_aborted, state};
 use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::schema::STATE_TABLE;

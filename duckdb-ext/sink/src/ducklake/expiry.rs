@@ -13,8 +13,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::compaction::COMPACTED;
-use super::snapshots::{current_snapshot, history, own_snapshot_filter};
+use super::reinsert::COMPACTED;
+use crate::lake_snapshots::{current_snapshot, history, own_snapshot_filter};
 use crate::{Connection, MaintenanceSettings};
 use maniac_duckdb_host::Row;
 use maniac_model::error::Result;

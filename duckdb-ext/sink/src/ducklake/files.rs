@@ -1,8 +1,7 @@
 //! Lists a mirror's data files from the lake's catalog (DuckLake specification, "Tables").
 //!
-//! The lake tier of a tiered mirror uses the list to plan compactions and moves. A catalog row is
-//! current while its `end_snapshot` is NULL. A *delete file* lists the deleted rows of one data
-//! file.
+//! Maintenance uses the list to plan compactions and moves. A catalog row is current while its
+//! `end_snapshot` is NULL. A *delete file* lists the deleted rows of one data file.
 
 use std::collections::HashMap;
 
@@ -15,7 +14,7 @@ use maniac_model::sql::{Joined, Sql, literal, sql};
 
 /// The data files of a mirror's tables.
 pub struct CatalogFiles {
-    /// The current files, by mirror table name.
+    /// The current files of all tables in the mirror's schema, by their names there.
     pub files: HashMap<String, Vec<DataFile>>,
     /// The bytes in data and delete files with ids of at least `from_id`, by mirror table name.
     pub written: HashMap<String, u64>,
@@ -36,54 +35,9 @@ impl CatalogFiles {
         age_column: &Pairs,
         from_id: i64,
     ) -> Result<CatalogFiles> {
+        let files = current_files(session, target, tables, age_column)?;
         let catalog = target.metadata();
-        let ours = sql!(
-            "(SELECT table_id, table_name FROM {catalog}.ducklake_table WHERE end_snapshot IS NULL AND schema_id = {})",
-            target.schema_id()
-        );
-
-        // Read the current files, with the statistics of each table's key column and time column.
-        // The final row of NULLs keeps the VALUES list valid if there are no tables.
-        let text = |name: Option<&str>| name.map_or(Sql::new("NULL::VARCHAR"), literal);
-        let columns = tables.iter().map(|table| {
-            sql!(
-                "({}, {}, {})",
-                literal(&table.name),
-                text(key_of(table)),
-                text(age_column.get(&table.name))
-            )
-        });
-        let columns = columns.chain([Sql::new("(NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR)")]);
-        // Joins the statistics of one column of each file: `k` is the key, and `a` the time column.
-        let stats = |name: &'static str| {
-            sql!(
-                "LEFT JOIN stats AS {name} ON {name}.data_file_id = f.data_file_id AND {name}.name = lower({name}_column)"
-            )
-        };
-        let rows = session.query(&sql!(
-            "WITH stats AS (SELECT data_file_id, lower(column_name) AS name, min_value, max_value, null_count \
-               FROM {catalog}.ducklake_file_column_stats JOIN {catalog}.ducklake_column USING (table_id, column_id) \
-               SEMI JOIN {ours} USING (table_id) WHERE end_snapshot IS NULL AND parent_column IS NULL) \
-             SELECT table_name, f.path, f.data_file_id::VARCHAR, f.record_count::VARCHAR, d.delete_count::VARCHAR, \
-               f.file_size_bytes::VARCHAR, k.min_value, k.max_value, epoch_ms(TRY_CAST(a.min_value AS TIMESTAMP))::VARCHAR, \
-               epoch_ms(TRY_CAST(a.max_value AS TIMESTAMP))::VARCHAR, a.null_count::VARCHAR, \
-               (SELECT list(partition_value ORDER BY partition_key_index)::VARCHAR \
-                FROM {catalog}.ducklake_file_partition_value AS p WHERE p.data_file_id = f.data_file_id) \
-             FROM {ours} JOIN (VALUES {}) AS wanted(table_name, k_column, a_column) USING (table_name) \
-               JOIN {catalog}.ducklake_data_file AS f USING (table_id) \
-               LEFT JOIN (FROM {catalog}.ducklake_delete_file WHERE end_snapshot IS NULL) AS d ON d.data_file_id = f.data_file_id \
-               {} {} WHERE f.end_snapshot IS NULL",
-            columns.joined(", "),
-            stats("k"),
-            stats("a"),
-        ))?;
-        let mut files: HashMap<String, Vec<DataFile>> = HashMap::new();
-        for mut row in rows.into_iter().map(Row::from) {
-            let table: String = row.optional()?.unwrap_or_default();
-            let has_time_column = age_column.get(&table).is_some();
-            let file = read_data_file(&mut row, has_time_column)?;
-            files.entry(table).or_default().push(file);
-        }
+        let ours = own_tables(target);
 
         // Sum up the bytes written since `from_id`, including those of files that are now obsolete.
         let rows = session.query(&sql!(
@@ -109,7 +63,71 @@ impl CatalogFiles {
     }
 }
 
-/// Reads the columns that follow the table's name in the query of [`CatalogFiles::read`].
+/// Returns a relation with the `table_id` and `table_name` of the mirror's current tables.
+pub(crate) fn own_tables(target: &Target) -> Sql {
+    sql!(
+        "(SELECT table_id, table_name FROM {}.ducklake_table WHERE end_snapshot IS NULL AND schema_id = {})",
+        target.metadata(),
+        target.schema_id()
+    )
+}
+
+/// Returns [`CatalogFiles::files`]. Only the files of `tables` have bounds.
+pub(crate) fn current_files(
+    session: &Session,
+    target: &Target,
+    tables: &Tables,
+    age_column: &Pairs,
+) -> Result<HashMap<String, Vec<DataFile>>> {
+    let catalog = target.metadata();
+    let ours = own_tables(target);
+
+    // Read the current files, with the statistics of each table's key column and time column.
+    // The final row of NULLs keeps the VALUES list valid if there are no tables.
+    let text = |name: Option<&str>| name.map_or(Sql::new("NULL::VARCHAR"), literal);
+    let columns = tables.iter().map(|table| {
+        sql!(
+            "({}, {}, {})",
+            literal(&table.name),
+            text(key_of(table)),
+            text(age_column.get(&table.name))
+        )
+    });
+    let columns = columns.chain([Sql::new("(NULL::VARCHAR, NULL::VARCHAR, NULL::VARCHAR)")]);
+    // Joins the statistics of one column of each file: `k` is the key, and `a` the time column.
+    let stats = |name: &'static str| {
+        sql!(
+            "LEFT JOIN stats AS {name} ON {name}.data_file_id = f.data_file_id AND {name}.name = lower({name}_column)"
+        )
+    };
+    let rows = session.query(&sql!(
+            "WITH stats AS (SELECT data_file_id, lower(column_name) AS name, min_value, max_value, null_count \
+               FROM {catalog}.ducklake_file_column_stats JOIN {catalog}.ducklake_column USING (table_id, column_id) \
+               SEMI JOIN {ours} USING (table_id) WHERE end_snapshot IS NULL AND parent_column IS NULL) \
+             SELECT table_name, f.path, f.data_file_id::VARCHAR, f.record_count::VARCHAR, d.delete_count::VARCHAR, \
+               f.file_size_bytes::VARCHAR, k.min_value, k.max_value, epoch_ms(TRY_CAST(a.min_value AS TIMESTAMP))::VARCHAR, \
+               epoch_ms(TRY_CAST(a.max_value AS TIMESTAMP))::VARCHAR, a.null_count::VARCHAR, \
+               (SELECT list(partition_value ORDER BY partition_key_index)::VARCHAR \
+                FROM {catalog}.ducklake_file_partition_value AS p WHERE p.data_file_id = f.data_file_id) \
+             FROM {ours} LEFT JOIN (VALUES {}) AS wanted(table_name, k_column, a_column) USING (table_name) \
+               JOIN {catalog}.ducklake_data_file AS f USING (table_id) \
+               LEFT JOIN (FROM {catalog}.ducklake_delete_file WHERE end_snapshot IS NULL) AS d ON d.data_file_id = f.data_file_id \
+               {} {} WHERE f.end_snapshot IS NULL",
+            columns.joined(", "),
+            stats("k"),
+            stats("a"),
+        ))?;
+    let mut files: HashMap<String, Vec<DataFile>> = HashMap::new();
+    for mut row in rows.into_iter().map(Row::from) {
+        let table: String = row.optional()?.unwrap_or_default();
+        let has_time_column = age_column.get(&table).is_some();
+        let file = read_data_file(&mut row, has_time_column)?;
+        files.entry(table).or_default().push(file);
+    }
+    Ok(files)
+}
+
+/// Reads the columns that follow the table's name in the query of [`current_files`].
 fn read_data_file(row: &mut Row, has_time_column: bool) -> Result<DataFile> {
     let path: String = row.optional()?.unwrap_or_default();
     let id = row.optional()?.unwrap_or(0);
@@ -145,7 +163,7 @@ fn read_data_file(row: &mut Row, has_time_column: bool) -> Result<DataFile> {
 }
 
 /// Returns the name of the table's key column, if the key is a rowid.
-fn key_of(table: &MirrorTable) -> Option<&str> {
+pub(crate) fn key_of(table: &MirrorTable) -> Option<&str> {
     if !table.key_is_rowid {
         return None;
     }

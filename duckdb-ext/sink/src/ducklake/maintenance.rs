@@ -2,11 +2,6 @@
 //! the steps.
 //!
 //! A step reads the files of all tables in one query, and then visits only the tables that need it.
-//!
-//! The *applier* is the worker that writes the mirror's batches. A *tiered* mirror keeps recent
-//! rows in native tables and all rows in a lake, and a `TierLink` connects the two. Only its tables
-//! get *targeted* compactions, which choose rows by their keys. A transaction is *starved* if other
-//! writers keep committing first.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,29 +11,30 @@ use maniac_base::Version;
 use maniac_model::config::TierRules;
 
 use super::cold::move_file;
-use super::compaction::{self, COMPACTED, Compaction, MANY_FILES};
+use super::compaction::{self, Compaction, MANY_FILES};
 use super::connection::LakeConnection;
 use super::expiry::Expiry;
-use super::files::{CatalogFiles, numbers};
+use super::file_size::FileSizes;
+use super::files::{current_files, key_of};
 use super::metadata::MetadataWriter;
 use super::pins::Pins;
+use super::reinsert::CompactedTable;
 use super::settings;
 use super::statistics;
-use super::table_files::{CompactionJob, LakeCall, TableFiles};
 use crate::tiered::{DataFile, TierLink};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
 };
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, REJECTS_TABLE, STATE_TABLE, Tables};
+use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, Pairs, REJECTS_TABLE, Tables};
 use maniac_model::source::now_ms;
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
 /// The most snapshots to expire in one statement, which lists them.
 const EXPIRED_TOGETHER: usize = 50_000;
 /// Unreferenced files are kept at least this long for queries that are still running.
 const GRACE: Duration = Duration::from_secs(10 * 60);
-/// The share of deleted rows at which a file is rewritten.
+/// The share of deleted rows above which a file is rewritten.
 const DELETED_SHARE: f64 = 0.25;
 /// The metadata tables that may need a compaction. The state table always has one file.
 const OWN_TABLES: [&str; 2] = [COLUMNS_TABLE, REJECTS_TABLE];
@@ -213,106 +209,37 @@ impl MaintenanceRun<'_> {
         })
     }
 
-    /// Runs targeted compactions in the tiered tables that support them, and DuckLake's elsewhere.
+    /// Runs the step `rewrite` or `merge` in each table.
     fn compact(&mut self, step: MaintenanceStep) -> Result<()> {
-        let tier_files = match self.link {
-            Some(link) => self.catalog_files(link)?,
-            None => HashMap::new(),
-        };
-        let files = TableFiles::read(&self.lake.connection)?;
-        let rules = self.link.map(|link| &link.rules);
+        let files = self.current_files()?;
+        let sizes = FileSizes::read(&self.lake.connection)?;
 
         let auxiliary_tables = self.auxiliary_tables.clone();
-        let mirrored = self.tables.iter().map(|table| (&table.name, Some(table)));
+        let mirrored = self
+            .tables
+            .iter()
+            .map(|table| (&table.name, Some(&**table)));
         let auxiliary = auxiliary_tables.iter().map(|name| (name, None));
         self.try_all(mirrored.chain(auxiliary), |run, (name, table)| {
             // Each further table would only delay the batches and be starved too, so it is skipped.
             if run.is_starved {
                 return Ok(());
             }
-
-            // Only the mirrored tables of a tiered mirror can get targeted compactions.
-            if let Some(rules) = rules
-                && let Some(table) = table
-                && let Some(files) = tier_files.get(name)
-                && let Some(compactions) = plan_compactions(step, rules, table, files)
-            {
-                for compaction in compactions {
-                    if !run.request.dry_run {
-                        compaction.run(run.lake, rules, table, run.version)?;
-                    }
-                    run.report_files(step, name, compaction.files());
-                }
+            // A table without data files has nothing to compact.
+            let Some(files) = files.get(name) else {
                 return Ok(());
-            }
+            };
 
-            match files.get(&name.to_ascii_lowercase()) {
-                Some(files) => run.compact_untargeted(step, name, files),
-                // A table without data files has nothing to compact.
-                None => Ok(()),
+            let rules = run.link.map(|link| &link.rules);
+            let compacted = describe_table(name, table, rules, sizes.of(name));
+            for compaction in plan_compactions(step, rules, table, files, compacted.file_bytes) {
+                if !run.request.dry_run {
+                    compacted.compact(run.lake, &compaction, run.version)?;
+                }
+                run.report_files(step, name, compaction.files());
             }
+            Ok(())
         })
-    }
-
-    /// Compacts a table by the sizes and deletions of its files, without regard to their keys.
-    fn compact_untargeted(
-        &mut self,
-        step: MaintenanceStep,
-        table: &str,
-        files: &TableFiles,
-    ) -> Result<()> {
-        let jobs = if step == MaintenanceStep::Rewrite {
-            let share = self
-                .link
-                .map_or(DELETED_SHARE, |link| link.rules.dirty_ratio);
-            files.rewrites(share)
-        } else {
-            Vec::from_iter(files.merge())
-        };
-        for job in &jobs {
-            let count = self.run_job(table, job)?;
-            self.report_files(step, table, count);
-        }
-        Ok(())
-    }
-
-    /// Returns the number of compacted files. DuckLake's own compaction is preferred, because
-    /// it keeps the rowids of the rows.
-    fn run_job(
-        &mut self,
-        table: &str,
-        CompactionJob { call, groups }: &CompactionJob,
-    ) -> Result<u64> {
-        let planned = groups.iter().map(|paths| paths.len() as u64).sum();
-        if self.request.dry_run {
-            return Ok(planned);
-        }
-        // Without a call, DuckLake's functions cannot select just these files.
-        let Some(LakeCall { function, argument }) = call else {
-            for paths in groups {
-                compaction::reinsert_files(self.lake, table, paths, self.version)?;
-            }
-            return Ok(planned);
-        };
-
-        load_schema_versions(&self.lake.connection, table)?;
-        let statement = sql!(
-            "SELECT files_processed::VARCHAR FROM {function}({}, {}, schema => {}, {argument})",
-            self.lake_name(),
-            literal(table),
-            literal(&self.lake.connection.target.schema)
-        );
-        let message = format!("{table}{COMPACTED}{}", self.version);
-        let counts = self
-            .lake
-            .transaction(&message, Some(self.version), |connection| {
-                // The commit need not look for new files of any other metadata table.
-                connection.with_continuity(|continuity| continuity.files().writes_only(table));
-                // The statement may take minutes without being reported as stuck.
-                let _bulk = connection.session.activity().bulk_work();
-                numbers(&connection.session, &statement)
-            })?;
-        Ok(counts.iter().sum::<i64>() as u64)
     }
 
     /// Merges small files, and then corrects the statistics, which all compactions have changed.
@@ -339,7 +266,7 @@ impl MaintenanceRun<'_> {
         };
         let is_due = |file: &&DataFile| !file.is_in(directory) && is_old(file);
 
-        let files = self.catalog_files(link)?;
+        let files = self.current_files()?;
         for table in self.tables.iter() {
             let due: Vec<&DataFile> = files
                 .get(&table.name)
@@ -359,13 +286,15 @@ impl MaintenanceRun<'_> {
     }
 
     /// Returns the current data files with their key and time bounds, by table name.
-    fn catalog_files(&self, link: &TierLink) -> Result<HashMap<String, Vec<DataFile>>> {
+    fn current_files(&self) -> Result<HashMap<String, Vec<DataFile>>> {
         let Connection {
             session, target, ..
         } = &self.lake.connection;
-        // The last argument limits only the count of written bytes, which is not used here.
-        let catalog = CatalogFiles::read(session, target, self.tables, &link.rules.age_column, 0)?;
-        Ok(catalog.files)
+        let age_column = match self.link {
+            Some(link) => &link.rules.age_column,
+            None => &Pairs::default(),
+        };
+        current_files(session, target, self.tables, age_column)
     }
 
     /// Expires the mirror's old snapshots, apart from those that the views of a tiered mirror read.
@@ -387,6 +316,17 @@ impl MaintenanceRun<'_> {
             |id| in_use.contains(&id),
         )?;
 
+        // The snapshots prove that no other client has touched an indexed table, so they are
+        // examined before they expire.
+        if !expired.is_empty() {
+            let Connection {
+                session,
+                target,
+                locators,
+                ..
+            } = &self.lake.connection;
+            locators.lake.validate(session, target)?;
+        }
         for part in expired.chunks(EXPIRED_TOGETHER) {
             // After a takeover, the list may name snapshots that the successor needs, so the owner
             // is checked before each statement.
@@ -475,64 +415,54 @@ impl MaintenanceRun<'_> {
     }
 }
 
-/// Makes DuckLake cache the schema versions in which a table changed. A compaction of DuckLake
-/// 1.5.5 may load them as of the wrong snapshot, and `AT` is then wrong in this process
-/// (docs/design/lakes.md#maintenance).
-fn load_schema_versions(
-    Connection {
-        session, target, ..
-    }: &Connection,
-    table: &str,
-) -> Result<()> {
-    let catalog = target.metadata();
-    let state = target.table(STATE_TABLE);
-    let snapshots = sql!(
-        "SELECT min(snapshot_id)::VARCHAR FROM {catalog}.ducklake_snapshot WHERE schema_version IN \
-         (SELECT schema_version FROM {catalog}.ducklake_schema_versions JOIN {catalog}.ducklake_table USING (table_id) \
-         WHERE end_snapshot IS NULL AND schema_id = {} AND table_name = {}) GROUP BY schema_version",
-        target.schema_id(),
-        literal(table)
-    );
-    for snapshot in numbers(session, &snapshots)? {
-        // The query fails if the table did not exist yet. It still loads the schema version, so the
-        // error is ignored.
-        drop(session.query(&sql!(
-            "SELECT NULL::VARCHAR FROM {state} AT (VERSION => {snapshot}) LIMIT 0"
-        )));
+/// Describes a table for its compactions. An auxiliary table has no `table`, and only the lake of a
+/// tiered mirror has `rules`.
+fn describe_table<'t>(
+    name: &'t str,
+    table: Option<&MirrorTable>,
+    rules: Option<&TierRules>,
+    file_bytes: u64,
+) -> CompactedTable<'t> {
+    let mut order = Vec::new();
+    if let (Some(table), Some(rules)) = (table, rules) {
+        let columns = table.output_columns();
+        for index in compaction::order(rules, table) {
+            order.push(ident(columns[index].0));
+        }
     }
-    Ok(())
+    CompactedTable {
+        name,
+        key: table.and_then(key_of).map(ident),
+        order,
+        file_bytes,
+    }
 }
 
-/// Plans a step for a tiered table, or returns `None` to leave it to DuckLake. DuckLake cannot
-/// compact cold files, because their paths do not contain their partitions. A table with a *layout*
-/// has its own partitions or sort order.
+/// Plans the step `rewrite` or `merge` for a table, which [`describe_table`] takes too.
 fn plan_compactions(
     step: MaintenanceStep,
-    rules: &TierRules,
-    table: &MirrorTable,
+    rules: Option<&TierRules>,
+    table: Option<&MirrorTable>,
     files: &[DataFile],
-) -> Option<Vec<Compaction>> {
-    // A rewrite removes deleted rows from the files of which `dirty_ratio` is deleted. The other
-    // step merges small files.
-    let is_rewrite = step == MaintenanceStep::Rewrite;
-    let ratio = rules.dirty_ratio;
-    if compaction::is_by_rowids(table) {
-        return Some(if is_rewrite {
-            compaction::dirty(files, ratio)
-        } else {
-            compaction::small(files)
-        });
-    }
+    file_bytes: u64,
+) -> Vec<Compaction> {
+    // A tiered mirror keeps the key ranges of a table's files apart, unless it has a layout.
+    let ordered_table = match (rules, table) {
+        (Some(_), Some(table)) if !compaction::has_layout(table) => Some(table),
+        _ => None,
+    };
+    let ratio = rules.map_or(DELETED_SHARE, |rules| rules.dirty_ratio);
 
-    let has_layout = compaction::has_layout(table);
-    if has_layout && !files.iter().any(DataFile::is_cold) {
-        return None;
-    }
-    Some(if !is_rewrite {
-        compaction::small_files(files)
-    } else if has_layout {
-        compaction::dirty_files(files, ratio)
+    if step == MaintenanceStep::Rewrite {
+        match ordered_table {
+            Some(table) if table.key_is_rowid => compaction::dirty(files, ratio),
+            Some(_) => compaction::dirty_around(files, ratio),
+            None => compaction::dirty_files(files, ratio, file_bytes),
+        }
     } else {
-        compaction::dirty_around(files, ratio)
-    })
+        match ordered_table {
+            Some(table) if table.key_is_rowid => compaction::small(files, file_bytes),
+            _ => compaction::small_files(files, file_bytes),
+        }
+    }
 }

@@ -105,6 +105,16 @@ impl<'w> MetadataWriter<'w> {
         ))
     }
 
+    /// Removes an option of the schema whose id the query `schema` returns.
+    ///
+    /// DuckLake can set an option, but has no statement that unsets one.
+    pub(crate) fn unset_option(&self, option: &'static str, schema: &Sql) -> Result<()> {
+        self.run(&sql!(
+            "DELETE FROM {}.ducklake_metadata WHERE key = '{option}' AND scope = 'schema' AND scope_id = {schema}",
+            self.catalog
+        ))
+    }
+
     /// Moves tables to the schema whose id the query `schema` returns.
     ///
     /// DuckLake 1.5.5 can commit a new table into another schema (its issue 1248,

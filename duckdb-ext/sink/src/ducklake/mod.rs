@@ -4,16 +4,19 @@
 //! ```text
 //!   sink                implements the sink traits
 //!   maintenance         rewrite, merge, move, expire, clean
-//!     compaction, cold  compact and move the files of a tiered mirror, listed by files
-//!     table_files       chooses the files of other tables to compact
+//!     compaction        chooses among the files that files lists
+//!     reinsert          compacts them
+//!     file_size         decides the size of new files
+//!     cold              moves the old files of a tiered mirror
 //!     expiry            chooses the snapshots that expire
 //!     pins              keeps the files that Iceberg snapshots need
 //!     statistics        corrects row counts, and deletes the statistics of superseded files
+//!   layout              restores the partitions and the sort order of a mapping
 //!   reuse               reloads a table without replacing it
 //!   connection          runs transactions, and labels their snapshots
 //!     contention        decides when to repeat a transaction that has lost to another writer
 //!     settings          checks the lake's format and options before each transaction
-//!   snapshots           finds snapshots by their labels
+//!   snapshots           finds the snapshot of a version
 //!   metadata            has all direct writes to DuckLake's metadata tables
 //!   sqlite_catalog      makes a catalog in SQLite safe for concurrent queries
 //!   process_lock        admits one process to a catalog in SQLite
@@ -25,18 +28,20 @@ mod compaction;
 mod connection;
 mod contention;
 mod expiry;
+mod file_size;
 mod files;
+mod layout;
 mod maintenance;
 pub(crate) mod metadata;
 mod pins;
 mod process_lock;
+mod reinsert;
 pub mod reuse;
 mod settings;
 mod sink;
 mod snapshots;
 mod sqlite_catalog;
 mod statistics;
-mod table_files;
 pub mod upgrade;
 
 pub use contention::starvation_advice;
@@ -46,5 +51,5 @@ pub use pins::Pins;
 #[cfg(test)]
 pub(crate) use sink::COSTS;
 pub(crate) use sink::DuckLakeSink;
-pub use snapshots::{history, own_snapshot_filter, snapshot_at_version};
+pub use snapshots::snapshot_at_version;
 pub use sqlite_catalog::prepare_catalog;

@@ -4,17 +4,17 @@
 //! `table_changes` follows a table's id. If a reload dropped the table and created another, the
 //! feed would show every row as inserted, and none as deleted.
 //!
-//! That function is the lake's *change feed*. A *layout* is a table's partitioning and sort order.
-//! To *promote* a column is to widen its type in place.
+//! That function is the lake's *change feed*. To *promote* a column is to widen its type in place.
 
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, ident, literal, sql};
+use maniac_model::sql::{Sql, ident, sql};
 
+use super::layout::has_order;
 use super::upgrade::inlined_tables;
 use crate::Connection;
 
-/// Keeps a table from having no columns while all of its own are replaced.
-const PLACEHOLDER_COLUMN: &str = "_maniac_placeholder";
+/// A column that is about to be dropped has this name, followed by a number.
+const OBSOLETE_COLUMN: &str = "_maniac_obsolete_";
 const STAGING_TABLE: &str = "temp.main._maniac_replacement";
 
 /// The name and the type of a column, as DESCRIBE prints them.
@@ -66,26 +66,6 @@ pub fn is_reusable(connection: &Connection, table: &str) -> Result<bool> {
     Ok(is_complete && !inlined_tables(connection)?.contains(table))
 }
 
-/// Returns true if one of these clauses of ALTER TABLE sets partitions.
-pub(super) fn has_partitions(layout: &[Sql]) -> bool {
-    layout
-        .iter()
-        .any(|clause| clause.starts_with("SET PARTITIONED BY"))
-}
-
-/// Returns true if the committed table of this name has partitions.
-pub(super) fn is_partitioned(connection: &Connection, table: &str) -> Result<bool> {
-    let catalog = connection.target.metadata();
-    let partition_columns = connection.session.count(&sql!(
-        "{catalog}.ducklake_partition_column JOIN {catalog}.ducklake_partition_info AS info USING (partition_id, table_id) \
-         JOIN {catalog}.ducklake_table AS t USING (table_id) \
-         WHERE info.end_snapshot IS NULL AND t.end_snapshot IS NULL AND table_name = {} AND schema_id = {}",
-        literal(table),
-        connection.target.schema_id()
-    ))?;
-    Ok(partition_columns > 0)
-}
-
 /// Deletes all rows of a reusable table, and gives it these columns. `layout` has the clauses of
 /// ALTER TABLE that set its partitions and its order. If it has no partitions, the present ones
 /// stay.
@@ -108,14 +88,18 @@ pub fn clear_table(
         .target
         .change(session, &sql!("DELETE FROM {name}"))?;
 
-    // DuckLake cannot drop a column that the layout uses, so the layout is removed first.
-    if has_partitions(layout) {
-        session.run(&sql!("ALTER TABLE {name} RESET PARTITIONED BY"))?;
+    // DuckLake cannot drop a column that the layout uses, and forgets a layout that the transaction
+    // sets after resetting one (findings/ducklake-reset-discards-new-order.sh). So the new layout
+    // replaces the old one directly, while the table has the columns of both.
+    let obsolete_columns = add_columns(connection, &name, columns)?;
+    if !has_order(layout) {
+        session.run(&sql!("ALTER TABLE {name} RESET SORTED BY"))?;
     }
-    session.run(&sql!("ALTER TABLE {name} RESET SORTED BY"))?;
-    set_columns(connection, &name, columns)?;
     for clause in layout {
         session.run(&sql!("ALTER TABLE {name} {clause}"))?;
+    }
+    for column in obsolete_columns {
+        session.run(&sql!("ALTER TABLE {name} DROP COLUMN {column}"))?;
     }
     Ok(())
 }
@@ -143,13 +127,16 @@ pub fn replace_rows(connection: &Connection, table: &str, query: &Sql) -> Result
     Ok(())
 }
 
-/// Alters an empty table. The feed shows earlier values only in the columns that stay, so as many
-/// stay as possible. DuckLake adds columns only at the end, so those after a new one are new too.
-fn set_columns(
+/// Gives an empty table all of `new_columns`. Returns the new names of its other columns, which
+/// the caller must drop.
+///
+/// The feed shows earlier values only in the columns that stay, so as many stay as possible.
+/// DuckLake adds columns only at the end, so those after a new one are new too.
+fn add_columns(
     connection: &Connection,
     table: &Sql,
     new_columns: &[ColumnDefinition],
-) -> Result<()> {
+) -> Result<Vec<Sql>> {
     let alter = |clause: Sql| {
         connection
             .session
@@ -169,12 +156,11 @@ fn set_columns(
         }
     }
 
-    // A table must always have a column, so a placeholder stays while all others are replaced.
-    if kept.is_empty() {
-        alter(sql!("ADD COLUMN {PLACEHOLDER_COLUMN} BOOLEAN"))?;
-    }
+    let mut obsolete_columns = Vec::new();
     for old in present.iter().filter(|old| !kept.contains(old)) {
-        alter(sql!("DROP COLUMN {}", ident(&old.name)))?;
+        let obsolete = sql!("{OBSOLETE_COLUMN}{}", obsolete_columns.len());
+        alter(sql!("RENAME COLUMN {} TO {obsolete}", ident(&old.name)))?;
+        obsolete_columns.push(obsolete);
     }
     for column in &new_columns[kept.len()..] {
         alter(sql!(
@@ -183,10 +169,7 @@ fn set_columns(
             column.data_type
         ))?;
     }
-    if kept.is_empty() {
-        alter(sql!("DROP COLUMN {PLACEHOLDER_COLUMN}"))?;
-    }
-    Ok(())
+    Ok(obsolete_columns)
 }
 
 /// Changes a column's type in place, and returns true, if DuckLake can do that.

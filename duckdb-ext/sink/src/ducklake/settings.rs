@@ -10,12 +10,10 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{AsSql, Sql, literal, sql};
 
+use super::file_size;
 use super::metadata::check_format;
 use super::sqlite_catalog;
 use crate::Connection;
-
-/// The target size of a base file.
-pub(crate) const FILE_BYTES: u64 = 256_000_000;
 
 /// An option of DuckLake to which a mirror gives a fixed value in its own schema.
 struct Override {
@@ -25,7 +23,7 @@ struct Override {
 
 const ROW_GROUP_BYTES: &str = "parquet_row_group_size_bytes";
 
-const OVERRIDES: [Override; 2] = [
+const OVERRIDES: [Override; 3] = [
     // Readers get wrong answers from inlined rows (docs/design/lakes.md#writing).
     Override {
         option: "data_inlining_row_limit",
@@ -36,6 +34,11 @@ const OVERRIDES: [Override; 2] = [
     Override {
         option: "write_deletion_vectors",
         value: "false",
+    },
+    // DuckLake would otherwise apply a mapping's `sort_by` only in its own compactions.
+    Override {
+        option: "sort_on_insert",
+        value: "true",
     },
 ];
 
@@ -49,13 +52,14 @@ pub(crate) fn check(connection: &Connection) -> Result<()> {
     sqlite_catalog::require_single_threaded_scans(session, target)?;
 
     let schema = literal(&target.schema);
-    // Read the catalog's format, the size of row groups, and all options of the mirror's schema and
-    // tables. The third column is the table's name, or NULL for a wider scope.
+    // Read the catalog's format, the sizes of row groups and files, and all options of the mirror's
+    // schema and tables. The third column is the table's name, or NULL for a wider scope.
     let options = session.query(&sql!(
         "SELECT option_name, value, if(scope = 'TABLE', scope_entry[length({schema}) + 2:], NULL) FROM {}() \
-         WHERE option_name IN ('version', '{ROW_GROUP_BYTES}') OR if(scope = 'TABLE', \
+         WHERE option_name IN ('version', '{ROW_GROUP_BYTES}') OR (option_name = '{}' AND scope = 'GLOBAL') OR if(scope = 'TABLE', \
          starts_with(lower(scope_entry), lower({schema}) || '.'), lower(scope_entry) = lower({schema}))",
-        target.function("options")
+        target.function("options"),
+        file_size::OPTION
     ))?;
     let format = options
         .iter()
@@ -84,6 +88,15 @@ pub(crate) fn check(connection: &Connection) -> Result<()> {
             fixed.apply(connection, table.as_deref())?;
         }
     }
+
+    // The default size of files in the schema would hide one that the user has since set for the
+    // whole lake, so it is removed then.
+    let sizes = options
+        .iter()
+        .filter(|row| row[0].as_deref() == Some(file_size::OPTION) && row[2].is_none());
+    if sizes.count() > 1 {
+        file_size::configure(connection)?;
+    }
     Ok(())
 }
 
@@ -109,17 +122,16 @@ fn check_default_order(session: &Session) -> Result<()> {
 }
 
 /// Sets the options of the mirror's schema, which must exist. `is_tier` is true for the lake of a
-/// tiered mirror, which also gets defaults for the compression and the size of its files.
+/// tiered mirror, which also gets a default for the compression of its files.
 pub(crate) fn configure_schema(connection: &Connection, is_tier: bool) -> Result<()> {
     for fixed in &OVERRIDES {
         // Without a table, the option applies to the whole schema.
         fixed.apply(connection, None)?;
     }
-    if !is_tier {
-        return Ok(());
+    if is_tier {
+        set_default(connection, "parquet_compression", "'zstd'")?;
     }
-    set_default(connection, "parquet_compression", "'zstd'")?;
-    set_default(connection, "target_file_size", &sql!("'{FILE_BYTES}B'"))
+    file_size::configure(connection)
 }
 
 impl Override {

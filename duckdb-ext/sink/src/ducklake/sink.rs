@@ -19,8 +19,9 @@ use maniac_base::Version;
 
 use super::compaction::{has_layout, is_by_rowids, order_by};
 use super::connection::LakeConnection;
+use super::layout::{self, has_partitions, partitioned_tables};
 use super::maintenance::{self, MaintenanceState};
-use super::reuse::{ColumnDefinition, clear_table, has_partitions, is_partitioned, is_reusable};
+use super::reuse::{ColumnDefinition, clear_table, is_reusable};
 use super::{process_lock, settings};
 use crate::forking::SharedTables;
 use crate::netting::{Net, NetTable};
@@ -108,10 +109,7 @@ impl DuckLakeSink {
 
     /// Creates an empty table with the columns and the layout of `table`, or empties a retired one.
     fn create_or_reuse(&mut self, table: &MirrorTable) -> Result<()> {
-        let layout = match &table.projection {
-            Some(projection) => projection.lake_layout(),
-            None => Vec::new(),
-        };
+        let layout = layout::clauses(table);
         if !self.try_reuse(table, &layout)? {
             self.release_name(&table.name)?;
             let Connection {
@@ -141,7 +139,7 @@ impl DuckLakeSink {
         }
         // DuckLake 1.5.5 cannot insert into a table whose partitions the transaction has removed.
         // They stay until the commit, so the columns that they may use must stay too.
-        if !has_partitions(layout) && is_partitioned(connection, &table.name)? {
+        if !has_partitions(layout) && partitioned_tables(connection)?.contains(&table.name) {
             let present =
                 ColumnDefinition::describe(connection, &connection.target.table(&table.name))?;
             if !columns.starts_with(&present) {
@@ -520,6 +518,17 @@ impl Sink for DuckLakeSink {
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.shared.batch_version = batch.commits.last().map(|last| last.version);
         Ok(())
+    }
+
+    fn restore_layouts(&mut self, tables: &Tables, version: Version) -> Result<()> {
+        let mut with_layouts = Vec::new();
+        for table in tables.iter() {
+            // An overlay is a view, which has no files.
+            if has_layout(table) && !self.shared.is_overlay(&table.name) {
+                with_layouts.push(&**table);
+            }
+        }
+        layout::restore(&mut self.lake, &with_layouts, version)
     }
 
     fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {

@@ -8,9 +8,10 @@ use maniac_base::Version;
 use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{literal, sql};
 
 use super::connection::LakeConnection;
+use super::files::own_tables;
 use super::metadata::MetadataWriter;
 use crate::Connection;
 
@@ -20,22 +21,13 @@ const SMALL_FILE_BYTES: u64 = 1 << 20;
 const TOLERATED_SHARE: f64 = 0.5;
 const TOLERATED_ROWS: u64 = 100;
 
-/// Returns a relation with the `table_id` and `table_name` of the mirror's current tables.
-fn own_tables(connection: &Connection) -> Sql {
-    sql!(
-        "(SELECT table_id, table_name FROM {}.ducklake_table WHERE end_snapshot IS NULL AND schema_id = {})",
-        connection.target.metadata(),
-        connection.target.schema_id()
-    )
-}
-
 /// Deletes the column statistics of the small files that only earlier snapshots have.
 pub(crate) fn delete_those_of_superseded_files(connection: &Connection) -> Result<()> {
     let catalog = connection.target.metadata();
     let files = sql!(
         "SELECT data_file_id FROM {catalog}.ducklake_data_file SEMI JOIN {} USING (table_id) \
          WHERE end_snapshot IS NOT NULL AND file_size_bytes <= {SMALL_FILE_BYTES}",
-        own_tables(connection)
+        own_tables(&connection.target)
     );
     MetadataWriter::open(&connection.session, &catalog)?.delete_file_stats(&files)
 }
@@ -54,7 +46,7 @@ pub(crate) fn correct_row_counts(lake: &mut LakeConnection, version: Version) ->
          SELECT table_id::VARCHAR, ifnull(rows, 0)::VARCHAR \
          FROM {catalog}.ducklake_table_stats JOIN {} USING (table_id) LEFT JOIN live USING (table_id) \
          WHERE record_count > ifnull(rows, 0) * (1 + {TOLERATED_SHARE}) + {TOLERATED_ROWS} AND table_name <> {}",
-        own_tables(connection),
+        own_tables(&connection.target),
         literal(STATE_TABLE)
     ))?;
     if inflated.is_empty() {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use maniac_base::Version;
 
-use super::snapshots::{history, own_snapshot_filter};
+use crate::lake_snapshots::{history, own_snapshot_filter};
 use crate::state::StateRow;
 use crate::{Connection, Target};
 use maniac_duckdb_host::{Row, Session, columns};

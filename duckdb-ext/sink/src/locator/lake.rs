@@ -2,9 +2,10 @@
 //! (docs/design/lakes.md#finding-rows).
 //!
 //! The index of a table has an entry for every row that is live in the transaction's snapshot, and
-//! may have entries of deleted rows. That holds because each lookup first reads the rows that any
-//! client has written since the previous one, and because a row of one table keeps its rowid and
-//! its key until it is written again.
+//! may have entries of deleted rows. That holds because the mirror only deletes and inserts rows,
+//! and each lookup first reads those that are new. Another client may renumber rows without
+//! changing any, so an index is kept only while the lake's snapshots prove that no other client has
+//! touched its table.
 //!
 //! If a key is known to exist, and only one entry has its hash, that entry is therefore the key's.
 //! In every other case, the keys of the candidates are read and compared.
@@ -12,14 +13,14 @@
 //! The *wanted* keys are those that the caller looks up, and their *candidates* are the entries
 //! with the same hashes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
-use maniac_model::source::Value;
+use maniac_model::source::{Identity, Value};
 use maniac_model::sql::{Joined, Sql, literal, sql};
 
 use super::keys::{ROW_FILTER, encode_keys, encoded};
@@ -27,12 +28,16 @@ use super::lake_index::{KeyHash, LakeIndex, RowidSet};
 use super::lake_scan::{LakeScan, Purpose, ScannedRows};
 use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 
+use crate::lake_snapshots::{ForeignChanges, current_snapshot, foreign_changes};
 use crate::{KeyFilter, Target};
 
 /// The indexes of one connection's tables in a lake, by mirror table name.
-#[derive(Default)]
 pub(crate) struct LakeLocator {
+    /// The mirrored branch, which the labels of the mirror's own snapshots name.
+    branch: Identity,
     tables: RefCell<HashMap<String, IndexedTable>>,
+    /// The snapshot up to which no other client has touched any of `tables`.
+    validated_until: Cell<i64>,
 }
 
 /// Says whether the caller knows that the table has a row for each key that it looks up.
@@ -62,6 +67,14 @@ struct IndexedTable {
 }
 
 impl LakeLocator {
+    pub(crate) fn new(branch: Identity) -> LakeLocator {
+        LakeLocator {
+            branch,
+            tables: RefCell::default(),
+            validated_until: Cell::default(),
+        }
+    }
+
     pub(crate) fn forget(&self, table: &str) {
         self.tables.borrow_mut().remove(table);
     }
@@ -88,8 +101,32 @@ impl LakeLocator {
         }
     }
 
-    /// Returns the rowids of the rows with these keys, in the caller's transaction. If another
-    /// client has deleted a row, its rowid may be among them, and deleting it finds no row.
+    /// Discards each index that is not proved to describe the session's current snapshot.
+    pub(crate) fn validate(&self, session: &Session, target: &Target) -> Result<()> {
+        if self.tables.borrow().is_empty() {
+            return Ok(());
+        }
+        let snapshot = current_snapshot(session, target)?;
+        self.validate_at(session, target, snapshot)
+    }
+
+    fn validate_at(&self, session: &Session, target: &Target, snapshot: i64) -> Result<()> {
+        let mut tables = self.tables.borrow_mut();
+        let validated_until = self.validated_until.get();
+        if !tables.is_empty() && snapshot != validated_until {
+            match foreign_changes(session, target, &self.branch, validated_until, snapshot)? {
+                ForeignChanges::Unknown => tables.clear(),
+                ForeignChanges::Objects(touched) => tables.retain(|_, table| {
+                    let id = table.indexed.table_id;
+                    id.is_some_and(|id| !touched.contains(&id))
+                }),
+            }
+        }
+        self.validated_until.set(snapshot);
+        Ok(())
+    }
+
+    /// Returns the rowids of the rows with these keys, in the caller's transaction.
     pub(crate) fn find(
         &self,
         session: &Session,
@@ -105,10 +142,13 @@ impl LakeLocator {
             wanted: Arc::new(encode_keys(session, table, keys)?),
             existence,
         };
+        let current = lookup.current_snapshot()?;
+        self.validate_at(session, target, current.snapshot)?;
+
         // The index is taken out of the map, so that it is discarded if a statement fails.
         let cached = self.tables.borrow_mut().remove(&table.name);
         let mut indexed = cached.unwrap_or_default();
-        let rowids = lookup.run(&mut indexed)?;
+        let rowids = lookup.run(&mut indexed, current)?;
         self.tables.borrow_mut().insert(table.name.clone(), indexed);
         Ok(rowids)
     }
@@ -147,8 +187,8 @@ struct Lookup<'l> {
 
 impl Lookup<'_> {
     /// Brings the index up to date, and returns the sorted rowids of the wanted keys.
-    fn run(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
-        let mut rowids = self.index_new_rows(indexed)?;
+    fn run(&self, indexed: &mut IndexedTable, current: TableSnapshot) -> Result<Vec<i64>> {
+        let mut rowids = self.index_new_rows(indexed, current)?;
         let mut hashes: Vec<KeyHash> = self
             .wanted
             .keys()
@@ -156,7 +196,7 @@ impl Lookup<'_> {
             .collect();
         hashes.sort_unstable();
 
-        // A compaction that inserts rows again leaves their former entries behind. Removing those
+        // A compaction inserts rows again, and leaves their former entries behind. Removing those
         // reads no column, so it is cheaper than comparing keys.
         let mut candidates = indexed.index.candidates(&hashes);
         // `swept_len` is the size of the index when it last had no entries of deleted rows.
@@ -190,12 +230,14 @@ impl Lookup<'_> {
 
     /// Adds the rows that were written after the indexed snapshot. Returns those of them, and of
     /// the uncommitted rows, that have a wanted key.
-    fn index_new_rows(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
-        let current = self.current_snapshot()?;
-        // The index stays valid only for the same table, in a lake that has not gone back.
-        let is_continued = current.table_id.is_some()
-            && current.table_id == indexed.indexed.table_id
-            && current.snapshot >= indexed.indexed.snapshot;
+    fn index_new_rows(
+        &self,
+        indexed: &mut IndexedTable,
+        current: TableSnapshot,
+    ) -> Result<Vec<i64>> {
+        // The index stays valid only if the name still belongs to the same table.
+        let is_continued =
+            current.table_id.is_some() && current.table_id == indexed.indexed.table_id;
         let condition = if is_continued {
             // An uncommitted row has no snapshot id, and counts as new.
             sql!(

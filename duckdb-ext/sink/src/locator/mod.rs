@@ -28,7 +28,7 @@ use std::sync::Arc;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable};
-use maniac_model::source::Value;
+use maniac_model::source::{Identity, Value};
 use maniac_model::sql::{Sql, sql};
 
 use crate::{KeyFilter, Target};
@@ -52,13 +52,20 @@ enum RowAccess {
 /// The row indexes of one connection's tables, by mirror table name.
 ///
 /// An index must be discarded if its table is replaced, or if deleted rows return.
-#[derive(Default)]
 pub struct Locators {
     indexes: RefCell<HashMap<String, RowIndex>>,
     pub(crate) lake: LakeLocator,
 }
 
 impl Locators {
+    /// Creates the locators of a mirror of `branch`, which have no indexes yet.
+    pub fn new(branch: Identity) -> Locators {
+        Locators {
+            indexes: RefCell::default(),
+            lake: LakeLocator::new(branch),
+        }
+    }
+
     /// Returns true if rows of this table should be found by a locator. A single integer is cheap
     /// to scan, and a column named `rowid` shadows DuckDB's pseudocolumn. Such a table is searched
     /// with ordinary predicates instead.

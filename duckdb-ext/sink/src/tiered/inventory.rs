@@ -86,6 +86,12 @@ impl DataFile {
         self.rows.saturating_sub(self.deleted)
     }
 
+    /// Estimates the size of the file without its deleted rows.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        let live_share = self.live() as f64 / self.rows.max(1) as f64;
+        (self.bytes as f64 * live_share) as u64
+    }
+
     /// Returns true if the file was moved to any cold storage. A move prefixes its name with a
     /// timestamp.
     pub(crate) fn is_cold(&self) -> bool {

@@ -1,15 +1,17 @@
-"""A consumer of DuckLake's `table_changes` that keeps its own copy of a table."""
+"""Checks that DuckLake's `table_changes` has all changes of a table.
+
+Applications follow a table in another way, which `lake_consumer.py` tests.
+"""
 
 import collections
 
 INSERTIONS = "insert", "update_postimage"
 
 
-class FeedConsumer:
-    """Copies the key and one text of each row. `value` is the SQL expression for that text.
+class FeedCheck:
+    """Replays the feed on the key and one text of each row. `value` is the SQL for that text.
 
-    It is stricter than a real consumer: every deletion must name the rowid and the key of a row
-    that it has, and no row may be inserted twice.
+    Every deletion must name the rowid and the key of a row, and no row may be inserted twice.
     """
 
     def __init__(self, run, table, key, value):
