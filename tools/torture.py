@@ -245,6 +245,8 @@ SUITES = {
     "tier_readers": sql("tier_readers::", ROUNDS=40),
     "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),
     "lake_snapshots": sql("lake_snapshots::.*random_", max_scale=4, STEPS=90),
+    "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
+    "lake_consumers": sql("lake_consumers::random_"),
     "lake_readers": sql("lake_snapshots::other_implementations", "MANIAC_STRIDE=1"),
     "lakes": tests("slt", r".*\/lake\/", "MANIAC_STRIDE=1"),
 }
@@ -273,9 +275,8 @@ def run(name, suite, seed, scale):
     log, start = LOGS / f"{name}-{seed}.log", time.monotonic()
     with log.open("w") as output:
         environment = os.environ | suite.environment(seed, scale)
-        status = subprocess.call(
-            suite.command, shell=True, cwd=ROOT, env=environment, stdout=output, stderr=output
-        )
+        command = [ROOT / "tools/forbid_repairs.sh", "sh", "-c", suite.command]
+        status = subprocess.call(command, cwd=ROOT, env=environment, stdout=output, stderr=output)
     duration = time.monotonic() - start
     lines = [
         f"{'FAILED' if status else 'ok':7} {name:22} seed {seed:<10} scale {scale:<3} {duration:5.0f} s"

@@ -1,6 +1,7 @@
 //! Mirrors in a DuckLake, and their Iceberg metadata.
 
 mod catalog_faults;
+mod combinations;
 mod iceberg;
 mod lake_ageing;
 mod lake_consumers;
