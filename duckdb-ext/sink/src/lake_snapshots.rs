@@ -41,7 +41,8 @@ pub(crate) enum ForeignChanges {
     Unknown,
 }
 
-/// Examines the snapshots after `after`, up to and including `until`, that lack this mirror's label.
+/// Examines the snapshots after `after`, up to and including `until`, that lack this mirror's
+/// label.
 pub(crate) fn foreign_changes(
     session: &Session,
     target: &Target,

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use maniac_sql_tests::repairs::assert_repaired;
 use maniac_sql_tests::{Kind, Session, Tools};
 
 /// Runs a query, and joins its columns with spaces and its rows with commas.
@@ -109,4 +110,6 @@ fn open_and_continue(build: &str) {
         );
         assert_eq!(run("SELECT errors FROM maniac_status()"), "0", "{file}");
     }
+    // That release inlined rows in the lake's catalog, which only a reload moves into files.
+    assert_repaired(&["old.shop.orders"]);
 }

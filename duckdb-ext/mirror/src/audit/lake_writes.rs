@@ -15,8 +15,8 @@ const ROW_CHANGES: &str = "inserted_into_table|deleted_from_table|inlined_insert
 /// Returns these tables of the mirror's schema:
 ///
 /// - those that another client has created, or whose rows it has changed;
-/// - the sorted ones that an earlier release has merged with DuckLake's function, after which it may
-///   have deleted the wrong rows (docs/design/lakes.md#maintenance).
+/// - the sorted ones that an earlier release has merged with DuckLake's function, after which it
+///   may have deleted the wrong rows (docs/design/lakes.md#maintenance).
 pub(crate) fn suspect_tables(
     Connection {
         session, target, ..
@@ -37,8 +37,8 @@ pub(crate) fn suspect_tables(
     Ok(names.into_iter().flatten().flatten().collect())
 }
 
-/// Returns the predicate that one of the `snapshots` that meet `condition` has changed `table_id` in
-/// one of these ways.
+/// Returns the predicate that one of the `snapshots` that meet `condition` has changed `table_id`
+/// in one of these ways.
 fn is_changed(kinds: &'static str, condition: &'static str) -> Sql {
     sql!(
         "table_id::VARCHAR IN (SELECT unnest(regexp_extract_all(changes_made, '(?:{kinds}):([0-9]+)', 1)) \

@@ -1,4 +1,4 @@
-//! Lets a hot tier wait for its lake before it loads a large table (docs/design/lakes.md#tiers).
+//! Lets a hot tier wait for its lake before it loads a large table (docs/design/tiers.md).
 //!
 //! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
 //! *hot tier* has the recent rows and changes in native DuckDB tables. An *inventory* is the lake

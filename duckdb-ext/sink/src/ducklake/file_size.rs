@@ -1,8 +1,8 @@
 //! Decides the size of a mirror's new files (docs/design/lakes.md#the-size-of-files).
 //!
-//! DuckLake takes the first size that is set: DuckDB's setting `ducklake_target_file_size`, and then
-//! the option `target_file_size` of the table, of its schema, and of the lake. The mirror stores its
-//! default as the option of its schema.
+//! DuckLake takes the first size that is set: DuckDB's setting `ducklake_target_file_size`, and
+//! then the option `target_file_size` of the table, of its schema, and of the lake. The mirror
+//! stores its default as the option of its schema.
 
 use std::collections::HashMap;
 

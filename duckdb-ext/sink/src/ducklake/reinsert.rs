@@ -65,8 +65,9 @@ impl CompactedTable<'_> {
     }
 
     /// Returns the number of statements that insert the rows. DuckLake writes one file for each
-    /// partition and statement, whatever its size (findings/ducklake-partitions-ignore-file-size.sh),
-    /// so a large file of a partition needs several.
+    /// partition and statement, whatever its size
+    /// (findings/ducklake-partitions-ignore-file-size.sh), so a large file of a partition needs
+    /// several.
     fn parts(&self, compaction: &Compaction) -> u64 {
         let Compaction::Files(files) = compaction else {
             return 1;

@@ -440,8 +440,8 @@ impl MergedTable {
         Ok(())
     }
 
-    /// Returns the query for the rows in `ranges` that are not in the hot table. `delta` is the name
-    /// by which it reads the delta. `counted` is a predicate that counts the reads, or `true`.
+    /// Returns the query for the rows in `ranges` that are not in the hot table. `delta` is the
+    /// name by which it reads the delta. `counted` is a predicate that counts the reads, or `true`.
     fn lake_rows_query(
         &self,
         delta: &Sql,

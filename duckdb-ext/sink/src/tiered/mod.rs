@@ -1,7 +1,7 @@
 //! Tiered mirrors, which keep hot rows in native tables and all rows in a lake.
 //!
 //! Each tier has its own applier and thread. The hot tier applies every batch, while the lake tier
-//! is flushed periodically. See docs/design/lakes.md#tiers.
+//! is flushed periodically. See docs/design/tiers.md.
 //!
 //! ```text
 //!   store ──> hot tier (TieredSink) ──── unflushed rows, mappings ─────> TierLink
