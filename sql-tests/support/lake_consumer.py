@@ -12,7 +12,7 @@ from lake_catalog import TOOLS, SqlError
 GUIDE = (TOOLS.parent.parent / "docs/guides/lakes.md").read_text()
 BLOCKS = re.findall(r"```sql duckdb\n(.*?)```", GUIDE, re.DOTALL)
 [FULL_COPY] = [block for block in BLOCKS if "TABLE orders_copy" in block]
-[POLL] = [block for block in BLOCKS if "MERGE INTO orders_copy" in block]
+[POLL] = [block for block in BLOCKS if "INSERT INTO orders_copy" in block]
 DIFFERENCES = """(SELECT 'surplus', * FROM (FROM orders_copy EXCEPT ALL FROM lake.shop.orders) LIMIT 3)
     UNION ALL (SELECT 'missing', * FROM (FROM lake.shop.orders EXCEPT ALL FROM orders_copy) LIMIT 3)"""
 NUMBERS = itertools.count()

@@ -109,6 +109,29 @@ def consumer_of_a_replaced_table():
     assert poll_after("DROP TABLE orders", "ALTER TABLE old RENAME TO orders")
 
 
+def consumer_with_ambiguous_keys():
+    """The poll fails if a changed row shares its key. It also ignores the case of the table's name."""
+    app = open_store()
+    app.execute("CREATE TABLE Orders(id TEXT PRIMARY KEY, amount INTEGER)")
+    app.execute("INSERT INTO orders VALUES (NULL, 1), (NULL, 2), ('a', 3), ('b', 4)")
+    duck = attach(DuckDB("lake.ducklake"))
+    by_key = Consumer(duck, "orders")
+    app.execute("UPDATE orders SET amount = 10 WHERE amount = 1")
+    duck(WAIT)
+    by_key.catch_up(duck)
+
+    by_amount = Consumer(duck, "orders", ["amount"])
+    for statement, refusals in [
+        ("INSERT INTO orders VALUES ('c', 3)", 0),
+        ("DELETE FROM orders WHERE id = 'a'", 1),
+        ("ALTER TABLE orders ADD note TEXT", 2),
+    ]:
+        app.execute(statement)
+        duck(WAIT)
+        by_amount.catch_up(duck)
+        assert by_amount.refusals == refusals, statement
+
+
 def consumer_after_any_compaction_and_pause():
     """The guide's poll needs no old snapshot, and no full copy, whichever client compacts."""
     rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))

@@ -12,6 +12,7 @@ fn smoke_the_change_feed_survives_reloads() {
             "feed_of_rebuilt_tables",
             "feed_of_a_table_that_stays_widened",
             "consumer_of_a_replaced_table",
+            "consumer_with_ambiguous_keys",
         ],
     );
 }
