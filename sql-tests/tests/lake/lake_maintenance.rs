@@ -49,8 +49,8 @@ fn marked(duckdb: &mut Session) -> Vec<Vec<Value>> {
 }
 
 /// Counts the snapshots that have rewritten files.
-fn rewrites(duckdb: &mut Session) -> i64 {
-    let count = "SELECT count(*) FROM lake.snapshots() WHERE changes::VARCHAR LIKE '%rewrite%'";
+fn compactions(duckdb: &mut Session) -> i64 {
+    let count = "SELECT count(*) FROM lake.snapshots() WHERE commit_message LIKE '% compacted %'";
     integer(&duckdb.run(count).unwrap()[0][0])
 }
 
@@ -129,10 +129,10 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
         }
         duckdb.run(&attach(3600)).unwrap();
 
-        // Wait until there are enough snapshots and a rewrite, however slow the machine is.
+        // Wait until there are enough snapshots and a compaction, however slow the machine is.
         for _ in 0..TIMEOUT {
             std::thread::sleep(Duration::from_millis(500));
-            if marked(&mut duckdb).len() > 2 * LOOKS && rewrites(&mut duckdb) > 0 {
+            if marked(&mut duckdb).len() > 2 * LOOKS && compactions(&mut duckdb) > 0 {
                 break;
             }
         }
@@ -148,7 +148,10 @@ fn a_maintained_lake_keeps_its_past_and_its_present() {
         compare::all(&mut writer, &mut duckdb, "lake.shop").unwrap(),
         2
     );
-    assert!(rewrites(&mut duckdb) > 0, "files were rewritten meanwhile");
+    assert!(
+        compactions(&mut duckdb) > 0,
+        "files were compacted meanwhile"
+    );
     let snapshot_count = check_the_past(&mut duckdb);
     assert!(
         snapshot_count > LOOKS,
