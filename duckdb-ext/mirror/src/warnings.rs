@@ -24,6 +24,17 @@ pub struct Warning {
 /// Returns the warnings about all tables, ordered by their names.
 pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     let mut warnings = Vec::new();
+    let lineage = applier.state().mapper.lineage();
+    for (name, former) in lineage.renamed_exclusions(&applier.options().selection) {
+        warnings.push(Warning {
+            table: name.clone(),
+            subject: name.clone(),
+            message: format!(
+                "{name} is not mirrored, because exclude_tables has its former name {former}. To mirror it, \
+                 remove that name"
+            ),
+        });
+    }
     for table in applier.state().tables.iter() {
         let warning = |subject: &str, message| Warning {
             table: table.name.clone(),
@@ -36,6 +47,16 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
                 let message = format!("{}.{} {fact}", table.name, column.name);
                 warnings.push(warning(&table.name, message));
             }
+        }
+
+        for column in lineage.withheld(&table.source) {
+            let message = format!(
+                "{}.{column} is withheld, because it may hold the values of an excluded column. To show it, \
+                 repeat the table's mapping with '{column}' in columns (after '*' for all), or else add it to \
+                 exclude_columns",
+                table.name
+            );
+            warnings.push(warning(&table.name, message));
         }
 
         let Some(name) = table.history().map(|history| &history.name) else {

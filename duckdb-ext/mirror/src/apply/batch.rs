@@ -23,7 +23,7 @@ use std::collections::HashSet;
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::{MirrorTable, OnMismatch, Step, Tables};
+use maniac_model::schema::{Lineage, MirrorTable, OnMismatch, Step, Tables};
 use maniac_model::schema::{Selection, plan};
 use maniac_model::source::{Commit, SourceTable, TableChange};
 use maniac_sink::netting::{NetTable, Nets};
@@ -392,10 +392,10 @@ fn apply_schema_changes<'c>(
     let mut copies = HashSet::new();
     let mut altered = false;
     for commit in commits {
-        let mut changes = selected_changes(
-            &cx.options.selection,
-            commit.schema.as_deref().unwrap_or_default(),
-        );
+        let all_changes = commit.schema.as_deref().unwrap_or_default();
+        let selection = &cx.options.selection;
+        cx.state.mapper.follow_exclusions(selection, all_changes);
+        let mut changes = selected_changes(cx.state.mapper.lineage(), selection, all_changes);
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         // Mappings move to the tables that succeed theirs. `successors` pairs the old and new
         // source names.
@@ -486,12 +486,16 @@ fn reserve_existing_names(sink: &dyn Sink, tables: &mut Tables, changes: &[Table
 }
 
 /// Treats a table whose new name is outside the selection as dropped.
-fn selected_changes(selection: &Selection, changes: &[TableChange]) -> Vec<TableChange> {
+fn selected_changes(
+    lineage: &Lineage,
+    selection: &Selection,
+    changes: &[TableChange],
+) -> Vec<TableChange> {
     let selected = |change: &TableChange| {
         let after = change
             .after
             .clone()
-            .filter(|table| selection.has_table(&table.name, table.is_virtual));
+            .filter(|table| lineage.selects(selection, table));
         TableChange {
             before: change.before.clone(),
             after,

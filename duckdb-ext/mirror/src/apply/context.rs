@@ -35,11 +35,8 @@ impl Context<'_> {
     /// Returns the source tables at a version that the mirror's selection includes.
     pub(crate) fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
         let mut tables = self.source.tables(at)?;
-        tables.retain(|table| {
-            self.options
-                .selection
-                .has_table(&table.name, table.is_virtual)
-        });
+        let lineage = self.state.mapper.lineage();
+        tables.retain(|table| lineage.selects(&self.options.selection, table));
         Ok(tables)
     }
 

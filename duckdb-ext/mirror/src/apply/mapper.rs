@@ -18,7 +18,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::config::{mappings_from_text, mappings_to_text};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, Tables};
+use maniac_model::schema::{Lineage, Mapping, Mappings, MirrorTable, Selection, Tables};
 use maniac_model::source::{SourceTable, TableChange, now_ms};
 use maniac_sink::{Connection, Sink, Target, state};
 use maniac_views::{OLD, SHADOW};
@@ -142,7 +142,8 @@ impl Mapper {
             session, target, ..
         } = connection;
         // `form` resolves the mapping against the table, and lets DuckDB infer its types.
-        let mapped_table = form(session, target, self.mappings(), source, former)?;
+        let mapping = self.0.lineage.mapping_for(self.mappings(), source);
+        let mapped_table = form(session, target, mapping, source, former)?;
         match self.0.lineage.leak(self.mappings(), source) {
             Some(reason) => Err(Error::HeldBack {
                 table: source.name.clone(),
@@ -163,8 +164,44 @@ impl Mapper {
     /// Records a table's definition in the lineage, which tracks how tables were renamed and
     /// altered. A mirror without mappings keeps no lineage.
     pub(crate) fn accept(&mut self, table: &SourceTable) {
+        if self.mappings().is_empty() {
+            return;
+        }
+        let stored = self.edit();
+        let withheld_before = stored.lineage.withheld(&table.name).to_vec();
+        stored.lineage.accept(&stored.mappings, table);
+        for column in stored.lineage.withheld(&table.name) {
+            if !withheld_before.contains(column) {
+                tracing::error!(
+                    table = table.name,
+                    column,
+                    "withholding a column; maniac_status has the reason"
+                );
+            }
+        }
+    }
+
+    /// Like [`Mapper::accept`], for a table whose present columns the user has seen.
+    pub(crate) fn trust(&mut self, table: &SourceTable) {
         if !self.mappings().is_empty() {
-            self.edit().lineage.accept(table);
+            let stored = self.edit();
+            stored.lineage.trust(&stored.mappings, table);
+        }
+    }
+
+    pub(crate) fn clear_lineage(&mut self) {
+        self.edit().lineage.clear_tables();
+    }
+
+    /// Returns the mapping of a mirrored table, which also excludes its withheld columns.
+    pub(crate) fn applied_mapping(&self, table: &str) -> Option<Mapping> {
+        self.0.lineage.recorded_mapping(self.mappings(), table)
+    }
+
+    /// Keeps the tables excluded that a schema change renames.
+    pub(crate) fn follow_exclusions(&mut self, selection: &Selection, changes: &[TableChange]) {
+        if let Some(lineage) = self.0.lineage.with_followed_exclusions(selection, changes) {
+            self.set_lineage(lineage);
         }
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   an unused column is added or dropped      the table continues unchanged
 //!   its columns change in another way         the table is reloaded
+//!   an excluded column is dropped             the table continues, and withholds new columns
 //!   the mapping uses a dropped column         the table stops; other tables continue
 //! ```
 //!
@@ -19,7 +20,7 @@ use std::collections::HashMap;
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::{Lineage, Mappings, MirrorTable, Tables};
+use maniac_model::schema::{Mappings, MirrorTable, Tables};
 use maniac_model::source::{SourceTable, TableChange};
 use maniac_sink::{Sink, state};
 
@@ -42,7 +43,9 @@ pub(crate) fn apply_mappings(
 ) -> Result<Vec<LoadedTable>> {
     cx.sink.check_owner()?;
     let stored = cx.state.tables.clone();
-    let former_mappings = std::mem::replace(cx.state.mapper.mappings_mut(), mappings);
+    let former_mapper = cx.state.mapper.clone();
+    let former_mappings = former_mapper.mappings();
+    *cx.state.mapper.mappings_mut() = mappings;
     let mut to_load = Vec::new();
     let sources = cx.selected_tables(cx.state.version)?;
     // The lineage begins with the mirror's first mapping, and is cleared after its last one.
@@ -74,8 +77,12 @@ pub(crate) fn apply_mappings(
                 }));
             // Record the table's present columns in the lineage, as those that the new mapping is
             // for.
-            cx.state.mapper.accept(&source);
-        } else if cx.state.tables.position(&key).is_some() {
+            cx.state.mapper.trust(&source);
+        }
+        // A table's withheld columns return when the mirror loses its last mapping.
+        let is_as_before =
+            cx.state.mapper.applied_mapping(&key) == former_mapper.applied_mapping(&key);
+        if !differs && is_as_before && cx.state.tables.position(&key).is_some() {
             continue;
         }
         // A mapping that the caller has just changed must work, so its failure is returned. A table
@@ -221,10 +228,10 @@ pub(crate) fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
     let has_lineage = !cx.state.mapper.lineage().is_empty();
     if has_mappings && !has_lineage {
         for table in cx.selected_tables(at)? {
-            cx.state.mapper.accept(&table);
+            cx.state.mapper.trust(&table);
         }
     } else if has_lineage && !has_mappings {
-        cx.state.mapper.set_lineage(Lineage::default());
+        cx.state.mapper.clear_lineage();
     }
     Ok(())
 }

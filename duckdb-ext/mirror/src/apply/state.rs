@@ -68,7 +68,7 @@ impl MirrorState {
             .map(|table| table.source.clone())
             .collect();
         for source in sources {
-            let Some(mapping) = self.mapper.mappings().get(&source) else {
+            let Some(mapping) = &self.mapper.applied_mapping(&source) else {
                 continue;
             };
             let Some(index) = self.tables.position(&source) else {

@@ -30,7 +30,7 @@ use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_iceberg::prepare_lake;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mappings, OnMismatch, Tables};
+use maniac_model::schema::{Lineage, OnMismatch, Tables};
 use maniac_model::sql::sql;
 use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
@@ -561,7 +561,9 @@ impl InitialLoad<'_> {
         state::create(cx.sink.connection(), at, cx.options)?;
 
         cx.state.views.create_catalog(&mut *cx.sink)?;
-        if *cx.state.mapper.mappings() != Mappings::default() {
+        if !cx.state.mapper.mappings().is_empty()
+            || *cx.state.mapper.lineage() != Lineage::default()
+        {
             cx.state.mapper.write(cx.sink)?;
         }
         if let Some(predecessor) = self.predecessor {

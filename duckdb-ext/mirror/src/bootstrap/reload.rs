@@ -177,6 +177,14 @@ pub(crate) fn replace_tables(
         .mapper
         .add_gaps(common.unwrap_or(cx.state.version), at);
 
+    // The renames are known only while the source has the mirror's version.
+    if common.is_none() && !cx.options.selection.exclude.is_empty() {
+        let applied = (&cx.sink.connection().branch, cx.state.version);
+        let renames = cx.source.renamed(applied, at)?;
+        cx.state
+            .mapper
+            .follow_exclusions(&cx.options.selection, &renames);
+    }
     let successors = remap::follow_missed_migrations(cx, at)?;
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
@@ -186,7 +194,7 @@ pub(crate) fn replace_tables(
     for table in std::mem::take(&mut cx.state.tables).iter() {
         cx.sink.retire_table(&table.name, true)?;
     }
-    if !cx.state.mapper.mappings().is_empty() {
+    if !cx.state.mapper.is_unchanged_since(&mapper_before) {
         cx.state.mapper.write(cx.sink)?;
     }
 

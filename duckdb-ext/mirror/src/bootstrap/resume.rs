@@ -328,7 +328,8 @@ pub(crate) fn configure_ahead(
             session, target, ..
         } = cx.sink.connection();
         // Only the error matters. `form` resolves the mapping and lets DuckDB check it.
-        form(session, target, &mappings, source, None)?;
+        let mapping = cx.state.mapper.lineage().mapping_for(&mappings, source);
+        form(session, target, mapping, source, None)?;
     }
 
     let has = |tables: &[SourceTable], name: &str| {

@@ -21,8 +21,8 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
-    ColumnType, Mapping, MappingError, Mappings, MirrorTable, Names, Projection, keep_widened,
-    map_table, null_on_error,
+    ColumnType, Mapping, MappingError, MirrorTable, Names, Projection, keep_widened, map_table,
+    null_on_error,
 };
 use maniac_model::source::SourceTable;
 use maniac_model::sql::{Joined, Sql, ident, literals, sql};
@@ -132,11 +132,11 @@ fn nondeterministic(session: &Lease, uses: &Uses) -> Result<Option<String>> {
 pub(crate) fn form(
     session: &Session,
     target: &Target,
-    mappings: &Mappings,
+    mapping: Option<Mapping>,
     source: &SourceTable,
     former: Option<&MirrorTable>,
 ) -> Result<Option<MirrorTable>> {
-    let Some(mapping) = mappings.get(&source.name) else {
+    let Some(mapping) = &mapping else {
         return Ok(None);
     };
     // The names are set below and by the mapping, so none is reserved here.

@@ -473,7 +473,7 @@ impl Migration {
             remap::start_lineage(cx, at)?;
             for table in cx.selected_tables(at)? {
                 if table.name == *source {
-                    cx.state.mapper.accept(&table);
+                    cx.state.mapper.trust(&table);
                 }
             }
             remap::record_renames(cx.sink, cx.state, &stored, [(source, source)])?;
@@ -596,7 +596,8 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
         .position(&source.name)
         .map(|index| &*cx.state.tables[index]);
     // `form` returns `None` for an empty mapping, which turns the table back into a plain copy.
-    if let Some(mapped) = form(session, target, &mappings, &source, former)? {
+    let mapping = cx.state.mapper.lineage().mapping_for(&mappings, &source);
+    if let Some(mapped) = form(session, target, mapping, &source, former)? {
         return Ok(mapped);
     }
 

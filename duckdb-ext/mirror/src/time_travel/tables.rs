@@ -79,7 +79,7 @@ impl PastTables {
         let mut chosen: Vec<_> = source
             .tables(at)?
             .into_iter()
-            .filter(|table| state.selection.has_table(&table.name, table.is_virtual))
+            .filter(|table| report.lineage.selects(&state.selection, table))
             .collect();
 
         // Assign names as the mirror does: existing tables first, then mapped tables.
@@ -144,7 +144,8 @@ impl PastTables {
             let former = current_tables
                 .position(&table.name)
                 .map(|index| &*current_tables[index]);
-            let past = match form(session, target, &mappings, table, former) {
+            let mapping = report.lineage.mapping_for(&mappings, table);
+            let past = match form(session, target, mapping, table, former) {
                 Ok(Some(mapped)) => mapped,
                 // The table has no mapping.
                 Ok(None) => {

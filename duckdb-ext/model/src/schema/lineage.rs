@@ -4,10 +4,10 @@
 //! marks that copy, so it is recognized by its columns. See docs/design/mappings.md#lineage.
 //!
 //! A mapping is the user's rule that selects, renames or computes a table's columns. It *shows* a
-//! column whose values reach the mirror, and *conceals* the others. A table is *held back*, which
-//! means that it receives no changes, if it might show concealed values under another name. The
-//! checks are heuristics that prefer a false alarm, because a leak into a lake's snapshots cannot
-//! be taken back.
+//! column whose values reach the mirror, and *conceals* the others. A new column that might hold
+//! concealed values is *withheld*: the table continues without it. If that is not enough, the table
+//! is *held back*, and receives no changes. The checks are heuristics that prefer a false alarm,
+//! because a leak into a lake's snapshots cannot be taken back.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::conversion::is_conversion;
 use super::mapping::{Mapping, Mappings};
+use super::selection::Selection;
 use crate::source::{SourceTable, TableChange};
 
 /// What a mirror with mappings remembers about the source's tables. All names are in lower case.
@@ -30,6 +31,38 @@ pub struct Lineage {
     /// Tables that appeared when a table with concealed columns disappeared, with the name of that
     /// one.
     suspects: BTreeMap<String, String>,
+    /// Only the tables that withhold a column, or have lost a concealed one, have an entry.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    withholdings: BTreeMap<String, Withholding>,
+    /// The name under which the selection excludes each renamed table, by its present name. A
+    /// mirror without mappings has these too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    renamed_exclusions: BTreeMap<String, String>,
+}
+
+/// How the mapping that a table has differs from the one that the user has written.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Withholding {
+    /// The columns that are left out until the mapping names them.
+    columns: Vec<String>,
+    /// The concealed columns that the table has lost. As long as the mapping conceals one of them,
+    /// each new column is withheld.
+    dropped: Vec<String>,
+}
+
+impl Withholding {
+    /// Returns the mapping that excludes the withheld columns, and no longer the dropped ones.
+    fn apply(&self, mapping: Option<&Mapping>) -> Option<Mapping> {
+        if self.columns.is_empty() && mapping.is_none() {
+            return None;
+        }
+        let mut mapping = mapping.cloned().unwrap_or_default();
+        mapping
+            .exclude
+            .retain(|name| !self.dropped.contains(&lower(name)));
+        mapping.exclude.extend(self.columns.iter().cloned());
+        Some(mapping)
+    }
 }
 
 impl Lineage {
@@ -38,11 +71,227 @@ impl Lineage {
         self.tables.is_empty()
     }
 
-    /// Records that a table is mirrored with these columns.
-    pub fn accept(&mut self, table: &SourceTable) {
-        self.suspects.remove(&lower(&table.name));
-        self.tables.insert(lower(&table.name), columns_of(table));
-        self.types.insert(lower(&table.name), types_of(table));
+    /// Forgets the records of all tables, for a mirror that has lost its last mapping.
+    pub fn clear_tables(&mut self) {
+        *self = Lineage {
+            renamed_exclusions: std::mem::take(&mut self.renamed_exclusions),
+            ..Lineage::default()
+        };
+    }
+
+    /// Records that a table is mirrored with these columns, under [`Lineage::mapping_for`].
+    pub fn accept(&mut self, mappings: &Mappings, table: &SourceTable) {
+        let withholding = self.withholding(mappings, table);
+        self.record(table, withholding);
+    }
+
+    /// Records a table for which the user has just written the mappings. Unlike
+    /// [`Lineage::accept`], it withholds no column merely for its name.
+    pub fn trust(&mut self, mappings: &Mappings, table: &SourceTable) {
+        let withholding = self.own_withholding(mappings.get(&table.name), table);
+        self.record(table, withholding);
+    }
+
+    fn record(&mut self, table: &SourceTable, withholding: Withholding) {
+        let name = lower(&table.name);
+        self.suspects.remove(&name);
+        self.tables.insert(name.clone(), columns_of(table));
+        self.types.insert(name.clone(), types_of(table));
+        if withholding == Withholding::default() {
+            self.withholdings.remove(&name);
+        } else {
+            self.withholdings.insert(name, withholding);
+        }
+    }
+
+    /// Returns the mapping under which a table with these columns is mirrored: the user's, with the
+    /// withheld columns excluded. Returns `None` if the table is shown as it is.
+    pub fn mapping_for(&self, mappings: &Mappings, table: &SourceTable) -> Option<Mapping> {
+        self.withholding(mappings, table)
+            .apply(mappings.get(&table.name))
+    }
+
+    /// Like [`Lineage::mapping_for`], for a table that has the columns of its record.
+    pub fn recorded_mapping(&self, mappings: &Mappings, table: &str) -> Option<Mapping> {
+        match self.withholdings.get(&lower(table)) {
+            Some(withholding) => withholding.apply(mappings.get(table)),
+            None => mappings.get(table).cloned(),
+        }
+    }
+
+    /// Returns the lower-case names of the columns that a recorded table withholds.
+    pub fn withheld(&self, table: &str) -> &[String] {
+        self.withholdings
+            .get(&lower(table))
+            .map_or(&[], |withholding| &withholding.columns)
+    }
+
+    /// Decides which columns of a table are withheld, because of its own past or of their names.
+    fn withholding(&self, mappings: &Mappings, table: &SourceTable) -> Withholding {
+        let name = lower(&table.name);
+        let mapping = mappings.get(&name);
+        let mut withholding = self.own_withholding(mapping, table);
+        let former: &[String] = match self.tables.get(&name) {
+            Some(columns) => columns,
+            // A mapping without a record was written for this very table, so it is trusted.
+            None if mapping.is_some() => return withholding,
+            None => &[],
+        };
+
+        let columns = columns_of(table);
+        if is_one_rename(former, &columns) {
+            return withholding;
+        }
+        for column in columns {
+            let is_new = !former.contains(&column) && !withholding.columns.contains(&column);
+            if is_new
+                && is_shown_implicitly(mapping, &column)
+                && self.concealing_table(mappings, &name, &column).is_some()
+            {
+                withholding.columns.push(column);
+            }
+        }
+        withholding
+    }
+
+    /// Decides which columns of a table are withheld because it has lost a concealed column, whose
+    /// values a migration may have copied.
+    fn own_withholding(&self, mapping: Option<&Mapping>, table: &SourceTable) -> Withholding {
+        let name = lower(&table.name);
+        let Some(former) = self.tables.get(&name) else {
+            return Withholding::default();
+        };
+        let recorded = self.withholdings.get(&name).cloned().unwrap_or_default();
+        let is_gone = |name: &String| {
+            !table
+                .columns
+                .iter()
+                .any(|column| lower(&column.name) == *name)
+        };
+        let dropped: Vec<String> = (recorded.dropped.iter().chain(former))
+            .filter(|column| is_gone(column) && !shows(mapping, column))
+            .cloned()
+            .collect();
+        // A withheld column that is gone may have been renamed.
+        let withholds_new = !dropped.is_empty() || recorded.columns.iter().any(is_gone);
+
+        let columns = columns_of(table);
+        let is_new = |column: &String| !former.contains(column);
+        // Two renames can give a shown column's name to the concealed column, at its position.
+        let has_taken_place = |index: usize, column: &String| {
+            let former_index = former.iter().position(|other| other == column);
+            former.get(index).is_some_and(|old| dropped.contains(old))
+                && former_index
+                    .and_then(|index| columns.get(index))
+                    .is_some_and(is_new)
+                && former_index < Some(index)
+        };
+        let mut withheld = Vec::new();
+        for (index, column) in columns.iter().enumerate() {
+            let is_suspect = recorded.columns.contains(column)
+                || (withholds_new && is_new(column))
+                || has_taken_place(index, column);
+            if is_suspect && is_shown_implicitly(mapping, column) {
+                withheld.push(column.clone());
+            }
+        }
+        Withholding {
+            columns: withheld,
+            dropped,
+        }
+    }
+
+    /// Returns the recorded columns of a table, and the concealed ones that it has lost.
+    fn past_columns(&self, table: &str) -> Option<Vec<String>> {
+        let mut columns = self.tables.get(&lower(table))?.clone();
+        if let Some(withholding) = self.withholdings.get(&lower(table)) {
+            columns.extend(withholding.dropped.iter().cloned());
+        }
+        Some(columns)
+    }
+
+    /// Returns another table than `table` whose mapping conceals a column of this name. A name that
+    /// some table shows is not suspicious, and has none.
+    fn concealing_table<'m>(
+        &self,
+        mappings: &'m Mappings,
+        table: &str,
+        column: &String,
+    ) -> Option<&'m str> {
+        let conceals = |(other, mapping): &(&str, &Mapping)| {
+            lower(other) != table
+                && !shows(Some(mapping), column)
+                && self
+                    .past_columns(other)
+                    .is_some_and(|columns| columns.contains(column))
+        };
+        let (other, _) = mappings.iter().find(conceals)?;
+        let is_shown_anywhere = self.tables.iter().any(|(name, columns)| {
+            columns.contains(column)
+                && shows(mappings.get(name), column)
+                && !self.withheld(name).contains(column)
+        });
+        (!is_shown_anywhere).then_some(other)
+    }
+
+    /// Returns true if the selection includes a table, and does not exclude it by a former name.
+    pub fn selects(&self, selection: &Selection, table: &SourceTable) -> bool {
+        selection.has_table(&table.name, table.is_virtual)
+            && self.excluded_name(selection, &table.name).is_none()
+    }
+
+    /// Returns the former name of a table, if the selection excludes it by that name.
+    fn excluded_name(&self, selection: &Selection, table: &str) -> Option<&String> {
+        let former = self.renamed_exclusions.get(&lower(table))?;
+        selection.excludes_by_name(former).then_some(former)
+    }
+
+    /// Returns the lineage in which the exclusions of tables have followed their renames, or `None`
+    /// if the changes concern no such table.
+    ///
+    /// A pattern does not follow, because migrations build a table under a name such as `_new_t`,
+    /// which is excluded for that very reason.
+    pub fn with_followed_exclusions(
+        &self,
+        selection: &Selection,
+        changes: &[TableChange],
+    ) -> Option<Lineage> {
+        if changes.is_empty() {
+            return None;
+        }
+        let mut exclusions = self.renamed_exclusions.clone();
+        // All names are released first, because tables may exchange them.
+        for before in changes.iter().filter_map(|change| change.before.as_ref()) {
+            exclusions.remove(&lower(before));
+        }
+        for change in changes {
+            let (Some(before), Some(after)) = (&change.before, &change.after) else {
+                continue;
+            };
+            let former = match self.excluded_name(selection, before) {
+                Some(former) => former.clone(),
+                None if selection.excludes_by_name(before) => lower(before),
+                None => continue,
+            };
+            if former != lower(&after.name) {
+                exclusions.insert(lower(&after.name), former);
+            }
+        }
+        (exclusions != self.renamed_exclusions).then(|| Lineage {
+            renamed_exclusions: exclusions,
+            ..self.clone()
+        })
+    }
+
+    /// Returns the present and the former name of each table that the selection excludes only by
+    /// the latter.
+    pub fn renamed_exclusions<'a>(
+        &'a self,
+        selection: &'a Selection,
+    ) -> impl Iterator<Item = (&'a String, &'a String)> {
+        self.renamed_exclusions
+            .iter()
+            .filter(|(name, former)| selection.has(name) && selection.excludes_by_name(former))
     }
 
     /// Returns the current name of a mapped table that was renamed.
@@ -110,6 +359,8 @@ impl Lineage {
         self.tables
             .retain(|name, _| !dropped.contains(name) || mappings.get(name).is_some());
         self.types.retain(|name, _| self.tables.contains_key(name));
+        self.withholdings
+            .retain(|name, _| self.tables.contains_key(name));
         self.rename(mappings, changes);
 
         // An unmapped new table inherits the mapping of a table that was renamed away from its
@@ -163,14 +414,15 @@ impl Lineage {
 
         // If a table with concealed columns has disappeared, any new table may have its values.
         let conceals = |name: &&String| {
-            self.tables.get(*name).is_some_and(|columns| {
+            self.past_columns(name).is_some_and(|columns| {
                 columns
                     .iter()
                     .any(|column| !shows(mappings.get(name), column))
             })
         };
+        let lost = dropped.iter().find(conceals);
         self.suspects.retain(|name, _| !dropped.contains(name));
-        if let Some(lost) = dropped.iter().find(conceals) {
+        if let Some(lost) = lost {
             let created = changes
                 .iter()
                 .filter(|change| change.before.is_none())
@@ -196,10 +448,16 @@ impl Lineage {
             if from != to {
                 let columns = self.tables.remove(&from);
                 let types = self.types.remove(&from);
-                moved.push((columns, types, from, to));
+                let withholding = self.withholdings.remove(&from);
+                moved.push((columns, types, withholding, from, to));
             }
         }
-        for (columns, types, from, to) in moved {
+        for (columns, types, withholding, from, to) in moved {
+            if let Some(Withholding { columns, dropped }) = withholding {
+                let merged = self.withholdings.entry(to.clone()).or_default();
+                merged.columns.extend(columns);
+                merged.dropped.extend(dropped);
+            }
             // A table that is suspected of holding concealed values stays so under its new name.
             if let Some(lost) = self.suspects.remove(&from) {
                 self.suspects.insert(to.clone(), lost);
@@ -238,18 +496,15 @@ impl Lineage {
             None if table_mapping.is_some() => return None,
             None => &[],
         };
-        let is_listed = |column: &str| {
-            table_mapping.is_some_and(|mapping| {
-                mapping
-                    .columns
-                    .iter()
-                    .any(|listed| listed.eq_ignore_ascii_case(column))
-            })
+        // Withheld columns are protected as concealed ones are.
+        let withholding = self.withholding(mappings, table);
+        let is_shown =
+            |column: &String| shows(table_mapping, column) && !withholding.columns.contains(column);
+        // True for a new column that the user's mapping shows without naming it.
+        let is_gained = |column: &String| {
+            !former_columns.contains(column) && is_shown_implicitly(table_mapping, column)
         };
-        // True for a column that the mirror would start to show, although no mapping lists it.
-        let is_new = |column: &String| {
-            !former_columns.contains(column) && shows(table_mapping, column) && !is_listed(column)
-        };
+        let is_new = |column: &String| is_gained(column) && is_shown(column);
         let columns = columns_of(table);
         let reason = |column: &str, hidden: &str, of: &str| {
             let advice = match table_mapping {
@@ -285,14 +540,14 @@ impl Lineage {
         // gone, since a drop shifts the later ones, and by their plain positions.
         let remaining = former_columns
             .iter()
-            .filter(|column| !shows(table_mapping, column) || columns.contains(column));
+            .filter(|column| !is_shown(column) || columns.contains(column));
         let pairs_without_dropped = remaining.zip(&columns);
         let pairs_in_place = former_columns
             .iter()
             .zip(&columns)
             .filter(|(old, _)| !columns.contains(old));
         for (old, new) in pairs_without_dropped.chain(pairs_in_place) {
-            if !shows(table_mapping, old) && !has_stayed(old) && is_new(new) {
+            if !is_shown(old) && !has_stayed(old) && is_new(new) {
                 return Some(reason(new, old, &table.name));
             }
         }
@@ -302,7 +557,7 @@ impl Lineage {
         for (index, hidden) in former_columns
             .iter()
             .enumerate()
-            .filter(|(_, column)| !shows(table_mapping, column))
+            .filter(|(_, column)| !is_shown(column))
         {
             let Some(now) = position(hidden) else {
                 let is_in_key = table
@@ -328,8 +583,8 @@ impl Lineage {
                     .get(&name)
                     .is_none_or(|types| types.get(index) == types_of(table).get(index))
                     && former_columns.get(now) == Some(column)
-                    && shows(table_mapping, column)
-                    && !is_listed(column)
+                    && is_shown(column)
+                    && !is_named(table_mapping, column)
             });
             if let Some(column) =
                 exchanged.or(columns.iter().find(|column| has_moved && is_new(column)))
@@ -339,41 +594,30 @@ impl Lineage {
         }
 
         // Renaming one column that was mirrored reveals nothing, so accept such a table.
-        if former_columns.len() > 1
-            && former_columns.len() == columns.len()
-            && shared(former_columns, &columns) + 1 == former_columns.len()
-        {
+        if is_one_rename(former_columns, &columns) {
             return None;
         }
 
-        // The table may be a copy of another one, whose mapping conceals columns.
-        let mut candidates = columns.clone();
-        // In a table without a record, even the key may be a copy of a concealed column.
+        // In a table without a record, the key may be a copy of a concealed column, and a key
+        // cannot be withheld.
         if !self.tables.contains_key(&name) {
-            candidates.extend(table.key.iter().map(|key| lower(&table.columns[*key].name)));
+            for key in table.key.iter().map(|key| lower(&table.columns[*key].name)) {
+                if let Some(other) = self.concealing_table(mappings, &name, &key) {
+                    return Some(reason(&key, &key, other));
+                }
+            }
         }
-        candidates.retain(|column| is_new(column));
-        let is_shown_anywhere = |column: &String| {
-            self.tables.iter().any(|(name, columns)| {
-                columns.contains(column) && shows(mappings.get(name), column)
-            })
-        };
+
+        // The table may be a copy of another one, whose mapping conceals columns.
         for (other, mapping) in mappings.iter() {
             if lower(other) == name {
                 continue;
             }
             // Without a record, the columns of the other table are unknown.
-            let Some(original) = self.tables.get(&lower(other)) else {
+            let Some(original) = &self.past_columns(other) else {
                 continue;
             };
             let is_concealed = |column: &String| !shows(Some(mapping), column);
-
-            // The name of a concealed column is suspicious unless some table shows such a column.
-            for column in &candidates {
-                if original.contains(column) && is_concealed(column) && !is_shown_anywhere(column) {
-                    return Some(reason(column, column, other));
-                }
-            }
 
             // In a table that has just come to resemble the other, a column under any new name may
             // hold the concealed values. A name that contains the other's, such as `new_orders`,
@@ -391,7 +635,7 @@ impl Lineage {
                 let same_name = columns.iter().find(|column| *column == hidden);
                 let new_name = || columns.iter().find(|column| !original.contains(column));
                 if let Some(column) = same_name.or_else(new_name)
-                    && is_new(column)
+                    && is_gained(column)
                 {
                     return Some(reason(column, hidden, other));
                 }
@@ -434,6 +678,25 @@ fn shows(mapping: Option<&Mapping>, column: &str) -> bool {
                 .get(column)
                 .is_none_or(|value| is_conversion(value, column))
     })
+}
+
+/// Returns true if a mapping lists or renames a column by its exact name.
+fn is_named(mapping: Option<&Mapping>, column: &str) -> bool {
+    mapping.is_some_and(|mapping| {
+        let mut listed = mapping.columns.iter();
+        listed.any(|listed| listed.eq_ignore_ascii_case(column))
+            || mapping.rename.get(column).is_some()
+    })
+}
+
+/// Returns true if a column is shown although no mapping names it.
+fn is_shown_implicitly(mapping: Option<&Mapping>, column: &str) -> bool {
+    shows(mapping, column) && !is_named(mapping, column)
+}
+
+/// Returns true if two lists of several columns differ in exactly one name.
+fn is_one_rename(former: &[String], columns: &[String]) -> bool {
+    former.len() > 1 && former.len() == columns.len() && shared(former, columns) + 1 == former.len()
 }
 
 /// Counts the columns of `original` that `columns` has too.

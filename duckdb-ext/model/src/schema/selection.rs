@@ -28,6 +28,13 @@ impl Selection {
         self.has(table) && (!is_virtual || is_named())
     }
 
+    /// Returns true if `exclude` has this very name, and not only a pattern that matches it.
+    pub fn excludes_by_name(&self, table: &str) -> bool {
+        self.exclude
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(table))
+    }
+
     /// Returns true if there are no patterns.
     pub fn is_all(&self) -> bool {
         self.tables.is_empty() && self.exclude.is_empty()
