@@ -56,8 +56,6 @@ fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()>
     let registrar = sessions
         .pop()
         .ok_or_else(|| Error::input("no connection to register functions with"))?;
-    // A checkpoint on shutdown could overwrite the commits of a later instance of the database.
-    crate::shutdown::on_load(&registrar)?;
     let instance = Instance::start(sessions, handles)?;
     functions::register_all(&registrar, &instance)?;
     instance.sessions.keep(registrar);

@@ -20,15 +20,19 @@ use std::time::{Duration, Instant};
 use maniac_base::Kind;
 use maniac_disk::threads;
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, Sessions};
-use maniac_duckdb_host::{Context, HandleRegistry, Prepared, Session, WorkersHeld, busy};
+use maniac_duckdb_host::{
+    Context, Finalizer, HandleRegistry, Prepared, Session, WorkersHeld, are_statements_forbidden,
+    busy, drop_unless_exiting,
+};
 use maniac_mirror::Mirror;
 use maniac_mirror::stored::{Directory, Listing};
 use maniac_mirror::tenants::TenantSet;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::Source;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 
 use crate::servers::{RouteServers, Servers};
+use crate::shutdown::Shutdown;
 
 /// How often the reaper polls for user connections. Its query costs 0.4 ms of CPU time.
 const REAPER_PERIOD: Duration = Duration::from_millis(40);
@@ -66,6 +70,23 @@ pub(crate) struct Instance {
     pub route_servers: RouteServers,
     /// Knows where mirrors are stored, also those that do not run.
     pub directory: Arc<Directory>,
+    pub shutdown: Arc<Shutdown>,
+    /// The lower-case names of the mirrors and sets that a call is attaching.
+    attaching: Mutex<HashSet<String>>,
+    attach_ended: Condvar,
+}
+
+/// Makes other attaches of the same name wait until it is dropped.
+pub(crate) struct AttachLock<'a> {
+    instance: &'a Instance,
+    name: String,
+}
+
+impl Drop for AttachLock<'_> {
+    fn drop(&mut self) {
+        self.instance.attaching.lock().remove(&self.name);
+        self.instance.attach_ended.notify_all();
+    }
 }
 
 impl Context for Instance {
@@ -86,9 +107,9 @@ impl Instance {
     ) -> Result<Arc<Instance>> {
         // The entry point has kept one more connection, with which it registers the functions.
         let own_connections = sessions.len() + 1;
-        let reaper = sessions
-            .pop()
-            .ok_or_else(|| Error::input("no connection is left for the reaper"))?;
+        let (Some(reaper), Some(last)) = (sessions.pop(), sessions.pop()) else {
+            return Err(Error::input("no connection is left for the reaper"));
+        };
         let instance = Arc::new(Instance {
             sessions: Arc::new(Sessions::new(sessions)),
             mirrors: Mutex::default(),
@@ -99,6 +120,9 @@ impl Instance {
             servers: Servers::default(),
             route_servers: RouteServers::default(),
             directory: Arc::default(),
+            shutdown: Shutdown::start(last)?,
+            attaching: Mutex::default(),
+            attach_ended: Condvar::new(),
         });
         let weak = Arc::downgrade(&instance);
         threads::spawn("maniac-reaper", move || {
@@ -106,6 +130,20 @@ impl Instance {
         })
         .map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
         Ok(instance)
+    }
+
+    /// Waits until no other call is attaching this name. The caller must hold no lease, since many
+    /// calls may wait at once.
+    pub(crate) fn lock_for_attach(&self, name: &str) -> AttachLock<'_> {
+        let name = name.to_lowercase();
+        let mut attaching = self.attaching.lock();
+        while !attaching.insert(name.clone()) {
+            self.attach_ended.wait(&mut attaching);
+        }
+        AttachLock {
+            instance: self,
+            name,
+        }
     }
 
     /// Returns the attached mirror with this name, ignoring case.
@@ -320,11 +358,16 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
     let mut polls_alone = 0;
     let mut polls = 0u32;
     let mut count_query: Option<Prepared<'_>> = None;
-    loop {
+    let shutdown = loop {
         thread::sleep(REAPER_PERIOD);
         let Some(instance) = instance.upgrade() else {
             return;
         };
+        // The host is exiting, and waits for the instance to close.
+        if are_statements_forbidden() {
+            instance.release(|| true);
+            break instance.shutdown.clone();
+        }
         polls = polls.wrapping_add(1);
         instance.close_idle(KEEP_OPEN);
 
@@ -350,6 +393,11 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
             .is_some_and(|references| references > own_connections);
         let connections = if is_held && !is_thorough && polls_alone == 0 {
             Ok(None)
+        } else if instance.shutdown.forbids_statements()
+            && let Some(references) = session.instance_references()
+        {
+            // This host crashes if it begins to exit during a query, so count without one.
+            Ok(Some(references.to_string()))
         } else if let Some(query) = &count_query {
             query.value()
         } else {
@@ -376,24 +424,15 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
                 _ => true,
             };
             if instance.release(poll) {
-                break;
+                break instance.shutdown.clone();
             }
             polls_alone = 0;
         }
-    }
+    };
 
-    // Closing the last connection destroys the database instance on this thread.
-    match busy() {
-        Some(_busy) => {
-            crate::shutdown::before_close(&session);
-            drop(count_query);
-            drop(session);
-        }
-        None => {
-            std::mem::forget(count_query);
-            std::mem::forget(session);
-        }
-    }
+    drop_unless_exiting(count_query);
+    drop_unless_exiting(session);
+    shutdown.close();
 }
 
 #[cfg(test)]

@@ -248,6 +248,9 @@ pub(crate) struct Serve {
     /// Only check the file's syntax and settings
     #[arg(long)]
     pub check: bool,
+    /// Bring everything up to date, do the work that is due, and exit
+    #[arg(long, conflicts_with = "check")]
+    pub once: bool,
 }
 
 #[derive(clap::Args)]
@@ -297,6 +300,9 @@ pub(crate) struct Query {
     /// Read a served mirror as it is, even if it is behind or has failed
     #[arg(long)]
     pub no_wait: bool,
+    /// Read the store as it is, even if it may lack the newest commits of its file
+    #[arg(long)]
+    pub allow_stale: bool,
     /// Print the result as CSV
     #[arg(long)]
     pub csv: bool,
@@ -628,7 +634,8 @@ pub(crate) struct SyncArgs {
 #[derive(clap::Args)]
 pub(crate) struct Backup {
     pub store: PathBuf,
-    /// A new directory, or the URL of a bucket. The store keeps uploading to a bucket while it is open
+    /// A new directory, or the URL of a bucket. The store keeps uploading to a bucket while it is
+    /// open
     pub destination: String,
     /// If the bucket has commits that the store lacks, replace its history. The old one stays as a
     /// diverged history for the retention
@@ -812,7 +819,8 @@ pub(crate) struct Publish {
     /// [default: that of the sink's events, or else connect]
     #[arg(long, value_parser = EVENT_FORMATS)]
     pub format: Option<String>,
-    /// What becomes of a value that does not fit its declared type [default: as before, or else error]
+    /// What becomes of a value that does not fit its declared type [default: as before, or else
+    /// error]
     #[arg(long, value_name = "POLICY", value_parser = MISMATCH_POLICIES)]
     pub on_mismatch: Option<String>,
     /// The unit of the integers in columns of dates and times [default: as before, or else auto]

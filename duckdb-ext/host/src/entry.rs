@@ -125,10 +125,13 @@ unsafe fn try_load(
             session.references = references;
         }
 
-        // Install the hooks that stop the extension's threads when the process or Python exits.
+        let started = start(sessions, handles).map_err(|error| format!("maniac: {error}"));
+        // Install the hooks for the exit of the process and of Python only now. The statements
+        // above have made DuckDB create the static objects that the hooks need, and an exit
+        // destroys those only after the handlers that were registered later.
         exit::watch();
         python::watch();
-        start(sessions, handles).map_err(|error| format!("maniac: {error}"))
+        started
     }
 }
 

@@ -9,25 +9,55 @@
 //! is therefore a thread-local value of the main thread, with a handler as the fallback.
 //!
 //! Long statements are interrupted at exit. Their transaction is rolled back, and is repeated when
-//! the mirror is next attached.
+//! the mirror is next attached. The hook then runs the [`Finalizer`]s.
 
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::marker::PhantomData;
-use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Once, Weak, mpsc};
 use std::time::Duration;
 
-use maniac_disk::os;
-use parking_lot::{RwLock, RwLockReadGuard};
+use maniac_disk::os::{self, ProcessLocal};
+use maniac_disk::threads;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 /// Busy threads hold this for reading, and an exit waits for them by taking it for writing.
 static GATE: RwLock<()> = RwLock::new(());
 static ENDING: AtomicBool = AtomicBool::new(false);
+/// Set at the exit of a host in which any further statement would crash.
+static FORBIDS_STATEMENTS: AtomicBool = AtomicBool::new(false);
 /// The process that last took the gate. A forked child inherits the gate, but not its holders.
 static HOLDER: AtomicU32 = AtomicU32::new(0);
 
 /// How long an exit waits for calls that cannot be interrupted, such as a commit.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an exit waits for the finalizers after that.
+const FINALIZER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A forked child starts without any, because it must not write its parent's files.
+static FINALIZERS: ProcessLocal<Mutex<Vec<Weak<dyn Finalizer>>>> =
+    ProcessLocal::new(Mutex::default);
+
+/// The last use of DuckDB in a process that exits normally.
+pub trait Finalizer: Send + Sync + 'static {
+    /// Returns true if the host cannot plan a statement once it has begun to exit. All statements
+    /// then fail, but the extension's threads continue until [`Finalizer::finalize`] has returned,
+    /// so that they can close their connections.
+    fn forbids_statements(&self) -> bool;
+
+    /// Unless statements are forbidden, this runs once the extension's threads have left DuckDB,
+    /// and needs no [`busy`] guard. An embedded Python has ended by then.
+    fn finalize(&self);
+}
+
+/// Makes the exit of the process run `finalizer`, if that still exists.
+pub fn finalize_at_exit(finalizer: &Arc<impl Finalizer>) {
+    let finalizer = Arc::downgrade(finalizer);
+    let mut finalizers = FINALIZERS.lock();
+    finalizers.retain(|other| other.strong_count() > 0);
+    finalizers.push(finalizer);
+}
 
 /// A guard that delays the exit of the process.
 pub struct Busy {
@@ -73,7 +103,13 @@ pub fn drop_unless_exiting<T>(value: T) {
 
 /// Returns true if an exit is waiting for this thread.
 pub(crate) fn is_awaited() -> bool {
-    ENDING.load(Ordering::Acquire) && BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false)
+    let is_busy = || BUSY.try_with(|busy| busy.get() > 0).unwrap_or(false);
+    are_statements_forbidden() || (ENDING.load(Ordering::Acquire) && is_busy())
+}
+
+/// Returns true if not even a rollback may be planned, because the host has begun to exit.
+pub fn are_statements_forbidden() -> bool {
+    FORBIDS_STATEMENTS.load(Ordering::SeqCst)
 }
 
 /// Waits for the running calls into DuckDB, and refuses new ones.
@@ -85,13 +121,55 @@ pub(crate) fn end() {
     }
 }
 
-/// Calls `end` when the main thread's thread-local values are destroyed.
+/// Ends the extension's use of DuckDB, and runs the finalizers that have not run yet.
+fn finish() {
+    let finalizers = take_finalizers();
+    if forbids_statements(&finalizers) {
+        FORBIDS_STATEMENTS.store(true, Ordering::SeqCst);
+        run_finalizers(finalizers);
+        end();
+    } else {
+        end();
+        run_finalizers(finalizers);
+    }
+}
+
+fn take_finalizers() -> Vec<Arc<dyn Finalizer>> {
+    let registered = std::mem::take(&mut *FINALIZERS.lock());
+    registered.iter().filter_map(Weak::upgrade).collect()
+}
+
+fn forbids_statements(finalizers: &[Arc<dyn Finalizer>]) -> bool {
+    finalizers
+        .iter()
+        .any(|finalizer| finalizer.forbids_statements())
+}
+
+fn run_finalizers(finalizers: Vec<Arc<dyn Finalizer>>) {
+    if finalizers.is_empty() {
+        return;
+    }
+    // This thread has lost some of its thread-local values, which DuckDB needs. Another thread also
+    // lets the wait have a limit.
+    let (running, done) = mpsc::channel::<()>();
+    let run = move || {
+        for finalizer in finalizers {
+            finalizer.finalize();
+        }
+        drop(running);
+    };
+    if threads::spawn("maniac-exit", run).is_ok() {
+        let _ = done.recv_timeout(FINALIZER_TIMEOUT);
+    }
+}
+
+/// Calls `finish` when the main thread's thread-local values are destroyed.
 struct Hook;
 
 impl Drop for Hook {
     fn drop(&mut self) {
         if os::is_main_thread() {
-            end();
+            finish();
         }
     }
 }
@@ -111,7 +189,30 @@ pub(crate) fn watch() {
 }
 
 extern "C" fn at_exit() {
-    end();
+    // Each loadable extension has its own copy of DuckDB, whose static objects may be gone by now.
+    // A finalizer could crash in its code, whereas without one only a log remains.
+    if may_have_other_extensions() {
+        let finalizers = take_finalizers();
+        FORBIDS_STATEMENTS.fetch_or(forbids_statements(&finalizers), Ordering::SeqCst);
+        end();
+    } else {
+        finish();
+    }
+}
+
+/// Returns false only if the process has mapped no loadable extension of DuckDB but this one.
+fn may_have_other_extensions() -> bool {
+    let Ok(maps) = std::fs::read("/proc/self/maps") else {
+        return true;
+    };
+    let maps = String::from_utf8_lossy(&maps);
+    let paths = maps
+        .lines()
+        .filter_map(|line| Some(line.split_once('/')?.1));
+    let extensions: HashSet<&str> = paths
+        .filter(|path| path.contains(".duckdb_extension"))
+        .collect();
+    extensions.len() > 1
 }
 
 #[cfg(test)]

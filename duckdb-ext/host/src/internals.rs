@@ -3,7 +3,7 @@
 //!
 //! Neither layout is assumed. Each is located by an experiment in the running host, and is reported
 //! as unknown if the experiment fails. Nothing is written, and the search reads through the kernel,
-//! so a wrong address cannot crash the host. See docs/design/mirrors.md#closed-instances.
+//! so a wrong address cannot crash the host. See docs/design/jobs.md#exits.
 
 #![allow(unsafe_code)]
 

@@ -65,7 +65,9 @@ pub use error::{
     database_error, is_out_of_memory, quoted_catalog, without_class, without_statement,
 };
 pub use executor::Executor;
-pub use exit::{Busy, busy, drop_unless_exiting};
+pub use exit::{
+    Busy, Finalizer, are_statements_forbidden, busy, drop_unless_exiting, finalize_at_exit,
+};
 pub use filter_function::{
     FilterFunction, NumberSet, RowFilter, register_filter, register_row_filter,
 };

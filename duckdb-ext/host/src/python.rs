@@ -122,6 +122,8 @@ unsafe extern "C" fn at_end(_: Object, _: Object) -> Object {
         let state = save();
         // This waits for the extension's running calls into DuckDB, and refuses new ones.
         exit::end();
+        // `LOAD` may have run on another thread than this one, which will exit.
+        exit::watch();
         restore(state);
         // A callback must return an object, for which `True` serves.
         build(1)

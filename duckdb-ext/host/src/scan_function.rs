@@ -258,6 +258,7 @@ pub fn register_scan<C: Context>(
 }
 
 unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
+    watch();
     // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
     // registration; bind data and result columns are handed over as the API asks.
     unsafe {
@@ -331,7 +332,6 @@ unsafe extern "C" fn local_init(info: ffi::duckdb_init_info) {
 }
 
 unsafe extern "C" fn produce(info: ffi::duckdb_function_info, output: ffi::duckdb_data_chunk) {
-    watch();
     // SAFETY: `init` and `local_init` have set the init data and the local init data, which
     // outlive the call. The chunk has the projected columns and capacity for
     // `duckdb_vector_size` rows, and the types are read from the chunk itself. A producer has

@@ -406,6 +406,7 @@ impl Session {
     }
 
     fn prepare(&self, sql: &str) -> Result<Statement> {
+        refuse_if_forbidden(sql)?;
         // This fails if the DDL guard has aborted the transaction.
         self.guard.check(sql)?;
         self.activity.record_progress();
@@ -460,6 +461,15 @@ fn refuse_at_exit(sql: &str) -> Result<()> {
     }
 }
 
+/// Fails in a host that would crash while it plans the statement, which DuckDB does both when it
+/// prepares and when it starts one.
+fn refuse_if_forbidden(sql: &str) -> Result<()> {
+    if exit::are_statements_forbidden() {
+        refuse_at_exit(sql)?;
+    }
+    Ok(())
+}
+
 fn only_value(rows: Vec<TextRow>) -> Option<String> {
     let first_row = rows.into_iter().next()?;
     first_row.into_iter().next().flatten()
@@ -468,6 +478,7 @@ fn only_value(rows: Vec<TextRow>) -> Option<String> {
 impl Statement {
     /// Begins an execution. `sql` is the statement's text for errors.
     fn start(&self, sql: &str) -> Result<Query> {
+        refuse_if_forbidden(sql)?;
         let mut query = Query(ptr::null_mut());
         // SAFETY: the statement is valid. Dropping `query` destroys the pending result, which
         // DuckDB allocates even if the call fails.

@@ -18,9 +18,9 @@ use maniac_model::sql::Sql;
 
 /// The maximum number of mirrors per instance. Their connections must be opened at load time.
 pub const MIRROR_LIMIT: usize = 32;
-/// The number of additional connections, for short calls, schema changes in lakes, and the thread
-/// that detects a closed instance.
-pub const OWN_SESSIONS: usize = 6;
+/// The number of additional connections, for short calls, schema changes in lakes, the thread that
+/// detects a closed instance, and the last checkpoint.
+pub const OWN_SESSIONS: usize = 7;
 
 /// The connection pool.
 ///

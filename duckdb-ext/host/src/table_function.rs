@@ -358,6 +358,8 @@ pub(super) fn check_registered(state: ffi::duckdb_state, name: &str) -> Result<(
 type Call = Option<Rows>;
 
 unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
+    // Install the exit hook here, because a bind always runs on the caller's thread.
+    watch();
     // SAFETY: DuckDB passes a valid bind info, whose extra info is the `Registered` given at
     // registration; bind data and result columns are handed over as the API asks.
     unsafe {
@@ -405,8 +407,6 @@ unsafe extern "C" fn produce<C: Context>(
     info: ffi::duckdb_function_info,
     output: ffi::duckdb_data_chunk,
 ) {
-    // Install the hook that stops the extension's threads at exit.
-    watch();
     // SAFETY: registration, `bind` and `init` have set the extra info, the bind data and the
     // init data, which outlive the call. The chunk has the columns that `bind` added and
     // capacity for `duckdb_vector_size` rows.

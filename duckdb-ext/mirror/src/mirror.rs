@@ -302,6 +302,17 @@ impl Mirror {
         self.inner.lock().report.table_changes
     }
 
+    /// Returns the lower-case names of the stopped tables. One that has stopped before it was
+    /// created has its name in the source.
+    pub fn stopped_tables(&self) -> Vec<String> {
+        let inner = self.inner.lock();
+        let stopped = inner.report.stopped.iter();
+        stopped
+            .map(|(source, stopped)| stopped.table.as_ref().unwrap_or(source))
+            .map(|name| name.to_ascii_lowercase())
+            .collect()
+    }
+
     pub(crate) fn applied(&self) -> Version {
         self.inner.lock().report.applied
     }
@@ -604,6 +615,14 @@ impl Mirror {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Waits until the report meets a condition or the deadline passes, and returns the report.
+    pub(crate) fn wait_until(&self, deadline: Instant, is_met: impl Fn(&Report) -> bool) -> Report {
+        let is_unmet = |inner: &mut SharedState| !is_met(&inner.report);
+        self.changed
+            .wait_while_until(&mut self.inner.lock(), is_unmet, deadline);
+        self.report()
     }
 
     /// Runs `work` on the worker thread between two batches, even if the mirror is paused, and

@@ -19,6 +19,7 @@ use crate::apply::context::Context;
 use crate::audit::Audit;
 use crate::iceberg::IcebergExport;
 use crate::migration::driver::Migration;
+use crate::report::OverdueWork;
 use crate::tiers::backup;
 use crate::tiers::lake_tier::{InventoryTrigger, LakeTier};
 use crate::{maintenance, tiers};
@@ -34,6 +35,8 @@ pub struct Pipeline {
     pub(crate) iceberg: Option<IcebergExport>,
     /// The error of the check of the lake that preceded the current command.
     pub(crate) lake_error: Option<Error>,
+    /// Set from the end of the attach until the work that earlier processes have left is done.
+    pub(crate) overdue_work: Option<OverdueWork>,
 }
 
 impl Pipeline {

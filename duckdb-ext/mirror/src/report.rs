@@ -56,6 +56,33 @@ impl fmt::Display for MirrorState {
     }
 }
 
+/// A kind of work that became due while no process ran the mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OverdueWork {
+    /// The pending commits, which precede all other work.
+    CatchUp,
+    /// The maintenance of a lake.
+    Maintenance,
+    /// The refresh of a materialized view.
+    Refresh,
+    /// A move of rows between the tiers.
+    Move,
+    /// The comparison of a large table or a view with the source.
+    Comparison,
+}
+
+impl fmt::Display for OverdueWork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            OverdueWork::CatchUp => "applying commits",
+            OverdueWork::Maintenance => "maintaining the lake",
+            OverdueWork::Refresh => "refreshing materialized views",
+            OverdueWork::Move => "moving rows between the tiers",
+            OverdueWork::Comparison => "comparing tables with the source",
+        })
+    }
+}
+
 /// Waiting callers get an error after this many consecutive failures. Fewer failures are probably
 /// transient conflicts.
 pub(crate) const TOLERATED_FAILURES: u32 = 5;
@@ -133,6 +160,8 @@ pub struct Report {
     pub(crate) stuck: Option<Version>,
     /// The table that is being loaded, and its row counter.
     pub copying: Option<(String, Arc<CopyProgress>)>,
+    /// What the worker is doing of the work that was overdue at the attach.
+    pub overdue_work: Option<OverdueWork>,
     /// The time of the last successful maintenance, in ms since 1970.
     pub maintained_ms: Option<i64>,
     /// The time of the next scheduled maintenance in ms since 1970, if the last one has failed.
@@ -275,7 +304,8 @@ impl Report {
         match self.stop_reasons() {
             None => Ok(()),
             Some(reasons) => Err(Error::input(format!(
-                "a table has stopped, and lacks later commits: {reasons}"
+                "a table has stopped, and lacks later commits: {reasons}. A table restarts when its mapping is \
+                 corrected, with maniac_map or in the configuration"
             ))),
         }
     }

@@ -670,11 +670,21 @@ pub fn release(
     version: Version,
 ) -> Result<()> {
     let committed = kept_or_committed(connection, version);
+    let table = target.table(STATE_TABLE);
+    let is_own = sql!("owner = {}", literal(&owner.token()));
+    if target.lake {
+        session.run(&sql!(
+            "UPDATE {table} SET owner = '', version = {version}, committed = {committed} WHERE {is_own}"
+        ))?;
+        return Ok(());
+    }
+
+    // After an UPDATE, the transaction of the call that detaches would prevent its own checkpoint.
     session.run(&sql!(
-        "UPDATE {} SET owner = '', version = {version}, committed = {committed} WHERE owner = {}",
-        target.table(STATE_TABLE),
-        literal(&owner.token())
+        "INSERT INTO {table} SELECT * REPLACE ('' AS owner, {version} AS version, {committed} AS committed) \
+         FROM {table} WHERE {is_own}"
     ))?;
+    session.run(&sql!("DELETE FROM {table} WHERE {is_own}"))?;
     Ok(())
 }
 

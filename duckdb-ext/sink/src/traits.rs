@@ -18,6 +18,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_base::Version;
 
@@ -361,6 +362,12 @@ pub trait Maintain {
 
     /// Returns true if files should be compacted before the next scheduled maintenance.
     fn needs_compaction(&self) -> bool;
+
+    /// Estimates from the stored state how long ago maintenance has last run, in any process.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    fn time_since_maintenance(&self, settings: MaintenanceSettings) -> Result<Duration>;
 
     /// Runs the requested steps on the mirrored tables and the named auxiliary tables.
     ///

@@ -11,8 +11,8 @@ use maniac_store::{KeyChoice, Store};
 
 use maniac_model::error::{Error, Result};
 
-/// An attach fails if a capture in another process makes no progress for this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// A call fails if a capture in another process makes no progress for this long.
+pub(super) const CAPTURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the default store of a plain file if it has one, and otherwise `location`.
 pub fn store_of(location: String) -> String {
@@ -26,29 +26,33 @@ pub fn store_of(location: String) -> String {
 }
 
 /// Follows `file` into the store at `directory`, which is created if necessary. Returns when the
-/// store has the file's current content.
+/// store has the file's current content. There is no capture if this user may only read the store.
 ///
 /// # Errors
 /// Fails if the file or the store is unsuitable or cannot be read.
-pub fn follow(file: &str, directory: &str, keyfile: Option<&str>) -> Result<Arc<FileCapture>> {
+pub fn follow(
+    file: &str,
+    directory: &str,
+    keyfile: Option<&str>,
+) -> Result<Option<Arc<FileCapture>>> {
     // An empty key file means that the store has no key.
     let key = KeyChoice::of_parameter(keyfile);
     let store = maniac_follow::open_store(Path::new(file), Path::new(directory), &key)
         .map_err(of_capture)?;
     let capture = start_following(&store, file)?;
-    // The callback is told the progress, and never cancels the wait.
-    capture
-        .catch_up(TIMEOUT, &mut |_, _| true)
-        .map_err(of_capture)?;
+    if let Some(capture) = &capture {
+        // The callback is told the progress, and never cancels the wait.
+        capture
+            .catch_up(CAPTURE_TIMEOUT, &mut |_, _| true)
+            .map_err(of_capture)?;
+    }
     Ok(capture)
 }
 
-/// Starts a capture, and returns at once.
-pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Arc<FileCapture>> {
-    // The `false` refuses a store whose main branch has other content, instead of replacing that.
-    FileCapture::start(store, Path::new(file), false)
-        .map(Arc::new)
-        .map_err(of_capture)
+/// Starts a capture unless the store is read-only, and returns at once.
+pub(super) fn start_following(store: &Arc<Store>, file: &str) -> Result<Option<Arc<FileCapture>>> {
+    let capture = FileCapture::start_if_writable(store, Path::new(file)).map_err(of_capture)?;
+    Ok(capture.map(Arc::new))
 }
 
 pub(super) fn of_capture(error: FollowError) -> Error {

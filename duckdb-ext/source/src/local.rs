@@ -89,8 +89,7 @@ impl Source for LocalSource {
             let followed = match &self.capture {
                 // The callback is told the progress, and never cancels the wait.
                 Some(capture) => capture.catch_up(timeout, &mut |_, _| true),
-                // Another process may be capturing a file into this store.
-                None => maniac_follow::catch_up(&self.store(), timeout),
+                None => maniac_follow::prove_current(&self.store(), timeout),
             };
             followed.map_err(of_capture)?;
         }

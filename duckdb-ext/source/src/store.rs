@@ -19,7 +19,7 @@ use maniac_history::{Bookmark, HistoryError, Stream};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
 use parking_lot::RwLock;
 
-use super::follow::of_capture;
+use super::follow::{CAPTURE_TIMEOUT, of_capture};
 use super::records::Records;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
@@ -267,6 +267,21 @@ impl LocalSource {
 /// tenant's closable source gives `None`.
 pub fn open_store_of(source: &dyn Source) -> Option<Arc<Store>> {
     (source as &dyn Any).downcast_ref().map(LocalSource::store)
+}
+
+/// Fails unless a source has all commits of the file that it follows, if it follows one. Unlike
+/// [`Source::catch_up`], this does not wait for a bucket or a cluster.
+///
+/// # Errors
+/// Fails as [`maniac_follow::prove_current`] does.
+pub fn prove_current(source: &dyn Source) -> Result<()> {
+    match open_store_of(source) {
+        // A capture writes only to `main`.
+        Some(store) if source.identity().branch_id == BranchId::MAIN.0 => {
+            maniac_follow::prove_current(&store, CAPTURE_TIMEOUT).map_err(of_capture)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Reads a relation that describes a whole store.

@@ -33,11 +33,13 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::monitor::InstanceObserver;
+use super::wait_options::WaitOptions;
 use super::{access, query_output, tenants};
 use crate::instance::Instance;
 
 const CHUNK_BYTES: usize = 256 << 10;
 const IO_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The pool must keep connections for the mirror.
 const MAX_CONCURRENT_QUERIES: usize = 12;
@@ -162,6 +164,18 @@ impl CommandServer {
                 .lease()?
                 .value(&Sql::unchecked(&sql))?
                 .into(),
+            Command::Wait {
+                mirror,
+                query,
+                allows_stale,
+            } => {
+                let options = WaitOptions {
+                    timeout: WAIT_TIMEOUT,
+                    allows_stale,
+                };
+                wait(&instance, &mirror, query.as_deref(), options)?;
+                Value::Null
+            }
             Command::Select {
                 mirror,
                 sql,
@@ -182,6 +196,70 @@ impl CommandServer {
             }
         })
     }
+}
+
+/// Waits until a mirror or a set has all earlier commits. Fails if `query` may read a stopped
+/// table, or without a query, if any table has stopped.
+fn wait(instance: &Instance, name: &str, query: Option<&str>, options: WaitOptions) -> Result<()> {
+    let mirrors = match instance.tenant_set(name) {
+        Some(set) => {
+            tenants::wait(&set, options)?;
+            let mut mirrors = tenants::mirrors(&set);
+            // The combined views refuse a stopped table themselves, so a query concerns only the
+            // tenants whose schemas it names.
+            mirrors.retain(|mirror| query.is_none_or(|query| mentions(query, &mirror.name)));
+            mirrors
+        }
+        None => {
+            let mirror = instance.mirror(name)?;
+            options.catch_up(&*mirror.source)?;
+            mirror.wait(mirror.source.head()?, options.timeout)?;
+            vec![mirror]
+        }
+    };
+    for mirror in mirrors {
+        let checked = maniac_mirror::check_tables(&mirror);
+        if checked.is_err() && query.is_none_or(|query| may_read_stopped_table(&mirror, query)) {
+            return checked;
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a query names a stopped table, its history, or a view over one of them.
+fn may_read_stopped_table(mirror: &Mirror, query: &str) -> bool {
+    let report = mirror.report();
+    let mut stale = mirror.stopped_tables();
+    for source in report.stopped.keys() {
+        // The views of the source have the table's name there.
+        stale.push(source.clone());
+        let mapping = report.mappings.get(source).cloned().unwrap_or_default();
+        stale.extend(mapping.history.or(mapping.soft_deletes));
+    }
+
+    let source_views = report.views.into_iter().map(|view| (view.name, view.sql));
+    let materialized = report.materialized_views.into_iter();
+    let mut views =
+        Vec::from_iter(source_views.chain(materialized.map(|view| (view.name, view.sql))));
+    while let Some(name) = stale.pop() {
+        if mentions(query, &name) {
+            return true;
+        }
+        let readers = views.extract_if(.., |(_, sql)| mentions(sql, &name));
+        stale.extend(readers.map(|(view, _)| view));
+    }
+    false
+}
+
+/// Returns true if SQL text has all words of a name, in any case.
+fn mentions(sql: &str, name: &str) -> bool {
+    let words = |text: &str| {
+        let words = text
+            .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+            .filter(|word| !word.is_empty());
+        words.map(str::to_lowercase).collect::<BTreeSet<_>>()
+    };
+    words(name).is_subset(&words(sql))
 }
 
 /// Runs one SELECT in the mirror's schema, writes its result, and returns the warnings for it.
@@ -223,15 +301,8 @@ fn query(
 
 /// Returns the warnings about the tables whose names occur in a query, or all if a view's does.
 fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
-    let words = |text: &str| {
-        let words = text
-            .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
-            .filter(|word| !word.is_empty());
-        words.map(str::to_lowercase).collect::<BTreeSet<_>>()
-    };
     let report = mirror.report();
-    let query = words(query);
-    let is_named = |name: &String| words(name).is_subset(&query);
+    let is_named = |name: &String| mentions(query, name);
     let mut views = report
         .views
         .iter()

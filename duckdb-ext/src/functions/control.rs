@@ -21,10 +21,10 @@ use maniac_model::error::{Error, Result};
 
 use super::progress::ProgressLine;
 use super::tenants;
+use super::wait_options::{DEFAULT_TIMEOUT, WaitOptions};
 use crate::instance::Instance;
 
 const NAME: &str = "the mirror's name";
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of all four functions.
 const COLUMNS: &[(&str, Kind)] = &[
@@ -35,7 +35,7 @@ const COLUMNS: &[(&str, Kind)] = &[
 
 pub(crate) static DETACH: Function<Instance> = Function {
     name: "maniac_detach",
-    description: "Stops a mirror. Its tables remain.",
+    description: "Stops a mirror, and checkpoints its database. Its tables remain.",
     parameters: &[
         Parameter::Positional("mirror", Kind::Text),
         Parameter::Named("timeout", Kind::Duration),
@@ -47,6 +47,7 @@ pub(crate) static DETACH: Function<Instance> = Function {
             let mirrors = tenants::mirrors(&set);
             stop_in_time(&mirrors, args)?;
             instance.detach_tenant_set(&set);
+            checkpoint(instance, &mirrors);
             return Ok(state_rows(&mirrors));
         }
 
@@ -62,7 +63,9 @@ pub(crate) static DETACH: Function<Instance> = Function {
         for set in instance.tenant_sets().iter() {
             set.release(&mirror)?;
         }
-        Ok(state_rows(&[mirror]))
+        let mirrors = [mirror];
+        checkpoint(instance, &mirrors);
+        Ok(state_rows(&mirrors))
     },
 };
 
@@ -91,6 +94,7 @@ pub(crate) static WAIT: Function<Instance> = Function {
         Parameter::Positional("mirror", Kind::Text),
         Parameter::Named("version", Kind::Version),
         Parameter::Named("timeout", Kind::Duration),
+        Parameter::Named("allow_stale", Kind::Boolean),
         Parameter::Named("next_transaction", Kind::Boolean),
     ],
     columns: COLUMNS,
@@ -115,6 +119,16 @@ fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
         mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout))?;
     }
     Ok(())
+}
+
+/// Checkpoints the databases and the lakes of these mirrors, unless a transaction prevents it.
+fn checkpoint(instance: &Instance, mirrors: &[Arc<Mirror>]) {
+    let mut names = Vec::new();
+    for mirror in mirrors {
+        names.push(mirror.target.catalog.as_str());
+        names.extend(mirror.in_lake().map(|lake| lake.target.catalog.as_str()));
+    }
+    instance.shutdown.checkpoint(&names);
 }
 
 /// Returns the set of tenants that the first argument names, or `None` if it names none.
@@ -172,6 +186,10 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let timeout = args
         .duration("timeout", Duration::ZERO)?
         .unwrap_or(DEFAULT_TIMEOUT);
+    let options = WaitOptions {
+        timeout,
+        allows_stale: args.flag("allow_stale"),
+    };
     let at = args.text("version");
     if let Some(set) = tenant_set(instance, args) {
         if at.is_some() {
@@ -179,7 +197,8 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 "each tenant has its own versions: leave version out, or name one tenant's mirror",
             ));
         }
-        tenants::wait(&set, timeout)?;
+        tenants::wait(&set, options)?;
+        tenants::check_stopped_tables(&set)?;
         return Ok(state_rows(&tenants::mirrors(&set)));
     }
 
@@ -195,7 +214,7 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         // The latest version, a time or a tag is resolved after the source has received all earlier
         // commits.
         None => {
-            mirror.source.catch_up(timeout)?;
+            options.catch_up(&*mirror.source)?;
             match at {
                 Some(at) => mirror.source.resolve(&at)?,
                 None => mirror.source.head()?,

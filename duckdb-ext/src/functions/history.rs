@@ -255,12 +255,9 @@ fn rows(rows: maniac_source::Rows) -> Rows {
 
 /// Opens the branch that a call names.
 fn source_of(instance: &Instance, args: &Args) -> Result<LocalSource> {
-    let StoreArgs {
-        location,
-        branch,
-        keyfile,
-    } = StoreArgs::resolve_current(instance, args)?;
-    LocalSource::open(&location, &branch, keyfile.as_deref())
+    let store = StoreArgs::resolve(instance, args)?;
+    store.follow_named_file(instance, args)?;
+    LocalSource::open(&store.location, &store.branch, store.keyfile.as_deref())
 }
 
 /// Reads a relation that describes the whole store.

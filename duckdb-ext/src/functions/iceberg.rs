@@ -63,14 +63,6 @@ fn publish(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(Box::new(rows.collect::<Vec<_>>().into_iter()))
 }
 
-/// Publishes a mirror that has just been attached. A failure shows in its status, because the
-/// mirror itself is working.
-pub(crate) fn publish_first(mirror: &Mirror) {
-    if let Some(lake) = publishing_lake(mirror) {
-        drop(lake.with_pipeline(Pipeline::publish_to_iceberg));
-    }
-}
-
 /// Returns the mirror, or its lake tier, if that publishes to Iceberg.
 fn publishing_lake(mirror: &Mirror) -> Option<&Mirror> {
     mirror.iceberg()?;

@@ -7,7 +7,7 @@
 use maniac_base::Version;
 use maniac_duckdb_host::{Field, Kind, Rows};
 use maniac_mirror::{LoadedTable, Mirror, MirrorSummary};
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use parking_lot::Mutex;
 
 use crate::instance::Instance;
@@ -53,6 +53,24 @@ pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: V
             ])
         });
     Box::new(rows(mirror, tables, version).chain(stopped))
+}
+
+/// Adds a row without a table for overdue work that has failed or has not ended in time.
+pub(crate) fn with_overdue_warning(rows: Rows, mirror: &Mirror, error: &Error) -> Rows {
+    let warning = Field::text(warn_of_overdue_work(mirror, error));
+    let row = vec![Field::Null, Field::Null, Field::Null, warning];
+    Box::new(rows.chain([Ok(row)]))
+}
+
+/// Returns the text of that warning. It is also logged, since a script rarely reads the result of
+/// an attach.
+pub(crate) fn warn_of_overdue_work(mirror: &Mirror, error: &Error) -> String {
+    tracing::error!(
+        mirror = mirror.name,
+        reason = error.without_values(),
+        "overdue work is not done"
+    );
+    format!("overdue work of {} is not done: {error}", mirror.name)
 }
 
 /// Reads the version, the options and the row counts of a running mirror.

@@ -32,5 +32,6 @@ mod time_travel;
 mod transaction;
 mod verify;
 mod views;
+mod wait_options;
 
 pub(crate) use catalog::register_all;

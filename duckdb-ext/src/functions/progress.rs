@@ -53,12 +53,16 @@ impl ProgressLine {
     }
 }
 
-/// Describes the running load or the lag. Returns `None` if there is neither, or the source's head
-/// is unknown.
+/// Describes the running load, the overdue work or the lag. Returns `None` if there is none, or the
+/// source's head is unknown.
 fn describe(mirror: &Mirror) -> Option<String> {
     let report = mirror.report();
     if let Some((table, counter)) = report.copying {
         return Some(format!("copying {table}: {} rows", counter.rows()));
+    }
+    let in_lake = mirror.in_lake().and_then(|lake| lake.report().overdue_work);
+    if let Some(work) = in_lake.or(report.overdue_work) {
+        return Some(work.to_string());
     }
     // The lake tier follows the hot tier, so show the lake's version if there is one.
     let applied = match mirror.tiers() {

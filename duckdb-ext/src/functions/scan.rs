@@ -23,17 +23,21 @@ pub(crate) static SCAN: ScanFunction<Instance> = ScanFunction {
         Parameter::Named("at", Kind::Version),
         Parameter::Named("key", Kind::Any),
         Parameter::Named("all_varchar", Kind::Boolean),
+        Parameter::Named("allow_stale", Kind::Boolean),
     ],
     bind: scan,
 };
 
 /// Binds a call: it determines the columns, and returns the function that starts each execution.
 fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
+    let store = StoreArgs::resolve(instance, args)?;
+    // The capture lasts as long as the statement, so that each execution can ask it to catch up.
+    let capture = store.follow_named_file(instance, args)?;
     let StoreArgs {
         location,
         branch,
         keyfile,
-    } = StoreArgs::resolve_current(instance, args)?;
+    } = store;
     let name = args.text_at(1, "the table to read")?;
     // The `None` says that this source keeps no capture of a plain file running.
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
@@ -42,6 +46,18 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let at = match args.text("at") {
         Some(version_ref) => Some(source.resolve(&version_ref)?),
         None => None,
+    };
+    let allows_stale = args.flag("allow_stale");
+    // Without `at`, each execution of a prepared statement reads the latest version.
+    let current_version = move |source: &dyn Source| {
+        let _capture = &capture;
+        if let Some(version) = at {
+            return Ok(version);
+        }
+        if !allows_stale {
+            maniac_source::prove_current(source)?;
+        }
+        source.head()
     };
     let version = match at {
         Some(version) => version,
@@ -91,11 +107,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
     // `projection` has the indexes of the columns that the query reads.
     let start = move |projection: &[usize]| {
-        // Without `at`, each execution of a prepared statement reads the latest version.
-        let version = match at {
-            Some(version) => version,
-            None => source.head()?,
-        };
+        let version = current_version(&*source)?;
         if at.is_none() {
             let tables = source.tables(version)?;
             let current = tables.iter().find(|current| current.name == table.name);

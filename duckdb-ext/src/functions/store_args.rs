@@ -3,8 +3,10 @@
 //! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use maniac_duckdb_host::Args;
+use maniac_follow::FileCapture;
 use maniac_model::error::{Error, Result};
 use maniac_store::Store;
 
@@ -44,24 +46,21 @@ impl StoreArgs {
         })
     }
 
-    /// Like [`StoreArgs::resolve`], but first records the newest commits of a plain file.
-    pub(crate) fn resolve_current(instance: &Instance, args: &Args) -> Result<StoreArgs> {
+    /// Records the newest commits of the plain file, if the call names that and not its store or a
+    /// mirror. Returns the capture, which runs until it is dropped.
+    pub(crate) fn follow_named_file(
+        &self,
+        instance: &Instance,
+        args: &Args,
+    ) -> Result<Option<Arc<FileCapture>>> {
         let file = args.text_at(0, "the store to read")?;
-        let store = StoreArgs::resolve(instance, args)?;
-        // Only a call that names the file itself, and not its store or a mirror, gets the newest
-        // commits.
-        if file != store.location && maniac_source::store_of(file.clone()) == store.location {
-            access::check(instance, &file)?;
-            if let Err(error) =
-                maniac_source::follow(&file, &store.location, store.keyfile.as_deref())
-            {
-                let message = format!(
-                    "{error}. To use the store as it is, name {}",
-                    store.location
-                );
-                return Err(Error::with_kind(error.kind(), message));
-            }
+        if file == self.location || maniac_source::store_of(file.clone()) != self.location {
+            return Ok(None);
         }
-        Ok(store)
+        access::check(instance, &file)?;
+        maniac_source::follow(&file, &self.location, self.keyfile.as_deref()).map_err(|error| {
+            let message = format!("{error}. To use the store as it is, name {}", self.location);
+            Error::with_kind(error.kind(), message)
+        })
     }
 }

@@ -12,11 +12,13 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
-use maniac_mirror::{Mirror, MirrorState, check_tables};
+use maniac_mirror::{Mirror, MirrorState, check_tables, overdue};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_status::{MirrorRow, ReportedState};
 
+use super::loaded_tables::warn_of_overdue_work;
+use super::wait_options::WaitOptions;
 use crate::instance::Instance;
 
 pub(crate) const COLUMNS: &[(&str, Kind)] = &[
@@ -202,14 +204,14 @@ pub(crate) fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
 
 /// Waits until the attached tenants have every commit that preceded the call. A tenant that has
 /// failed does not fail the call, because its row in the result has its error.
-pub(crate) fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()> {
+pub(crate) fn wait_for_attached(set: &TenantSet, options: WaitOptions) -> Result<()> {
     for mirror in mirrors(set) {
         let wait = || {
             // Tenants with a URL are branches of one store, which the scan has brought up to date.
             if !mirror.source.identity().kind().is_remote() {
-                mirror.source.catch_up(timeout)?;
+                options.catch_up(&*mirror.source)?;
             }
-            mirror.wait_while_advancing(mirror.source.head()?, timeout)
+            mirror.wait_while_advancing(mirror.source.head()?, options.timeout)
         };
         // If the tenant itself is sound, the error is that of the wait, such as a timeout.
         if let Err(error) = wait() {
@@ -225,21 +227,50 @@ pub(crate) fn wait_for_attached(set: &TenantSet, timeout: Duration) -> Result<()
     set.refresh_views()
 }
 
+/// Waits for the tenants' overdue work. Returns a row without a tenant for each warning about it.
+pub(crate) fn finish_overdue_work(set: &TenantSet, timeout: Duration) -> Vec<Vec<Field>> {
+    let deadline = Instant::now() + timeout;
+    let mut rows = Vec::new();
+    for mirror in mirrors(set) {
+        if let Err(error) = overdue::finish(&mirror, deadline) {
+            let warning = warn_of_overdue_work(&mirror, &error);
+            let status = TenantStatus::of(&TenantMirror::Attached(mirror));
+            rows.push(row(set, None, status, Some(warning)));
+        }
+    }
+    rows
+}
+
+/// Fails if a table of a tenant has stopped.
+pub(crate) fn check_stopped_tables(set: &TenantSet) -> Result<()> {
+    let mut failures = Vec::new();
+    for tenant in set.tenants() {
+        if let TenantMirror::Attached(mirror) = &tenant.mirror
+            && mirror.report().state != MirrorState::Detached
+            && let Err(error) = check_tables(mirror)
+        {
+            failures.push((error.kind(), format!("{}: {error}", tenant.address.name)));
+        }
+    }
+    // The check restarts the tables that have been repaired.
+    set.refresh_views()?;
+    report_failures(set, &failures)
+}
+
 /// Waits until every tenant that exists now shows its latest version, also in the combined views.
 /// A tenant's failure is returned only after the wait for the others.
-pub(crate) fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
-    let deadline = Instant::now() + timeout;
+pub(crate) fn wait(set: &TenantSet, options: WaitOptions) -> Result<()> {
+    let deadline = Instant::now() + options.timeout;
     set.scan(Scan::Until(deadline))?;
 
     let wait_for = |mirror: &Mirror| {
         let remaining = || deadline.saturating_duration_since(Instant::now());
         // Tenants with a URL are branches of one store, which the scan has brought up to date.
         if !mirror.source.identity().kind().is_remote() {
-            mirror.source.catch_up(remaining().max(MIN_CATCH_UP))?;
+            let timeout = remaining().max(MIN_CATCH_UP);
+            WaitOptions { timeout, ..options }.catch_up(&*mirror.source)?;
         }
-        mirror.wait(mirror.source.head()?, remaining())?;
-        // A table whose mapping fails receives no changes, which counts as a failure too.
-        check_tables(mirror)
+        mirror.wait(mirror.source.head()?, remaining())
     };
     let mut failures = Vec::new();
     for tenant in set.tenants() {
@@ -262,7 +293,11 @@ pub(crate) fn wait(set: &TenantSet, timeout: Duration) -> Result<()> {
         }
     }
     set.refresh_views()?;
+    report_failures(set, &failures)
+}
 
+/// Returns one error for the failures of some tenants, if there are any.
+fn report_failures(set: &TenantSet, failures: &[(maniac_base::Kind, String)]) -> Result<()> {
     let Some((kind, _)) = failures.first() else {
         return Ok(());
     };

@@ -113,16 +113,17 @@ fn tiered(instance: &Instance, args: &Args) -> Result<(Arc<Mirror>, Arc<TierLink
 
 /// Waits until the mirror has its source's head. A tiered mirror then flushes it to its lake.
 pub(crate) fn catch_up(mirror: &Mirror) -> Result<()> {
-    mirror.source.catch_up(super::control::DEFAULT_TIMEOUT)?;
+    mirror
+        .source
+        .catch_up(super::wait_options::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
     flush_lake_tier(mirror, TIMEOUT)
 }
 
-/// Waits until a mirror's tables, and those of its lake tier, have every commit that preceded the
-/// call. Fails if a tier makes no progress for `timeout`.
+/// Waits until a mirror's tables, and those of its lake tier, have the source's head. Fails if a
+/// tier makes no progress for `timeout`.
 pub(crate) fn wait_for_both_tiers(mirror: &Mirror, timeout: Duration) -> Result<()> {
-    mirror.source.catch_up(timeout)?;
     let head = mirror.source.head()?;
     mirror.wait_while_advancing(head, timeout)?;
     match mirror.tiers() {

@@ -9,8 +9,8 @@ async function open() {
     try {
       return await DuckDBInstance.create(`${name}.db`, { allow_unsigned_extensions: "true" });
     } catch (error) {
-      // Only a mirror that is still attached may delay the next instance.
-      if (!statements.endsWith("'streaming')") || !error.message.includes("Could not set lock")) throw error;
+      // The previous instance has the file until the extension has noticed its close.
+      if (!error.message.includes("Could not set lock")) throw error;
       await sleep(10);
     }
   }

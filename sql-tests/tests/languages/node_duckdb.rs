@@ -40,7 +40,7 @@ fn reopen(statements: &str) {
 }
 
 #[test]
-fn a_closed_instance_writes_no_checkpoint() {
+fn a_closed_instance_overwrites_no_later_commit() {
     reopen("SET lock_configuration = true");
 }
 
@@ -50,7 +50,7 @@ fn a_file_cannot_be_reopened_while_its_mirror_runs() {
 }
 
 #[test]
-fn a_file_can_be_reopened_at_once_after_a_detach() {
+fn a_file_can_be_reopened_after_a_detach() {
     reopen(&format!("{ATTACH}; CALL maniac_detach('shop')"));
 }
 

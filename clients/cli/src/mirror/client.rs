@@ -15,7 +15,6 @@ use super::cache::Cache;
 use super::duckdb::DuckDb;
 use super::progress::with_progress;
 use super::socket::{POLL_INTERVAL, Socket};
-use super::sql::literal;
 use crate::args::JsonObject;
 use crate::failure::{Failure, Result};
 use crate::signals;
@@ -87,8 +86,14 @@ impl Mirror {
         serde_json::from_slice(&json).map_err(|error| Failure::new(Kind::Internal, error))
     }
 
-    /// Waits until the mirror has the store's newest commit.
+    /// Waits until all tables of the mirror have the store's newest commit.
     pub(crate) fn wait(&self) -> Result {
+        self.wait_for(None, false)
+    }
+
+    /// Waits until the tables that `query` reads have the newest commit. Unless `allows_stale`, the
+    /// store must be provably current itself.
+    pub(crate) fn wait_for(&self, query: Option<&str>, allows_stale: bool) -> Result {
         let socket = &self.socket;
         let name = self.name();
         let wait = || {
@@ -96,11 +101,12 @@ impl Mirror {
             while !self.label.is_ready && read_label(socket)?.is_some_and(|label| !label.is_ready) {
                 signals::sleep(POLL_INTERVAL)?;
             }
-            let sql = format!(
-                "FROM maniac_wait({}, timeout := '10 minutes')",
-                literal(name)
-            );
-            self.records(&sql)?;
+            let request = Command::Wait {
+                mirror: name.into(),
+                query: query.map(Into::into),
+                allows_stale,
+            };
+            socket.request(&request, Duration::MAX)?;
             Ok(())
         };
         with_progress(|| socket.progress(name), wait)

@@ -14,7 +14,6 @@ use super::duckdb::{DuckDb, find_program};
 use super::files::{
     create_private, database_name, default_name, directory_of, is_encrypted, resolved,
 };
-use super::fingerprint::wal_of;
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
@@ -27,8 +26,6 @@ const PREFIX: &str = "query";
 /// Each table takes at least two blocks, so the default of 256 KiB would inflate small ones. In
 /// blocks below 64 KiB, DuckDB does not pack integers, which would inflate large ones.
 const BLOCK_BYTES: u32 = 64 << 10;
-/// Each start replays DuckDB's write-ahead log, so it is checkpointed at this size.
-const MAX_WAL_BYTES: u64 = 256 << 10;
 
 /// The variable with which DuckDB's extension omits the comparison of an attach.
 const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
@@ -161,7 +158,7 @@ fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -
     })
 }
 
-/// Starts DuckDB, attaches the mirror, and waits until it has the newest commit.
+/// Starts DuckDB, attaches the mirror, and waits until it has the store's head.
 fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     let database = cache.map(|cache| cache.database.as_path());
     let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |command| {
@@ -172,27 +169,20 @@ fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     })?;
 
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
-    let options = json!({"schema": label.name, "branch": label.branch, "keyfile": keyfile, "timeout": "1 day"});
+    // A failed attach discards the cache, so the caller proves that the store is current.
+    let options = json!({
+        "schema": label.name,
+        "branch": label.branch,
+        "keyfile": keyfile,
+        "timeout": "1 day",
+        "allow_stale": true,
+    });
     let socket = &duckdb.socket;
     let statement = call("maniac_attach", Some(utf8(&label.store)?), &options);
     with_progress(
         || socket.progress(&label.name),
         || socket.execute(&statement),
     )?;
-    let wait = call(
-        "maniac_wait",
-        Some(&label.name),
-        &json!({"timeout": "1 day"}),
-    );
-    socket.execute(&wait)?;
-
-    if let Some(path) = database
-        && let Ok(wal) = wal_of(path).metadata()
-        && wal.len() > MAX_WAL_BYTES
-    {
-        // This fails while the mirror applies a commit. The next command then tries again.
-        let _ = duckdb.socket.execute("CHECKPOINT");
-    }
     Ok(duckdb)
 }
 

@@ -6,11 +6,12 @@
 use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_route::protocol::Format;
+use rustix::fs::{Access, access};
 use sqlite_maniac::{default_store, store_of};
 
 use super::claim::Claim;
@@ -66,7 +67,7 @@ pub(crate) fn run(context: &Context, args: &Query) -> Result {
     } else {
         &mut buffer
     };
-    let warnings = open(context, args)?
+    let warnings = open(context, args, &sql)?
         .query(&sql, format, out)
         .map_err(blame_sql)?;
     for warning in warnings.iter() {
@@ -130,8 +131,9 @@ fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
     }
 }
 
-/// Returns the served mirror that the arguments select, or else starts the one of this command.
-fn open(context: &Context, args: &Query) -> Result<Mirror> {
+/// Returns the served mirror that the arguments select, or else starts the one of this command. Its
+/// tables that `sql` reads have the newest commit.
+fn open(context: &Context, args: &Query, sql: &str) -> Result<Mirror> {
     let path = &args.store;
     let branch = &source_name(path)?.branch_or(args.branch.as_deref());
     let Some(mirror) = find_served(args, branch)? else {
@@ -142,45 +144,75 @@ fn open(context: &Context, args: &Query) -> Result<Mirror> {
             );
             return Err(Failure::new(Kind::NotFound, message));
         }
-        return kept::open(context, &current_store(context, path)?, branch);
+        return open_own(context, args, branch);
     };
     if args.no_wait {
         return Ok(mirror);
     }
 
-    // The service's capture may be restarting, so record the file's newest commits here.
-    if path.is_file() {
-        let keyfile = context.keyfile.clone().or(mirror.label.keyfile.clone());
-        let store = context.database(&mirror.label.store).with_keyfile(keyfile);
-        Session::new(store.branch("main")?).follow(path)?;
-    }
-    mirror.wait()?;
+    // The service's capture may be restarting, so this command follows the file too.
+    let keyfile = mirror.label.keyfile.as_ref();
+    let context = context.with_key(context.keyfile.as_ref().or(keyfile));
+    let _capture = if path.is_file() && !args.allow_stale {
+        follow(&context, path, &mirror.label.store)?
+    } else {
+        None
+    };
+    mirror.wait_for(Some(sql), args.allow_stale)?;
     Ok(mirror)
 }
 
-/// Returns the store with the newest commits. A plain file gets one if it has none.
-fn current_store(context: &Context, path: &Path) -> Result<PathBuf> {
+/// Starts this command's own mirror. A plain file gets a store if it has none.
+fn open_own(context: &Context, args: &Query, branch: &str) -> Result<Mirror> {
     // Without DuckDB the query cannot run, so fail before a store is created.
     find_program()?;
-    if !path.is_file() {
-        return Ok(context.locate_current(path)?.path().to_owned());
+    let path = &args.store;
+    let store = match store_of(path)? {
+        None if path.is_file() => default_store(path)?,
+        _ => context.locate(path)?.path().to_owned(),
+    };
+    let is_accepted = args.allow_stale && store.exists();
+    let _capture = if path.is_file() && !is_accepted {
+        follow(context, path, &store)?
+    } else {
+        None
+    };
+    let mirror = kept::open(context, &store, branch)?;
+    mirror.wait_for(None, args.allow_stale)?;
+    Ok(mirror)
+}
+
+/// Records the newest commits of a file, and returns the session that keeps following it. There is
+/// none if this user may only read the store, which the mirror's wait then compares with the file.
+fn follow(context: &Context, file: &Path, store: &Path) -> Result<Option<Session>> {
+    let is_new = !store.exists();
+    if !is_new && access(store, Access::WRITE_OK).is_err() {
+        let session = context.read_store(store)?;
+        if session
+            .records("SELECT 1 FROM maniac_capture", [])?
+            .is_empty()
+        {
+            let message = format!(
+                "{} is no longer followed. To use its store as it is, name {}",
+                file.display(),
+                store.display()
+            );
+            return Err(Failure::new(Kind::Input, message));
+        }
+        return Ok(None);
     }
 
-    let store = match store_of(path)? {
-        Some(store) => store,
-        None => default_store(path)?,
-    };
-    let is_new = !store.exists();
-    let session = context.create_for(path, &store)?;
-    let file = utf8(path)?;
-    let followed = with_progress(
-        || Some(format!("reading {file}")),
-        || session.value("SELECT maniac_follow(?)", [file]),
-    );
-    // A failure must not leave behind the empty store that was created for the file.
-    if followed.is_err() && is_new {
-        session.discard_if_empty(&store);
+    let session = context.create_for(file, store)?;
+    let name = utf8(file)?;
+    let followed = with_progress(|| Some(format!("reading {name}")), || session.follow(file));
+    match followed {
+        Ok(_) => Ok(Some(session)),
+        Err(failure) => {
+            // A failure must not leave behind the empty store that was created for the file.
+            if is_new {
+                session.discard_if_empty(store);
+            }
+            Err(failure)
+        }
     }
-    followed?;
-    Ok(store)
 }

@@ -21,8 +21,13 @@ fn expression(value: &Value) -> String {
     }
 }
 
-/// Returns a call with the fields of `named`. Their names must be identifiers.
+/// Returns a CALL statement for an [`invocation`].
 pub(crate) fn call(function: &str, first: Option<&str>, named: &Value) -> String {
+    format!("CALL {}", invocation(function, first, named))
+}
+
+/// Returns a function with the fields of `named` as arguments. Their names must be identifiers.
+pub(crate) fn invocation(function: &str, first: Option<&str>, named: &Value) -> String {
     let mut arguments: Vec<String> = Vec::new();
     if let Some(text) = first {
         arguments.push(literal(text).into());
@@ -32,5 +37,5 @@ pub(crate) fn call(function: &str, first: Option<&str>, named: &Value) -> String
             arguments.push(format!("\"{name}\" := {}", expression(value)));
         }
     }
-    format!("CALL {function}({})", arguments.join(", "))
+    format!("{function}({})", arguments.join(", "))
 }

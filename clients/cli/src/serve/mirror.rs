@@ -18,14 +18,14 @@ use serde_json::{Value, json};
 
 use super::supervisor::Supervised;
 use crate::context::{Context, is_url, utf8};
-use crate::failure::{Failure, Result, at_path};
+use crate::failure::{Failure, FailureKind, Result, at_path};
 use crate::mirror::claim::Claim;
 use crate::mirror::client::Label;
 use crate::mirror::duckdb::DuckDb;
 use crate::mirror::files::{create_private, database_name, directory_of, is_encrypted, resolved};
 use crate::mirror::settings::{LAKE_ALIAS, MirrorSettings};
 use crate::mirror::socket::{MAX_MIRRORS, Socket, parse_answer};
-use crate::mirror::sql::{call, literal};
+use crate::mirror::sql::{call, invocation, literal};
 use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 
@@ -121,6 +121,52 @@ impl MirrorService {
         Ok(Some(directory.join(database_name("served", name))))
     }
 
+    fn start_process(&mut self) -> Result<DuckDb> {
+        let database = self.database();
+        // The store may have been created only during that call.
+        self.claim_branch();
+        // `None` keeps DuckDB's default block size.
+        DuckDb::start(database?.as_deref(), None, |command| {
+            command.current_dir(&self.settings.directory);
+            if self.settings.quack.is_some() {
+                // httpfs would copy the backup's credentials into settings, so hide them.
+                for (name, _) in std::env::vars_os() {
+                    if name.as_encoded_bytes().starts_with(b"AWS_") {
+                        command.env_remove(name);
+                    }
+                }
+            }
+        })
+    }
+
+    /// Brings the mirror up to date and does its overdue work, without serving remote readers.
+    pub(crate) fn run_once(mut self) -> Result<CurrentMirror> {
+        let settings = &mut self.settings;
+        settings.quack = None;
+        settings.iceberg_catalog = None;
+        settings.options.insert("wait".into(), json!(true));
+        settings.options.entry("timeout").or_insert(json!("1 day"));
+
+        let mut duckdb = self.start_process()?;
+        if let Err(failure) = self.attach(&duckdb) {
+            return Err(duckdb.explain(failure));
+        }
+        let status: StatusReply =
+            parse_answer(duckdb.socket.ask(&self.observer.status_request())?)?;
+        let mut problems = Vec::new();
+        for problem in status.mirrors.iter().flat_map(mirror_problems) {
+            let reason = problem.detail.unwrap_or(problem.summary);
+            problems.push(format!("{}: {reason}", problem.subject));
+        }
+        if !problems.is_empty() {
+            return Err(Failure::new(FailureKind::Problem, problems.join("; ")));
+        }
+        Ok(CurrentMirror {
+            duckdb,
+            service: self,
+        })
+    }
+
     /// Configures DuckDB, attaches the mirror, and starts the servers for its readers.
     fn attach(&self, duckdb: &DuckDb) -> Result {
         let settings = &self.settings;
@@ -172,7 +218,11 @@ impl MirrorService {
         } else {
             "maniac_attach"
         };
-        socket.execute(&call(function, Some(utf8(&settings.store)?), &options))?;
+        // Only an attach that waits has this warning, which `--once` must take for a failure.
+        socket.execute(&format!(
+            "SELECT error(warnings) FROM {} WHERE starts_with(warnings, 'overdue work')",
+            invocation(function, Some(utf8(&settings.store)?), &options)
+        ))?;
 
         if let Some(catalog) = &settings.iceberg_catalog {
             socket.execute(&call("maniac_iceberg_serve", None, &json!(catalog)))?;
@@ -317,6 +367,28 @@ impl MirrorService {
     }
 }
 
+/// A mirror that [`MirrorService::run_once`] has brought up to date, and that still runs.
+pub(crate) struct CurrentMirror {
+    duckdb: DuckDb,
+    service: MirrorService,
+}
+
+impl CurrentMirror {
+    pub(crate) fn name(&self) -> String {
+        self.service.name()
+    }
+
+    /// Stops the mirror and waits for its checkpoint, for which the end of a process gets too
+    /// little time.
+    pub(crate) fn detach(self) -> Result {
+        let name = &self.service.settings.name;
+        let socket = &self.duckdb.socket;
+        socket.execute(&call("maniac_detach", Some(name), &Value::Null))?;
+        // The detach cannot checkpoint if a batch has ended during the call.
+        socket.execute("CHECKPOINT")
+    }
+}
+
 /// Returns the catalog for a connection string or URI of libpq, with default timeouts. The user's
 /// parameters come last, and so override them.
 fn with_timeouts(server: &str) -> String {
@@ -381,22 +453,7 @@ impl Supervised for MirrorService {
     }
 
     fn start(&mut self) -> Result {
-        let database = self.database();
-        // The store may have been created only during that call.
-        self.claim_branch();
-        // `None` keeps DuckDB's default block size.
-        let mut duckdb = DuckDb::start(database?.as_deref(), None, |command| {
-            command.current_dir(&self.settings.directory);
-            if self.settings.quack.is_some() {
-                // httpfs would copy the backup's credentials into settings, so hide them.
-                for (name, _) in std::env::vars_os() {
-                    if name.as_encoded_bytes().starts_with(b"AWS_") {
-                        command.env_remove(name);
-                    }
-                }
-            }
-        })?;
-
+        let mut duckdb = self.start_process()?;
         self.observer.state().socket = Some(duckdb.socket.clone());
         let attached = self.attach(&duckdb);
         let outcome = match self.keep_working_settings(attached) {

@@ -7,6 +7,7 @@
 
 pub(crate) mod database;
 pub(crate) mod mirror;
+mod once;
 pub(crate) mod publisher;
 pub(crate) mod supervisor;
 pub(crate) mod verification;
@@ -93,7 +94,14 @@ pub(crate) fn serve(context: &Context, args: &Serve) -> Result {
             .output
             .done(&format!("{} is valid.", args.config.display()), &result);
     }
-    run(context, config)
+    if !args.once {
+        return run(context, config);
+    }
+    Session::without_store(context)?;
+    raise_file_limit(context);
+    once::run(context, &config)?;
+    let text = format!("Everything in {} is up to date.", args.config.display());
+    context.output.done(&text, &json!({"up_to_date": true}))
 }
 
 /// Serves until this thread's stop. Succeeds only if the last commits are recorded and uploaded.

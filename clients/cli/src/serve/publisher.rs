@@ -122,6 +122,16 @@ impl PublishService {
         }
     }
 
+    /// Sends the events up to the store's present head.
+    pub(crate) fn run_once(&self) -> Result {
+        let args = Publish {
+            once: true,
+            ..self.config.args.clone()
+        };
+        let mut publisher = Publisher::open(&self.context, &args, self.progress.clone(), None)?;
+        publisher.run(&Destination::parse(&args.url)?)
+    }
+
     /// Returns true once `main` has a version after the empty version 0.
     fn has_commit(&self) -> Result<bool> {
         let branch = self

@@ -88,6 +88,41 @@ impl Schedule {
             .filter_map(|service| service.ok()?.directory().ok());
         stores.map(|store| store.join("VERIFIED"))
     }
+
+    /// Returns the last success of the store that was verified longest ago.
+    fn last_success(&self) -> Option<SystemTime> {
+        self.markers()
+            .filter_map(|marker| marker.metadata().ok()?.modified().ok())
+            .min()
+    }
+
+    /// Returns the time until one interval has passed since the last success.
+    pub(crate) fn time_until_due(&self) -> Duration {
+        match self.last_success().and_then(|time| time.elapsed().ok()) {
+            Some(age) => self.settings.interval.saturating_sub(age),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Runs one verification, and records its success.
+    pub(crate) fn verify(&self) -> Result {
+        let mut drill = Drill::new(self.settings.directory.as_deref());
+        drill.configuration(&self.context, &self.config);
+        signals::check()?;
+        drill.finish()?;
+
+        // Ignore a failed write: a store without its marker is only verified earlier after a
+        // restart.
+        for marker in self.markers() {
+            let _ = fs::write(marker, "\n");
+        }
+        *self.status.lock() = Outcome {
+            last_success: Some(SystemTime::now()),
+            failure: None,
+        };
+        log(&self.context, "info", "verify", "passed");
+        Ok(())
+    }
 }
 
 impl Supervised for Schedule {
@@ -107,47 +142,24 @@ impl Supervised for Schedule {
     }
 
     fn start(&mut self) -> Result {
-        // Each store has a marker file, whose modification time is that of its last successful
-        // verification. The store that was verified longest ago decides.
-        let success = self
-            .markers()
-            .filter_map(|marker| marker.metadata().ok()?.modified().ok())
-            .min();
-        self.status.lock().last_success = success;
-
-        // The first verification is due one interval after the last success.
+        self.status.lock().last_success = self.last_success();
         let interval = self.settings.interval;
-        let age = success.and_then(|time| time.elapsed().ok());
-        let mut delay = interval
-            .saturating_sub(age.unwrap_or(interval))
-            .max(START_DELAY);
+        let mut delay = self.time_until_due().max(START_DELAY);
         let mut backoff = BACKOFF;
 
         while signals::sleep(delay.min(interval)).is_ok() {
-            let mut drill = Drill::new(self.settings.directory.as_deref());
-            drill.configuration(&self.context, &self.config);
-            // An interrupted verification has neither passed nor failed.
-            if signals::check().is_err() {
-                break;
+            match self.verify() {
+                Ok(()) => {
+                    delay = interval;
+                    backoff = BACKOFF;
+                }
+                // An interrupted verification has neither passed nor failed.
+                Err(_) if signals::check().is_err() => break,
+                Err(failure) => {
+                    self.report(failure)?;
+                    delay = backoff.next_delay();
+                }
             }
-            if let Err(failure) = drill.finish() {
-                self.report(failure)?;
-                delay = backoff.next_delay();
-                continue;
-            }
-
-            // Ignore a failed write: a store without its marker is only verified earlier after a
-            // restart.
-            for marker in self.markers() {
-                let _ = fs::write(marker, "\n");
-            }
-            *self.status.lock() = Outcome {
-                last_success: Some(SystemTime::now()),
-                failure: None,
-            };
-            log(&self.context, "info", "verify", "passed");
-            delay = interval;
-            backoff = BACKOFF;
         }
         Ok(())
     }

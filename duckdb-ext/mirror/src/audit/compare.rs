@@ -5,6 +5,7 @@
 //!
 //! The *applier* runs a mirror's transactions, and holds its state in memory.
 
+use std::fmt;
 use std::sync::Arc;
 
 use maniac_duckdb_host::Row;
@@ -23,6 +24,15 @@ pub(crate) enum Subject {
     Table(String),
     /// A materialized view.
     View(String),
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Subject::Table(name) => write!(f, "table {name}"),
+            Subject::View(name) => write!(f, "view {name}"),
+        }
+    }
 }
 
 pub(crate) struct Comparison {

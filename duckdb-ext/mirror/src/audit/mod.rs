@@ -19,11 +19,12 @@ pub(crate) mod compare;
 mod lake_writes;
 mod probe;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use maniac_model::error::Result;
-use maniac_sink::Connection;
+use maniac_model::schema::COMPARISONS_TABLE;
+use maniac_sink::{Connection, state};
 
 use self::compare::Subject;
 use self::probe::{Probe, Slot};
@@ -38,6 +39,9 @@ const TABLE_VALUES: u64 = 10_000;
 const MIN_POLL: Duration = Duration::from_millis(10);
 const MAX_POLL: Duration = Duration::from_secs(30);
 
+/// An attach waits for a comparison once this many earlier ones have ended without it.
+const MAX_POSTPONEMENTS: u32 = 3;
+
 /// The kinds of repair, by the name of the table or view in the mirror.
 type Repairs = HashMap<String, &'static str>;
 
@@ -46,6 +50,9 @@ type Repairs = HashMap<String, &'static str>;
 pub(crate) struct Audit {
     /// The last one is next, or is being probed.
     pending: Vec<Subject>,
+    /// For each pending subject, the number of earlier attaches that have ended without comparing
+    /// it. The mirror stores this, with the subjects' descriptions as keys.
+    postponements: BTreeMap<String, u32>,
     probe: Option<Probe>,
     /// The present wait for a probe's end or a free slot.
     wait: Option<Wait>,
@@ -132,7 +139,42 @@ impl Audit {
         }
         // `step` takes the subjects from the end, so put the cheapest one there.
         audit.pending.reverse();
+        audit.count_postponements(applier)?;
         Ok(audit)
+    }
+
+    /// Continues the counts that the previous attach has stored, and moves the subjects that have
+    /// waited longest to the end of the list.
+    fn count_postponements(&mut self, applier: &mut Applier) -> Result<()> {
+        if self.pending.is_empty() {
+            return Ok(());
+        }
+        let Connection {
+            session, target, ..
+        } = applier.connection();
+        let stored: BTreeMap<String, u32> =
+            state::read_document(session, target, COMPARISONS_TABLE)?.unwrap_or_default();
+        for subject in &self.pending {
+            let key = subject.to_string();
+            let count = stored.get(&key).map_or(0, |count| count.saturating_add(1));
+            self.postponements.insert(key, count);
+        }
+        self.pending
+            .sort_by_cached_key(|subject| self.postponements[&subject.to_string()]);
+        self.store_postponements(applier)
+    }
+
+    fn store_postponements(&self, applier: &mut Applier) -> Result<()> {
+        applier.transaction(|cx| {
+            state::write_document(cx.sink.connection(), COMPARISONS_TABLE, &self.postponements)
+        })
+    }
+
+    /// Returns true if too many processes in a row have ended before a pending comparison did.
+    pub(crate) fn has_overdue_comparison(&self) -> bool {
+        self.postponements
+            .values()
+            .any(|count| *count >= MAX_POSTPONEMENTS)
     }
 
     /// Returns the time until [`Audit::step`] is due, or `None` if the audit has ended.
@@ -184,8 +226,13 @@ impl Audit {
 
         // A probe also fails for other reasons than a difference, so compare again before a repair.
         let is_repaired = is_suspect && check(applier, subject, &mut self.repairs)?;
+        self.postponements.remove(&subject.to_string());
         self.pending.pop();
         self.wait = None;
+        // If this fails, the next attach only compares the subject earlier than it must.
+        if let Err(error) = self.store_postponements(applier) {
+            tracing::warn!(kind = ?error.kind(), "cannot record a comparison");
+        }
         if self.pending.is_empty() {
             tracing::info!("the mirror has been compared with its source");
         }

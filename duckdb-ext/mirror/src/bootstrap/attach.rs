@@ -219,6 +219,7 @@ pub fn attach(
         lake_tier,
         iceberg,
         lake_error: None,
+        overdue_work: None,
     };
     Ok((pipeline, loaded))
 }

@@ -35,6 +35,8 @@ pub(crate) struct Member {
     /// Differs from its earlier value if the tenant's tables or columns may have changed.
     pub revision: (u64, u64),
     pub applied: Version,
+    /// The lower-case names of its stopped tables.
+    pub stopped_tables: Vec<String>,
 }
 
 /// A member's tables, as they were read.
@@ -276,10 +278,18 @@ impl CombinedViews {
         let mut queries = BTreeMap::new();
         for (key, inputs) in inputs {
             let (_, first_table) = inputs[0];
-            queries.insert(
-                key,
-                (first_table.name.clone(), self.union(&inputs, watched)),
-            );
+            // A failed tenant, or one whose table has stopped, gets an input that fails each query
+            // whose filter does not exclude that tenant.
+            let failed = self
+                .failed
+                .iter()
+                .map(|tenant| refusal(tenant, "maniac_attach_all attaches it again"));
+            let stopped = members
+                .iter()
+                .filter(|member| member.stopped_tables.contains(&key))
+                .map(|member| refusal(&member.tenant, "how to restart its stopped table"));
+            let query = self.union(&inputs, failed.chain(stopped).collect(), watched);
+            queries.insert(key, (first_table.name.clone(), query));
         }
         queries
     }
@@ -287,7 +297,12 @@ impl CombinedViews {
     /// Returns the query of one view, and adds the tenants whose blank columns it casts to
     /// `watched`. Each input selects `*`, so that the view stays valid when a tenant adds or drops
     /// a column.
-    fn union(&self, inputs: &[(&Member, &TenantTable)], watched: &mut BTreeSet<String>) -> Sql {
+    fn union(
+        &self,
+        inputs: &[(&Member, &TenantTable)],
+        refusals: Vec<Sql>,
+        watched: &mut BTreeSet<String>,
+    ) -> Sql {
         // Choose the type of each column, from how many tenants have each type.
         let mut types = BTreeMap::<String, BTreeMap<&str, usize>>::new();
         let mut names = Names::default();
@@ -352,9 +367,7 @@ impl CombinedViews {
             )
         };
         let mut selects: Vec<Sql> = inputs.iter().map(select).collect();
-        // A failed tenant gets an input that fails each query whose filter does not exclude that
-        // tenant.
-        selects.extend(self.failed.iter().map(|tenant| refusal(tenant)));
+        selects.extend(refusals);
 
         while selects.len() > MAX_UNION_INPUTS {
             let nested =
@@ -386,12 +399,12 @@ fn existing_views(session: &Session, target: &Target) -> Result<Vec<String>> {
 }
 
 /// Returns an input of the union that fails every query which would read a failed tenant. DuckDB
-/// removes the input if the query's filter excludes that tenant.
-fn refusal(tenant: &str) -> Sql {
+/// removes the input if the query's filter excludes that tenant. `advice` completes the message.
+fn refusal(tenant: &str, advice: &str) -> Sql {
     let tenant_literal = literal(tenant);
     let message = literal(&format!(
         "the answer would lack current rows of the tenant {tenant}: maniac_tenants() shows why, and \
-         maniac_attach_all attaches it again. To query the others, add WHERE {TENANT_COLUMN} <> {tenant_literal}"
+         {advice}. To query the others, add WHERE {TENANT_COLUMN} <> {tenant_literal}"
     ));
     sql!("SELECT {tenant_literal} AS {TENANT_COLUMN} FROM range(1) WHERE error({message})")
 }

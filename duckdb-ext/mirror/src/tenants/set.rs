@@ -504,6 +504,7 @@ impl TenantSet {
                 target,
                 revision: (tenant.attempt, table_changes),
                 applied,
+                stopped_tables: mirror.stopped_tables(),
             })
         };
         inner.tenants.iter().filter_map(member).collect()

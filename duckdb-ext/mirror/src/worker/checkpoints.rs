@@ -105,7 +105,7 @@ pub(crate) fn run_if_overdue(
     Ok(())
 }
 
-/// Protects the secondary indexes of an idle or stopping mirror
+/// Protects the secondary indexes of an idle mirror
 /// (docs/design/mappings.md#secondary-indexes). A recovery from the write-ahead log can lose index
 /// entries, so this requests a checkpoint.
 pub(crate) fn persist_indexes(applier: &Applier, wal: Option<&Wal>) {

@@ -90,7 +90,7 @@ pub(crate) struct Scheduler {
     last_batch: Option<(Instant, Duration)>,
     /// Zero disables scheduled maintenance.
     maintenance_interval: Duration,
-    last_maintenance: Instant,
+    next_maintenance: Instant,
     /// True if a compaction has failed since the last scheduled maintenance.
     has_compaction_failed: bool,
 }
@@ -101,7 +101,7 @@ impl Scheduler {
             seen: Version(0),
             last_batch: None,
             maintenance_interval,
-            last_maintenance: now,
+            next_maintenance: now + maintenance_interval,
             has_compaction_failed: false,
         }
     }
@@ -109,9 +109,7 @@ impl Scheduler {
     /// Chooses the next action: maintenance if it is due, then a compaction, and otherwise new
     /// commits.
     pub(crate) fn next(&self, health: Health, work: PendingWork, now: Instant) -> Action {
-        if !self.maintenance_interval.is_zero()
-            && now - self.last_maintenance >= self.maintenance_interval
-        {
+        if self.is_maintenance_due(now) {
             return Action::Maintain;
         }
         let may_compact = !self.maintenance_interval.is_zero() && !self.has_compaction_failed;
@@ -200,7 +198,7 @@ impl Scheduler {
         let maintenance = if self.maintenance_interval.is_zero() {
             None
         } else {
-            Some(self.last_maintenance + self.maintenance_interval)
+            Some(self.next_maintenance)
         };
         let idle = match self.last_batch {
             Some((start, _)) if has_idle_work => Some(start + IDLE_AFTER),
@@ -222,9 +220,19 @@ impl Scheduler {
         self.last_batch = Some((start, cpu_time));
     }
 
+    pub(crate) fn is_maintenance_due(&self, now: Instant) -> bool {
+        !self.maintenance_interval.is_zero() && now >= self.next_maintenance
+    }
+
+    /// Counts the interval of maintenance from a run that lies `age` in the past.
+    pub(crate) fn backdate_maintenance(&mut self, age: Duration, now: Instant) {
+        let due = now + self.maintenance_interval.saturating_sub(age);
+        self.next_maintenance = self.next_maintenance.min(due);
+    }
+
     /// Records a maintenance run, successful or not, and returns the time until the next one.
     pub(crate) fn record_maintenance(&mut self, now: Instant) -> Duration {
-        self.last_maintenance = now;
+        self.next_maintenance = now + self.maintenance_interval;
         self.has_compaction_failed = false;
         self.maintenance_interval
     }
@@ -349,6 +357,18 @@ mod tests {
 
         scheduler.record_maintenance(start + ms(150));
         assert_eq!([249, 250].map(|at| is_due(&scheduler, at)), [false, true]);
+    }
+
+    #[test]
+    fn the_maintenance_interval_continues_from_an_earlier_process() {
+        let (mut scheduler, start) = at_version_7(100);
+        scheduler.backdate_maintenance(ms(70), start);
+        let is_due = [29, 30].map(|at| scheduler.is_maintenance_due(start + ms(at)));
+        assert_eq!(is_due, [false, true]);
+
+        let (mut disabled, start) = at_version_7(0);
+        disabled.backdate_maintenance(ms(70), start);
+        assert!(!disabled.is_maintenance_due(start));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
-use maniac_disk::os::{ReopenGuard, lower_thread_priority, thread_cpu_time};
+use maniac_disk::os::{lower_thread_priority, thread_cpu_time};
 use maniac_disk::threads;
 use maniac_duckdb_host::busy;
 use maniac_duckdb_host::sessions::{Lease, Sessions};
@@ -36,8 +36,9 @@ use crate::bootstrap::reload;
 use crate::maintenance;
 use crate::migration::driver::Migration;
 use crate::mirror::{DesiredState, Mirror, TierRole};
+use crate::overdue;
 use crate::pipeline::Pipeline;
-use crate::report::{MirrorState, Retry, report_tables};
+use crate::report::{MirrorState, OverdueWork, Retry, report_tables};
 use crate::tiers;
 use crate::tiers::lake_tier::InventoryTrigger;
 use crate::worker::batch_reader::BatchReader;
@@ -101,10 +102,7 @@ pub(crate) struct Worker {
     is_paused: bool,
     /// A batch has been applied since the worker was last idle.
     has_idle_work: bool,
-    /// The mirror has reached the head of its source since it was attached.
-    has_caught_up: bool,
     has_panicked: bool,
-    reopen_guard: Option<ReopenGuard>,
 }
 
 impl Worker {
@@ -118,12 +116,6 @@ impl Worker {
         let connection = applier.connection();
         // This is DuckDB's write-ahead log. The mirror forces checkpoints if it grows too large.
         let wal = Wal::find(connection)?;
-        // The guard keeps DuckDB from opening the database file a second time while the mirror
-        // writes it.
-        let reopen_guard = connection
-            .target
-            .file(&connection.session)?
-            .and_then(|path| ReopenGuard::new(path.as_ref()));
 
         let at = applier.version();
         let state = mirror.initial_state(at);
@@ -158,9 +150,7 @@ impl Worker {
             turn: None,
             is_paused: false,
             has_idle_work: false,
-            has_caught_up: false,
             has_panicked: false,
-            reopen_guard,
         })
     }
 
@@ -301,6 +291,7 @@ impl Worker {
         self.sync_tiers()?;
 
         mirror.begin_attempt();
+        self.track_overdue_work()?;
         let version_before = self.pipeline.applier.version();
         let work = self.pending_work();
         let outcome = match self.scheduler.next(mirror.health(), work, Instant::now()) {
@@ -624,21 +615,35 @@ impl Worker {
         Ok(())
     }
 
-    /// Notes that no commit up to `head` is pending. The first call makes refreshed views due.
-    fn record_caught_up(&mut self, head: Version) {
-        self.scheduler.record_seen(head);
-        if !self.has_caught_up {
-            self.has_caught_up = true;
-            let context = self.pipeline.applier.context();
-            context.state.views.request_first_refreshes();
+    /// Schedules the work that earlier processes have left, once the mirror has caught up, and
+    /// reports what remains of it. The ordinary steps do the work.
+    fn track_overdue_work(&mut self) -> ActionResult {
+        let Some(reported) = self.pipeline.overdue_work else {
+            return Ok(());
+        };
+        if reported == OverdueWork::CatchUp {
+            if self.mirror.health().state != MirrorState::Streaming {
+                return Ok(());
+            }
+            let age = self.with_duckdb(|pipeline| overdue::schedule(&mut pipeline.applier))?;
+            self.scheduler.backdate_maintenance(age, Instant::now());
         }
+
+        let remaining = if self.scheduler.is_maintenance_due(Instant::now()) {
+            Some(OverdueWork::Maintenance)
+        } else {
+            overdue::remaining(&self.pipeline)
+        };
+        self.pipeline.overdue_work = remaining;
+        self.mirror.update(|report| report.overdue_work = remaining);
+        Ok(())
     }
 
     /// Reports that nothing is pending up to `head`. In an idle mirror, also builds indexes until
     /// the next commit.
     fn idle(&mut self, head: Version) -> ActionResult {
         let mirror = &self.mirror.clone();
-        self.record_caught_up(head);
+        self.scheduler.record_seen(head);
         mirror.update(|report| {
             report.complete = report.complete.max(head);
             report.record_success(MirrorState::Streaming);
@@ -689,7 +694,7 @@ impl Worker {
             "batch applied"
         );
         if !has_more {
-            self.record_caught_up(head.max(last));
+            self.scheduler.record_seen(head.max(last));
         }
 
         // Update the translations of the source's views.
@@ -901,8 +906,6 @@ impl Worker {
             mirror,
             mut pipeline,
             mut has_panicked,
-            reopen_guard,
-            wal,
             ..
         } = self;
         let _span = span(&mirror).entered();
@@ -915,14 +918,7 @@ impl Worker {
 
         if work.is_some() && !has_panicked {
             let _watch = mirror.watch_for_stalls();
-            let detach = || -> Result<()> {
-                pipeline.detach()?;
-                // A recovery from the write-ahead log can lose index entries, so request a
-                // checkpoint.
-                checkpoints::persist_indexes(&pipeline.applier, wal.as_ref());
-                Ok(())
-            };
-            match threads::catch(detach) {
+            match threads::catch(|| pipeline.detach()) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => mirror.update(|report| report.set_last_error(&error)),
                 Err(_) => has_panicked = true,
@@ -943,7 +939,6 @@ impl Worker {
         }
         drop(work);
         drop(lake);
-        drop(reopen_guard);
 
         mirror.update(|report| {
             report.state = MirrorState::Detached;

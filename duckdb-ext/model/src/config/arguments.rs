@@ -30,11 +30,16 @@ pub struct CallOptions {
     /// empty text removes the mappings, and NULL is refused.
     pub config: Option<String>,
     /// Whether the call returns only when the tables have every earlier commit. The default is
-    /// `true`. With `false`, it returns as soon as the tables exist.
+    /// `true`, with which the call also fails if a table has stopped, and does the mirror's overdue
+    /// work. With `false`, it returns as soon as the tables exist.
     pub wait: Option<bool>,
     /// How long that wait may make no progress. The default is one minute. The call then fails, but
-    /// the mirror stays attached and keeps trying.
+    /// the mirror stays attached and keeps trying. It also limits the wait for overdue work, which
+    /// then ends with a warning.
     pub timeout: Option<Interval>,
+    /// Whether the wait accepts the store as it is, without a proof that it has the newest commits
+    /// of the file, the bucket or the cluster that it follows. The default is `false`.
+    pub allow_stale: Option<bool>,
     /// Whether the call is allowed inside a transaction, whose snapshot does not show the new rows.
     /// With `true`, you must end that transaction before you query the tables. The default is
     /// `false`.

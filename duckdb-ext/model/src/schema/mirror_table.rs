@@ -38,6 +38,8 @@ pub const OVERLAYS_TABLE: &str = "_maniac_overlays";
 pub const BACKUP_TABLE: &str = "_maniac_backup";
 /// Holds the table renames that materialized views follow.
 pub const RENAMES_TABLE: &str = "_maniac_renames";
+/// The tables and views that are still to be compared with the source, in native tables only.
+pub const COMPARISONS_TABLE: &str = "_maniac_comparisons";
 /// Holds the placement of rows in tiers.
 pub const TIERS_TABLE: &str = "_maniac_tiers";
 /// The table in which a set of tenants stores its pattern and its options.
@@ -320,6 +322,7 @@ pub(crate) fn metadata_names() -> Names {
         TIERS_TABLE,
         BACKUP_TABLE,
         RENAMES_TABLE,
+        COMPARISONS_TABLE,
     ] {
         names.claim(name);
     }

@@ -28,9 +28,9 @@ use maniac_types::{convert, decimal};
 pub use mapped_table::map_table;
 pub use mapping::{History, Mapping, MappingError, Mappings, Pairs};
 pub use mirror_table::{
-    BACKUP_TABLE, COLUMNS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE, MirrorColumn,
-    MirrorTable, OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE, TENANTS_TABLE,
-    TIERS_TABLE, VIEWS_TABLE,
+    BACKUP_TABLE, COLUMNS_TABLE, COMPARISONS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE,
+    MirrorColumn, MirrorTable, OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE,
+    TENANTS_TABLE, TIERS_TABLE, VIEWS_TABLE,
 };
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::Names;

@@ -116,6 +116,31 @@ impl Expiry {
     }
 }
 
+/// Returns the time since the mirror's last compaction, or else since its oldest snapshot. If that
+/// snapshot has outlived `retention` by longer, it returns that time.
+///
+/// A run of maintenance that finds nothing to do leaves no trace, so the result may be too long.
+/// That only causes another such run.
+pub(crate) fn time_since_maintenance(
+    Connection {
+        session,
+        target,
+        branch,
+        ..
+    }: &Connection,
+    retention: Duration,
+) -> Result<Duration> {
+    let seconds: Option<u64> = session.parsed_value(&sql!(
+        "SELECT greatest(coalesce(min(age) FILTER (is_compacted), max(age)), max(age) - {}, 0)::VARCHAR \
+         FROM (SELECT (epoch_ms(now()) - epoch_ms(snapshot_time)) // 1000 AS age, \
+           contains(commit_message, '{COMPACTED}') AS is_compacted FROM {} WHERE {})",
+        retention.as_secs(),
+        history(target),
+        own_snapshot_filter(target, branch, "TRY_CAST(commit_extra_info AS JSON)")
+    ))?;
+    Ok(Duration::from_secs(seconds.unwrap_or_default()))
+}
+
 /// Returns the lake's snapshots from `first` on that are at least `age` old, in order.
 fn read(
     Connection {

@@ -575,6 +575,10 @@ impl Maintain for DuckLakeSink {
         self.maintenance.needs_compaction()
     }
 
+    fn time_since_maintenance(&self, settings: MaintenanceSettings) -> Result<Duration> {
+        super::expiry::time_since_maintenance(self.connection(), settings.keep)
+    }
+
     fn maintain(
         &mut self,
         request: &MaintenanceRequest,

@@ -20,7 +20,7 @@ use maniac_model::source::{
     TableChange, TableFilter, TableScan,
 };
 use maniac_sqlite_format::Schema;
-use maniac_store::HeadFingerprint;
+use maniac_store::{HeadFingerprint, Store};
 use parking_lot::Mutex;
 
 use crate::follow::{follow, start_following};
@@ -44,6 +44,9 @@ struct Closed {
     bookmark: Bookmark,
     /// `None` once the store or the file may have changed.
     fingerprint: Option<Arc<Fingerprint>>,
+    /// The store follows a file that this source does not capture, so it may lack commits although
+    /// it is unchanged.
+    needs_proof: bool,
 }
 
 impl Closed {
@@ -83,7 +86,7 @@ impl ClosableSource {
         let location = &opener.location;
         let keyfile = opener.keyfile.as_deref();
         let capture = match &opener.file {
-            Some(file) => Some(follow(file, location, keyfile)?),
+            Some(file) => follow(file, location, keyfile)?,
             None => None,
         };
         let mut source = LocalSource::open(location, branch, keyfile)?;
@@ -248,7 +251,7 @@ impl ClosableSource {
         let mut source = main.with_branch(bookmark.branch, self.identity.clone());
         // The capture is not awaited, so that a locked file does not occupy the caller's thread.
         source.capture = match file {
-            Some(file) => Some(start_following(&store, file)?),
+            Some(file) => start_following(&store, file)?,
             None => None,
         };
         Ok(source)
@@ -276,6 +279,7 @@ fn describe(source: &LocalSource, fingerprint: Option<Fingerprint>) -> Result<Cl
         },
         bookmark,
         fingerprint: fingerprint.map(Arc::new),
+        needs_proof: source.capture.is_none() && Store::follows_file(store.path()),
     })
 }
 
@@ -303,7 +307,8 @@ impl Source for ClosableSource {
         // This notices a store that has been moved or has changed.
         self.head()?;
         // A closed source whose fingerprint is unchanged has all commits.
-        if self.closed_heads().is_some() {
+        let has_all_commits = |closed: &Closed| closed.fingerprint.is_some() && !closed.needs_proof;
+        if self.if_closed(has_all_commits) == Some(true) {
             Ok(())
         } else {
             self.source()?.catch_up(timeout)

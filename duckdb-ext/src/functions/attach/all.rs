@@ -18,7 +18,7 @@ use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
 use maniac_mirror::stored::{find_mirrors, mark_moved_sets};
 use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
-use maniac_mirror::{Mirror, WorkerPool};
+use maniac_mirror::{Mirror, WorkerPool, overdue};
 use maniac_model::config::{Arguments, Difference, Document, Options, Scope, TenantDefinition};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::TenantAddress;
@@ -26,7 +26,7 @@ use maniac_sink::Target;
 use maniac_source::tenants::{SourceCache, TenantListing};
 use parking_lot::Mutex;
 
-use super::call::{self, Call};
+use super::call::{self, Call, with_wait_advice};
 use super::config_file::ConfigFile;
 use super::plan::{Plan, resume_options};
 use super::shared_resources::SharedResources;
@@ -54,18 +54,26 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             "resync: a set has no such option: call maniac_resync on a tenant's mirror",
         ));
     }
-    let wait = call.wait_timeout();
+    let wait = call.wait();
     let plan = SetPlan::of_call(instance, call)?;
+    instance.shutdown.guard_files()?;
+    let attaching = instance.lock_for_attach(&plan.target.schema);
     let set = match instance.tenant_set(&plan.target.schema) {
         Some(running) => attach_again(running, &plan.definition)?,
         None => start_set(instance, plan)?,
     };
-    if let Some(timeout) = wait {
-        // This scan also brings the replica of a bucket or a cluster up to date.
-        set.scan(Scan::Current)?;
-        tenants::wait_for_attached(&set, timeout)?;
-    }
-    Ok(tenants::rows(&[set]))
+    drop(attaching);
+
+    let Some(wait) = wait else {
+        return Ok(tenants::rows(&[set]));
+    };
+    // This scan also brings the replica of a bucket or a cluster up to date.
+    set.scan(Scan::Current)?;
+    tenants::wait_for_attached(&set, wait)?;
+    let warnings = tenants::finish_overdue_work(&set, wait.timeout);
+    tenants::check_stopped_tables(&set).map_err(with_wait_advice)?;
+    let warnings = warnings.into_iter().map(Ok);
+    Ok(Box::new(tenants::rows(&[set]).chain(warnings)))
 }
 
 /// Everything that is needed to start a set of tenants.
@@ -344,7 +352,11 @@ impl InstanceHost {
             resources: &self.resources,
             cache,
         };
-        Ok(start::attach(&instance, plan, Some(tenancy))?.mirror)
+        let attached = start::attach(&instance, plan, Some(tenancy))?;
+        if attached.loaded.is_some() {
+            overdue::begin(&attached.mirror);
+        }
+        Ok(attached.mirror)
     }
 
     /// Returns the call that attaches one tenant.

@@ -10,8 +10,8 @@ use maniac_model::config::{self, Arguments, OptionError, OptionKind, Options, Sc
 use maniac_model::error::{Error, Result};
 
 use super::config_file::ConfigFile;
-use crate::functions::control::DEFAULT_TIMEOUT;
 use crate::functions::transaction;
+use crate::functions::wait_options::{DEFAULT_TIMEOUT, WaitOptions};
 use crate::instance::Instance;
 
 /// Returns one positional parameter, and a named one for each option.
@@ -29,6 +29,16 @@ pub(crate) fn parameters(first: &'static str, scope: Scope) -> Vec<Parameter> {
         parameters.push(Parameter::Named(&option.name, kind));
     }
     parameters
+}
+
+/// Completes the error of an attach that has found a stopped table.
+pub(crate) fn with_wait_advice(error: Error) -> Error {
+    Error::with_kind(
+        error.kind(),
+        format!(
+            "{error}. The other tables stay current, and an attach with wait := false succeeds"
+        ),
+    )
 }
 
 /// What a caller has given, before anything stored is known.
@@ -80,12 +90,25 @@ impl Call {
     }
 
     /// Returns how long the wait for earlier commits may make no progress, or `None` for no wait.
-    pub(crate) fn wait_timeout(&self) -> Option<Duration> {
+    fn wait_timeout(&self) -> Option<Duration> {
         let call = &self.arguments.call;
         if call.wait == Some(false) {
             return None;
         }
         Some(call.timeout.map_or(DEFAULT_TIMEOUT, |interval| interval.0))
+    }
+
+    /// Returns how the call waits for earlier commits, or `None` if it does not.
+    pub(crate) fn wait(&self) -> Option<WaitOptions> {
+        let timeout = self.wait_timeout()?;
+        Some(WaitOptions {
+            timeout,
+            allows_stale: self.allows_stale(),
+        })
+    }
+
+    pub(crate) fn allows_stale(&self) -> bool {
+        self.arguments.call.allow_stale == Some(true)
     }
 
     pub(crate) fn is_resync(&self) -> bool {

@@ -29,17 +29,20 @@ mod start;
 mod stored_set;
 
 use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
-use maniac_mirror::Mirror;
 use maniac_mirror::stored::mark_moved_mirrors;
+use maniac_mirror::{Mirror, overdue};
 use maniac_model::config::{Arguments, Scope};
 use maniac_model::error::{Error, Result};
 
 pub(crate) use self::all::ATTACH_ALL;
-use self::call::Call;
+use self::call::{Call, with_wait_advice};
 use self::plan::Plan;
+use self::start::Loaded;
 use super::progress::ProgressLine;
+use super::wait_options::WaitOptions;
 use super::{loaded_tables, tiers};
 use crate::instance::Instance;
 
@@ -48,7 +51,8 @@ static PARAMETERS: LazyLock<Vec<Parameter>> =
 
 pub(crate) static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
     name: "maniac_attach",
-    description: "Starts or resumes a mirror, and returns when its tables have every earlier commit.",
+    description: "Starts or resumes a mirror, and returns when its tables have every earlier commit. \
+                  Call maniac_detach before you close the database in a process that continues.",
     parameters: &PARAMETERS,
     columns: loaded_tables::COLUMNS,
     is_long: |_, _| true,
@@ -71,8 +75,9 @@ pub(crate) static RESYNC: Function<Instance> = Function {
 
 fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     let plan = Plan::of_call(instance, call)?;
-    let wait = plan.call.wait_timeout();
+    let wait = plan.call.wait();
     let may_move = plan.call.may_move();
+    instance.shutdown.guard_files()?;
     // The mirror is no tenant, so it gets a thread and a connection of its own.
     let attached = start::attach(instance, plan, None)?;
     let mirror = &attached.mirror;
@@ -82,11 +87,39 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
         mark_moved_mirrors(&session, &mirror.target, mirror.attachment.generation)?;
     }
 
-    if let Some(timeout) = wait {
-        let _progress = ProgressLine::of(mirror);
-        tiers::wait_for_both_tiers(mirror, timeout)?;
+    let is_started = attached.loaded.is_some();
+    let _progress = wait.and_then(|_| ProgressLine::of(mirror));
+    let caught_up = catch_up(instance, mirror, attached.loaded, wait);
+    // A mirror that has not caught up in time still runs, and so gets to this work later.
+    if is_started {
+        overdue::begin(mirror);
     }
-    match attached.loaded {
+    let mut rows = caught_up?;
+    let Some(wait) = wait else {
+        return Ok(rows);
+    };
+
+    if is_started && let Err(error) = overdue::finish(mirror, Instant::now() + wait.timeout) {
+        rows = loaded_tables::with_overdue_warning(rows, mirror, &error);
+    }
+    maniac_mirror::check_tables(mirror).map_err(with_wait_advice)?;
+    Ok(rows)
+}
+
+/// Waits for the earlier commits if the call asks for that, and returns the result of the attach.
+///
+/// The overdue work begins only afterwards, because a long maintenance would delay all of this.
+fn catch_up(
+    instance: &Instance,
+    mirror: &Mirror,
+    loaded: Option<Loaded>,
+    wait: Option<WaitOptions>,
+) -> Result<Rows> {
+    if let Some(wait) = wait {
+        wait.catch_up(&*mirror.source)?;
+        tiers::wait_for_both_tiers(mirror, wait.timeout)?;
+    }
+    match loaded {
         // Counting the rows again takes a query for each table, so reuse the load's counts if they
         // are still current.
         Some(loaded) if mirror.report().applied == loaded.version => Ok(

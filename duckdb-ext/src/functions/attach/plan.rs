@@ -145,7 +145,9 @@ impl MirrorFinder<'_> {
         // If the call names the store of a plain file that the mirror follows, open that file
         // instead, because the store might otherwise get no more commits.
         let file = match &existing {
-            Some(existing) if self.given.mirror.store_dir.is_none() => {
+            Some(existing)
+                if self.given.mirror.store_dir.is_none() && !self.call.allows_stale() =>
+            {
                 followed_file(first, existing)
             }
             _ => None,
@@ -232,7 +234,8 @@ fn followed_file(source: &str, existing: &Existing) -> Option<String> {
     };
     // A path that does not exist is not the file's store.
     let is_its_store = store.canonicalize().ok()? == Path::new(source).canonicalize().ok()?;
-    if is_its_store && is_plain_file(Path::new(file)) {
+    // The application may have moved to the store, and left its old file behind.
+    if is_its_store && Store::follows_file(&store) && is_plain_file(Path::new(file)) {
         Some(file.clone())
     } else {
         None

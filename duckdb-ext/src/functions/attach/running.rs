@@ -64,11 +64,6 @@ pub(crate) fn check_matches(
 
     // Reading the head fails if the running mirror's store has been replaced.
     mirror.source.head()?;
-    if mirror.report().state == MirrorState::Copying {
-        return refuse(
-            " by another call, which is still loading its tables: wait until it returns",
-        );
-    }
 
     let differences = differences(instance, mirror, plan)?;
     if differences.is_empty() {

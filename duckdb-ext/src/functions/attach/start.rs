@@ -30,8 +30,8 @@ use super::lake_tier::{self, LakeTier};
 use super::plan::Plan;
 use super::shared_resources::SharedResources;
 use super::{limits, running};
+use crate::functions::access;
 use crate::functions::progress::ProgressLine;
-use crate::functions::{access, iceberg};
 use crate::instance::Instance;
 
 /// A mirror that runs, and has not necessarily caught up.
@@ -60,6 +60,7 @@ pub(crate) fn attach(
     mut plan: Plan,
     tenancy: Option<Tenancy<'_>>,
 ) -> Result<Attached> {
+    let _attaching = instance.lock_for_attach(&plan.target.schema);
     let opener = SourceOpener::new(instance, &plan, tenancy)?;
     let source = opener.open()?;
     let mut session = instance.sessions.lease()?;
@@ -149,11 +150,8 @@ impl<'a> SourceOpener<'a> {
             };
             opener.location = section.store_dir.clone().unwrap_or_else(default);
             access::check(instance, &opener.location)?;
-            opener.capture = Some(maniac_source::follow(
-                given,
-                &opener.location,
-                opener.keyfile.as_deref(),
-            )?);
+            opener.capture =
+                maniac_source::follow(given, &opener.location, opener.keyfile.as_deref())?;
         } else if section.store_dir.is_some() {
             return Err(Error::input(format!(
                 "store_dir needs a plain SQLite file, and {given} is none"
@@ -301,7 +299,6 @@ fn load_and_start(
     // A tiered mirror backs up its mappings and views in its lake. This does nothing for another
     // one.
     mirror.back_up();
-    iceberg::publish_first(mirror);
     Ok(Loaded { tables, version })
 }
 

@@ -53,6 +53,8 @@ pub struct MaterializedView {
     pub version: Option<Version>,
     /// The start of the last completed computation in this process.
     pub computed_at: Option<Instant>,
+    /// The error of the last refresh, if that has failed.
+    pub refresh_error: Option<String>,
     /// How often a step has applied a delta, since the view was built or attached.
     pub incremental_updates: u64,
     /// How often a step was recomputed instead.
@@ -170,6 +172,7 @@ impl MaterializedViews {
             is_awaiting_rows: view.is_awaiting_rows(),
             version: self.version_of(view),
             computed_at: view.computed_at,
+            refresh_error: view.refresh_error.clone(),
             incremental_updates: view.steps.iter().map(|step| step.incremental_updates).sum(),
             recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
             approximate_columns,

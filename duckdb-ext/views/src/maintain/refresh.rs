@@ -138,6 +138,17 @@ impl MaterializedViews {
             }
         }
     }
+
+    /// Returns true if this process has yet to refresh a view whose rows may not be those of
+    /// `version`.
+    pub fn has_overdue_refresh(&self, version: Version) -> bool {
+        self.list.iter().any(|view| {
+            let may_differ = view.is_volatile() || view.freshness.version != Some(version);
+            let has_tried = view.computed_at.is_some() || view.refresh_error.is_some();
+            let is_waiting = is_behind(view) && !has_tried;
+            view.state == ViewState::Live && is_waiting && may_differ
+        })
+    }
 }
 
 /// Returns true for a refreshed view whose rows may be old. Incremental and plain views have no
@@ -305,6 +316,7 @@ impl Refresh {
         let is_stale = view.freshness.is_stale || view.is_volatile();
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
         view.computed_at = Some(self.started);
+        view.refresh_error = None;
 
         // A difference becomes the pending delta of the view's only step.
         if self.is_delta
@@ -345,6 +357,7 @@ impl Refresh {
         }
         let view = &mut views.list[index];
         view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
+        view.refresh_error = Some(error.summary());
         if !view.may_retry(error) && view.plan == failed_plan {
             view.state = ViewState::Failed(error.summary());
         }

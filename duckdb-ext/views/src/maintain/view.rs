@@ -88,6 +88,8 @@ pub(crate) struct View {
     pub freshness: Freshness,
     /// The start of the last completed computation in this process.
     pub computed_at: Option<Instant>,
+    /// The error of the last refresh, if that has failed.
+    pub refresh_error: Option<String>,
     /// Schedules the next attempt to compute a view that has stopped.
     pub restart: Backoff,
 }
@@ -115,6 +117,7 @@ impl View {
             partition_by: Vec::new(),
             freshness: Freshness::new(None, false, Duration::ZERO),
             computed_at: None,
+            refresh_error: None,
             restart: Backoff::default(),
         }
     }

@@ -111,7 +111,7 @@ pub fn first_difference(
 }
 
 /// Returns true if the file may hold pages that are not committed.
-fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<bool> {
+pub(crate) fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<bool> {
     // A journal gets its magic when it is synced, just before the database is written.
     if let Some(journal) = AppFile::open(&database.file.path, Role::Journal)?
         && journal.read_array(0)? == Some(MAGIC)
@@ -131,6 +131,13 @@ fn skipped_pages(file: &Path, head: &Snapshot) -> Result<BTreeSet<u32>> {
         .page_numbers()?,
         None => BTreeSet::new(),
     };
+    pages.extend(free_pages(head)?);
+    Ok(pages)
+}
+
+/// Returns the leaves of the freelist, whose content has no meaning.
+pub(crate) fn free_pages(head: &Snapshot) -> Result<BTreeSet<u32>> {
+    let mut pages = BTreeSet::new();
     if head.page_count() == 0 {
         return Ok(pages);
     }

@@ -76,6 +76,16 @@ fn check_in_place(store: &Store) -> Result<(), FollowError> {
     Ok(())
 }
 
+/// Refuses a store that an application may be writing, without advising to replace its content.
+fn not_followed(store: &Store, file: &Path) -> FollowError {
+    let reason = format!(
+        "{} has data, and follows no file. If the application has moved to that store, name the store \
+         instead of the file. Otherwise choose another store",
+        store.path().display()
+    );
+    FollowError::refused(file, reason)
+}
+
 /// Fails unless `file` is an SQLite database that can be followed. A file that has no consistent
 /// state at the moment passes, because the capture will retry.
 fn check_format(file: &Path) -> Result<(), FollowError> {
@@ -126,6 +136,29 @@ impl FileCapture {
             path,
             worker,
         })
+    }
+
+    /// Like [`FileCapture::start`] without `replaces`, but returns `None` if this user may only
+    /// read the store. Such a caller relies on [`prove_current`](crate::prove_current).
+    ///
+    /// # Errors
+    /// As for [`FileCapture::start`].
+    pub fn start_if_writable(
+        store: &Arc<Store>,
+        file: &Path,
+    ) -> Result<Option<FileCapture>, FollowError> {
+        if !StatusFile::is_read_only(store) {
+            return FileCapture::start(store, file, false).map(Some);
+        }
+        let path = FileLocation::of(file)?.path;
+        match store.followed_file().path()? {
+            Some(other) if other == path || default_store(&path) == store.path() => Ok(None),
+            Some(other) => {
+                let reason = format!("{} follows {}", store.path().display(), other.display());
+                Err(FollowError::refused(file, reason))
+            }
+            None => Err(not_followed(store, file)),
+        }
     }
 
     /// Like [`FileCapture::start`] with `replaces`, but leaves reading the file to the next
@@ -181,7 +214,7 @@ impl FileCapture {
             Some(other) => return refuse(&format!("follows {}. {advice}", other.display())),
             // The store is empty.
             None if store.branch_head(BranchId::MAIN)? == Version(0) => {}
-            None => return refuse(&format!("has data, and follows no file. {advice}")),
+            None => return Err(not_followed(store, file)),
         }
 
         if !is_running {
@@ -257,18 +290,6 @@ impl Drop for FileCapture {
     }
 }
 
-/// Like [`FileCapture::catch_up`], for a caller that has only the store. Returns at once if no
-/// process follows a file into it.
-///
-/// # Errors
-/// As for [`FileCapture::catch_up`], and `Io` if the caller may not write to the store.
-pub fn catch_up(store: &Arc<Store>, timeout: Duration) -> Result<(), FollowError> {
-    if store.followed_file().path()?.is_some() {
-        wait(store, timeout, &mut |_, _| true, &|| is_running(store))?;
-    }
-    Ok(())
-}
-
 /// Makes the main branch writable again.
 ///
 /// # Errors
@@ -289,7 +310,7 @@ pub fn unfollow(store: &Store) -> Result<(), FollowError> {
 
 /// Asks the capture to catch up, and waits for its answer. Returns false if `has_capture` returns
 /// false before that.
-fn wait(
+pub(crate) fn wait(
     store: &Store,
     timeout: Duration,
     on_progress: OnProgress<'_>,

@@ -38,6 +38,18 @@ pub enum FollowError {
         store.display()
     )]
     Timeout { store: PathBuf },
+    /// No capture runs, and the store is not known to have the file's newest commits.
+    #[error(
+        "{} may lack commits, because nothing follows its file {}, which {reason}. Run `maniac follow` for the \
+         file, or read the store as it is with allow_stale := true in DuckDB, or --allow-stale in `maniac query`",
+        store.display(),
+        file.display()
+    )]
+    NotProvable {
+        store: PathBuf,
+        file: PathBuf,
+        reason: String,
+    },
     #[error("following was interrupted")]
     Interrupted,
 }
@@ -59,6 +71,7 @@ impl FollowError {
             FollowError::Io { source, .. } => Kind::of_io(source),
             FollowError::Refused { .. } => Kind::Input,
             FollowError::Busy { .. } | FollowError::Timeout { .. } => Kind::Busy,
+            FollowError::NotProvable { .. } => Kind::Unavailable,
             FollowError::Reported { kind, .. } => *kind,
             FollowError::Interrupted => Kind::Interrupted,
         }

@@ -10,8 +10,8 @@
 //! <https://sqlite.org/walformat.html>. docs/design/capture.md#the-wal explains the protocol.
 //!
 //! Start from [`open_store`] and [`FileCapture`], which follows a file in the background. Another
-//! process waits for it with [`catch_up`], and [`capture()`] reports its state. The crate records
-//! pages only. It leaves committing them to `maniac-connection`, and storing them to
+//! process waits for it with [`prove_current`], and [`capture()`] reports its state. The crate
+//! records pages only. It leaves committing them to `maniac-connection`, and storing them to
 //! `maniac-store`.
 //!
 //! ```no_run
@@ -42,6 +42,7 @@ mod heartbeat;
 mod location;
 mod page_links;
 mod poll;
+mod proof;
 mod recorder;
 mod relation;
 mod resume;
@@ -56,8 +57,9 @@ mod wal;
 mod worker;
 
 pub use audit::first_difference;
-pub use capture::{FileCapture, catch_up, default_store, is_plain_file, open_store, unfollow};
+pub use capture::{FileCapture, default_store, is_plain_file, open_store, unfollow};
 pub use error::FollowError;
 pub use fingerprint::FileFingerprint;
+pub use proof::prove_current;
 pub use relation::{CAPTURE, capture};
 pub use status_file::Phase;

@@ -5,6 +5,7 @@
 //!
 //! The *capture* follows an application's plain SQLite file, and records its commits in a store.
 
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
 use std::path::PathBuf;
 
 use maniac_base::Kind;
@@ -28,6 +29,7 @@ mod at {
     pub(crate) const IS_WAL: usize = 40;
     /// UTF-8, up to a zero byte.
     pub(crate) const ERROR: usize = 41;
+    pub(crate) const CURRENT_AS_OF: usize = 4048;
     pub(crate) const LAST_WORK: usize = 4056;
     pub(crate) const CHECKED_BYTES: usize = 4064;
     pub(crate) const BYTES_TO_CHECK: usize = 4072;
@@ -65,6 +67,8 @@ pub(crate) struct CaptureStatus {
     last_work: u64,
     /// When the capture was last active, by the monotonic clock, which no one can set.
     pub heartbeat_ns: u64,
+    /// The heartbeat of the newest check after which the store had all earlier commits.
+    pub current_as_of_ns: u64,
     pub is_wal: bool,
     /// The device and the inode of the followed file's directory.
     pub directory: (u64, u64),
@@ -109,6 +113,12 @@ impl StatusFile {
         Ok(StatusFile { path, file })
     }
 
+    /// Returns true if this user, or the file system, allows no writes to the status file.
+    pub(crate) fn is_read_only(store: &Store) -> bool {
+        let opened = store.disk().open(&store.path().join(NAME), Open::Write);
+        opened.is_err_and(|error| matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem))
+    }
+
     /// Asks the capture to catch up, and returns the number that its answer must reach. Closing
     /// the handle of the lock raises the file event that wakes the capture.
     pub(crate) fn request(&self, store: &Store) -> Result<u64> {
@@ -149,14 +159,24 @@ impl StatusFile {
         )
     }
 
-    pub(crate) fn heartbeat(&self) -> Result<()> {
-        self.write(&Os.monotonic_ns().to_le_bytes(), at::HEARTBEAT)
+    /// Writes a heartbeat, and returns its time.
+    pub(crate) fn heartbeat(&self) -> Result<u64> {
+        let now_ns = Os.monotonic_ns();
+        self.write(&now_ns.to_le_bytes(), at::HEARTBEAT)?;
+        Ok(now_ns)
+    }
+
+    /// Tells the readers that cannot make a request that all commits before a heartbeat are
+    /// recorded.
+    pub(crate) fn set_current_as_of(&self, heartbeat_ns: u64) -> Result<()> {
+        self.write(&heartbeat_ns.to_le_bytes(), at::CURRENT_AS_OF)
     }
 
     /// Writes a heartbeat that also restarts the timeouts of waiting callers.
     pub(crate) fn record_work(&self) -> Result<()> {
         self.write(&Os.now_ms().to_le_bytes(), at::LAST_WORK)?;
-        self.heartbeat()
+        self.heartbeat()?;
+        Ok(())
     }
 
     pub(crate) fn set_wal(&self, is_wal: bool) -> Result<()> {
@@ -173,7 +193,7 @@ impl StatusFile {
     /// Sets the error. An empty message clears it.
     pub(crate) fn set_error(&self, message: &str) -> Result<()> {
         // Cut the message so that it and its zero byte end before the next field.
-        let message = &message[..message.floor_char_boundary(at::LAST_WORK - at::ERROR - 1)];
+        let message = &message[..message.floor_char_boundary(at::CURRENT_AS_OF - at::ERROR - 1)];
         self.write(&[message.as_bytes(), &[0]].concat(), at::ERROR)
     }
 
@@ -197,6 +217,7 @@ impl StatusFile {
             },
             last_work: number(at::LAST_WORK),
             heartbeat_ns: number(at::HEARTBEAT),
+            current_as_of_ns: number(at::CURRENT_AS_OF),
             is_wal: bytes[at::IS_WAL] == 1,
             directory: (number(at::DIRECTORY_DEVICE), number(at::DIRECTORY_INODE)),
             error: error.map(String::from_utf8_lossy).map(|error| {

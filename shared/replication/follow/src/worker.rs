@@ -73,9 +73,19 @@ struct Reporter {
     stale_since: Option<Instant>,
     /// The error that the status file has, which is unknown at first.
     message: Option<String>,
+    /// The heartbeat of the last check, until the commits before it are known to be recorded.
+    unconfirmed_check_ns: Option<u64>,
 }
 
 impl Reporter {
+    /// Reports that the store has all commits that preceded the last check.
+    fn confirm_check(&mut self) -> Result<()> {
+        match self.unconfirmed_check_ns.take() {
+            Some(heartbeat_ns) => self.status.set_current_as_of(heartbeat_ns),
+            None => Ok(()),
+        }
+    }
+
     fn answer(&mut self, store: &Store, request: u64) -> Result<()> {
         if self.answered != request {
             self.status.answer(store, request)?;
@@ -166,6 +176,7 @@ impl Worker {
                 pending: None,
                 stale_since: None,
                 message: None,
+                unconfirmed_check_ns: None,
             },
             session: None,
             recorder: None,
@@ -197,10 +208,14 @@ impl Worker {
         if !is_unchanged || is_due {
             return Ok(false);
         }
-        match &self.session {
-            Some(session) => Ok(!session.has_work()?),
-            None => Ok(false),
+        let is_idle = match &self.session {
+            Some(session) => !session.has_work()?,
+            None => false,
+        };
+        if is_idle {
+            self.reporter.confirm_check()?;
         }
+        Ok(is_idle)
     }
 
     fn try_step(&mut self) -> Result<Next> {
@@ -306,14 +321,14 @@ impl Worker {
     }
 
     /// Writes the heartbeat and starts the uploads, unless the capture is no longer wanted.
-    fn check_store(&self) -> Result<bool> {
+    fn check_store(&mut self) -> Result<bool> {
         if !self.is_wanted()? {
             return Ok(false);
         }
         if let Err(error) = maniac_remote::resume(&self.store) {
             tracing::error!(%error, "cannot start the uploader");
         }
-        self.reporter.status.heartbeat()?;
+        self.reporter.unconfirmed_check_ns = Some(self.reporter.status.heartbeat()?);
         Ok(true)
     }
 
@@ -513,7 +528,12 @@ impl Worker {
             reporter.status.record_work()?;
         }
 
-        let is_finished = poll == Poll::Current && backlog == 0 && request == reporter.answered;
+        let is_current = poll == Poll::Current && backlog == 0;
+        if is_current {
+            reporter.confirm_check()?;
+        }
+
+        let is_finished = is_current && request == reporter.answered;
         let next = if !is_finished {
             self.events.end_batching();
             Next::After(Duration::ZERO)

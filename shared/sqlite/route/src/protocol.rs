@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The protocol's version. It is part of the socket's name, so other versions never connect.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// The size of the length with which each message begins.
 const LENGTH_BYTES: usize = 4;
 
@@ -229,6 +229,16 @@ pub enum Command {
         sql: String,
         /// The format of the output.
         format: Format,
+    },
+    /// Waits until a mirror has all earlier commits, and fails if a table that is needed has
+    /// stopped.
+    Wait {
+        /// The name of the mirror or of a set of tenants.
+        mirror: String,
+        /// The query that is going to run. Without one, all tables are needed.
+        query: Option<String>,
+        /// Whether the store is accepted as it is, even if it may be behind its file.
+        allows_stale: bool,
     },
 }
 

@@ -14,7 +14,7 @@ use maniac_log::Log;
 use crate::error::StoreError;
 use crate::index::Index;
 
-const NAME: &str = "SOURCE";
+pub(crate) const NAME: &str = "SOURCE";
 const MAX_PATH_BYTES: u64 = 1 << 16;
 
 /// Reads and sets the followed file. While a store has one, only its capture writes to `main`.

@@ -252,6 +252,11 @@ impl Store {
     pub fn is_at(path: &Path) -> bool {
         maniac_log::log_exists(&Os, path)
     }
+
+    /// Returns true if the store at `path` is set to follow a file, whether or not a capture runs.
+    pub fn follows_file(path: &Path) -> bool {
+        Os.stat(&path.join(crate::followed_file::NAME)).is_ok()
+    }
 }
 
 fn not_a_store(path: &Path, reason: impl Into<String>) -> StoreError {
