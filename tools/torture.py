@@ -246,6 +246,7 @@ SUITES = {
     "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),
     "lake_snapshots": sql("lake_snapshots::.*random_", max_scale=4, STEPS=90),
     "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
+    "jobs": sql("jobs::random_", max_scale=2, NIGHTS=100),
     "lake_consumers": sql("lake_consumers::random_"),
     "lake_readers": sql("lake_snapshots::other_implementations", "MANIAC_STRIDE=1"),
     "lakes": tests("slt", r".*\/lake\/", "MANIAC_STRIDE=1"),

@@ -7,6 +7,7 @@ mod column_values;
 mod copy_progress;
 mod history_batches;
 mod host_features;
+mod jobs;
 mod late_keys;
 mod located_keys;
 mod many_readers;
