@@ -259,6 +259,11 @@ fn smoke_routing() {
 }
 
 #[test]
+fn smoke_jobs() {
+    assert_eq!(run("docs/guides/jobs.md"), 3);
+}
+
+#[test]
 fn smoke_tenants() {
     assert_eq!(run("docs/guides/tenants.md"), 3);
 }
