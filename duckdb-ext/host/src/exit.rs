@@ -12,7 +12,6 @@
 //! the mirror is next attached. The hook then runs the [`Finalizer`]s.
 
 use std::cell::Cell;
-use std::collections::HashSet;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Once, Weak, mpsc};
@@ -202,16 +201,10 @@ extern "C" fn at_exit() {
 
 /// Returns false only if the process has mapped no loadable extension of DuckDB but this one.
 fn may_have_other_extensions() -> bool {
-    let Ok(maps) = std::fs::read("/proc/self/maps") else {
+    let Some(mut extensions) = os::mapped_files() else {
         return true;
     };
-    let maps = String::from_utf8_lossy(&maps);
-    let paths = maps
-        .lines()
-        .filter_map(|line| Some(line.split_once('/')?.1));
-    let extensions: HashSet<&str> = paths
-        .filter(|path| path.contains(".duckdb_extension"))
-        .collect();
+    extensions.retain(|path| path.contains(".duckdb_extension"));
     extensions.len() > 1
 }
 

@@ -103,7 +103,8 @@ fn check(report: &Report) -> Result<()> {
 /// Makes the refreshed views due. Returns the time since the mirror's lake was last maintained,
 /// which is zero for native tables.
 pub(crate) fn schedule(applier: &mut Applier) -> Result<Duration> {
-    applier.context().state.views.request_first_refreshes();
+    let state = applier.context().state;
+    state.views.request_overdue_refreshes(state.version);
     match applier.sink().maintenance() {
         Some(sink) => sink.time_since_maintenance(applier.options().maintenance),
         None => Ok(Duration::ZERO),
@@ -112,7 +113,7 @@ pub(crate) fn schedule(applier: &mut Applier) -> Result<Duration> {
 
 /// Returns the first kind of overdue work that is not done yet, apart from maintenance.
 pub(crate) fn remaining(Pipeline { applier, audit, .. }: &Pipeline) -> Option<OverdueWork> {
-    if applier.state().views.has_overdue_refresh(applier.version()) {
+    if applier.state().views.has_overdue_refresh() {
         Some(OverdueWork::Refresh)
     } else if tiers::has_move(applier) {
         Some(OverdueWork::Move)

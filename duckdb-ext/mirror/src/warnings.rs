@@ -30,8 +30,8 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
             table: name.clone(),
             subject: name.clone(),
             message: format!(
-                "{name} is not mirrored, because exclude_tables has its former name {former}. To mirror it, \
-                 remove that name"
+                "{name} is not mirrored, because it is {former} under a new name or has its columns, and \
+                 exclude_tables has {former}. To mirror it, add '{name}' to tables (after '*' for all)"
             ),
         });
     }

@@ -33,6 +33,9 @@ query = "SELECT customer, sum(amount) AS total FROM orders GROUP BY customer"
 [views.largest]
 query = "SELECT max(amount) AS amount FROM orders"
 deferred = true
+[views.doubled]
+query = "SELECT 2 * amount AS amount FROM largest"
+deferred = true
 refresh = "1 hour"
 """
 #: For each table and view, the query that gives its rows in SQLite.
@@ -40,6 +43,7 @@ EXPECTED = {
     "orders": "SELECT * FROM orders",
     "totals": "SELECT customer, sum(amount) FROM orders GROUP BY customer",
     "largest": "SELECT max(amount) FROM orders",
+    "doubled": "SELECT 2 * max(amount) FROM orders",
 }
 READ_WITH_PYICEBERG = """
 import sys
@@ -165,6 +169,7 @@ def main(kind):
         assert jobs.run_job() == jobs.expected(), f"the job of night {night} has other rows"
         # These calls stand for the service's timers, which follow the real clock.
         running("CALL maniac_wait('app'); CALL maniac_view_refresh('app', 'largest')")
+        running("CALL maniac_view_refresh('app', 'doubled')")
         if service.has_lake:
             running("CALL maniac_iceberg('app'); CALL maniac_maintain('app')")
         served = {name: sorted(running(f"FROM {service.schema}.{name}")) for name in EXPECTED}

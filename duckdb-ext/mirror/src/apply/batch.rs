@@ -391,10 +391,17 @@ fn apply_schema_changes<'c>(
     let mut unfollowed = HashSet::new();
     let mut copies = HashSet::new();
     let mut altered = false;
+    let mut previous = cx.state.version;
     for commit in commits {
         let all_changes = commit.schema.as_deref().unwrap_or_default();
         let selection = &cx.options.selection;
-        cx.state.mapper.follow_exclusions(selection, all_changes);
+        if !all_changes.is_empty() && !selection.exclude.is_empty() {
+            let earlier = cx.source.tables(previous)?;
+            cx.state
+                .mapper
+                .follow_exclusions(selection, &earlier, all_changes);
+        }
+        previous = commit.version;
         let mut changes = selected_changes(cx.state.mapper.lineage(), selection, all_changes);
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         // Mappings move to the tables that succeed theirs. `successors` pairs the old and new

@@ -198,9 +198,18 @@ impl Mapper {
         self.0.lineage.recorded_mapping(self.mappings(), table)
     }
 
-    /// Keeps the tables excluded that a schema change renames.
-    pub(crate) fn follow_exclusions(&mut self, selection: &Selection, changes: &[TableChange]) {
-        if let Some(lineage) = self.0.lineage.with_followed_exclusions(selection, changes) {
+    /// Keeps the tables excluded that a schema change renames. `earlier` are those before it.
+    pub(crate) fn follow_exclusions(
+        &mut self,
+        selection: &Selection,
+        earlier: &[SourceTable],
+        changes: &[TableChange],
+    ) {
+        if let Some(lineage) = self
+            .0
+            .lineage
+            .with_followed_exclusions(selection, earlier, changes)
+        {
             self.set_lineage(lineage);
         }
     }

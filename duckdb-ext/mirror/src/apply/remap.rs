@@ -289,6 +289,45 @@ pub(crate) fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<
     Ok(cx.state.mapper.move_mappings(&changes))
 }
 
+/// Keeps the tables excluded that have other names at a version which the mirror reaches without
+/// reading its commits. That is known only while the source has the mirror's version.
+pub(crate) fn follow_missed_exclusions(cx: &mut Context, at: Version) -> Result<()> {
+    let selection = &cx.options.selection;
+    if selection.exclude.is_empty() {
+        return Ok(());
+    }
+    let Ok(earlier) = cx.source.tables(cx.state.version) else {
+        return Ok(());
+    };
+
+    let tables = cx.source.tables(at)?;
+    let has = |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name == name);
+    let applied = (&cx.sink.connection().branch, cx.state.version);
+    let mut changes = cx.source.renamed(applied, at)?;
+    let renamed_from = Vec::from_iter(changes.iter().filter_map(|change| change.before.clone()));
+    let renamed_to = Vec::from_iter(changes.iter().filter_map(|change| change.after.clone()));
+    for old in &earlier {
+        if !has(&tables, &old.name) && !renamed_from.contains(&old.name) {
+            changes.push(TableChange {
+                before: Some(old.name.clone()),
+                after: None,
+            });
+        }
+    }
+    for table in tables {
+        if !has(&earlier, &table.name) && !has(&renamed_to, &table.name) {
+            changes.push(TableChange {
+                before: None,
+                after: Some(table),
+            });
+        }
+    }
+    cx.state
+        .mapper
+        .follow_exclusions(selection, &earlier, &changes);
+    Ok(())
+}
+
 /// Notifies the materialized views of the tables whose names in the mirror differ from `before`.
 /// `successors` pairs each table's old source name with its new one.
 pub(crate) fn record_renames<S: AsRef<str>>(

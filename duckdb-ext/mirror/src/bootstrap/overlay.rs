@@ -163,7 +163,7 @@ impl Overlay {
             cx.state.mapper.set_lineage(forked.lineage.clone());
             cx.state
                 .mapper
-                .follow_exclusions(&cx.options.selection, &renamed);
+                .follow_exclusions(&cx.options.selection, &[], &renamed);
             cx.state.mapper.move_mappings(&renamed);
         }
         cx.state.views = forked.views.clone();

@@ -177,13 +177,8 @@ pub(crate) fn replace_tables(
         .mapper
         .add_gaps(common.unwrap_or(cx.state.version), at);
 
-    // The renames are known only while the source has the mirror's version.
-    if common.is_none() && !cx.options.selection.exclude.is_empty() {
-        let applied = (&cx.sink.connection().branch, cx.state.version);
-        let renames = cx.source.renamed(applied, at)?;
-        cx.state
-            .mapper
-            .follow_exclusions(&cx.options.selection, &renames);
+    if common.is_none() {
+        remap::follow_missed_exclusions(cx, at)?;
     }
     let successors = remap::follow_missed_migrations(cx, at)?;
     let selected = cx.selected_tables(at)?;

@@ -240,40 +240,68 @@ impl Lineage {
             && self.excluded_name(selection, &table.name).is_none()
     }
 
-    /// Returns the former name of a table, if the selection excludes it by that name.
+    /// Returns the former name of a table, if the selection excludes it by that name and does not
+    /// list its present one.
     fn excluded_name(&self, selection: &Selection, table: &str) -> Option<&String> {
         let former = self.renamed_exclusions.get(&lower(table))?;
-        selection.excludes_by_name(former).then_some(former)
+        let is_listed = selection
+            .tables
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(table));
+        (selection.excludes_by_name(former) && !is_listed).then_some(former)
     }
 
     /// Returns the lineage in which the exclusions of tables have followed their renames, or `None`
-    /// if the changes concern no such table.
+    /// if the changes concern no such table. `earlier` are the tables before the changes.
     ///
     /// A pattern does not follow, because migrations build a table under a name such as `_new_t`,
     /// which is excluded for that very reason.
     pub fn with_followed_exclusions(
         &self,
         selection: &Selection,
+        earlier: &[SourceTable],
         changes: &[TableChange],
     ) -> Option<Lineage> {
-        if changes.is_empty() {
-            return None;
-        }
+        let exclusion_of = |table: &str| match self.excluded_name(selection, table) {
+            Some(former) => Some(former.clone()),
+            None => selection.excludes_by_name(table).then(|| lower(table)),
+        };
+        // One version may stand for a whole migration, in which a rename looks like a new table.
+        let is_successor = |old: &SourceTable, new: &SourceTable| {
+            let (original, columns) = (columns_of(old), columns_of(new));
+            let is_changed = changes
+                .iter()
+                .any(|change| change.before.as_ref() == Some(&old.name));
+            if is_changed {
+                resembles(&original, &columns) && resembles(&columns, &original)
+            } else {
+                old.columns == new.columns
+            }
+        };
+
+        // A table that may as well succeed a mirrored one stays mirrored, as `orders` must when it
+        // is rebuilt beside an excluded `orders_backup`.
+        let inherited_exclusion = |new: &SourceTable| {
+            let candidates = earlier
+                .iter()
+                .filter(|old| old.name.eq_ignore_ascii_case(&new.name) || is_successor(old, new));
+            let exclusions: Option<Vec<String>> =
+                candidates.map(|old| exclusion_of(&old.name)).collect();
+            exclusions?.into_iter().next()
+        };
+
         let mut exclusions = self.renamed_exclusions.clone();
         // All names are released first, because tables may exchange them.
         for before in changes.iter().filter_map(|change| change.before.as_ref()) {
             exclusions.remove(&lower(before));
         }
-        for change in changes {
-            let (Some(before), Some(after)) = (&change.before, &change.after) else {
-                continue;
+        for TableChange { before, after } in changes {
+            let Some(after) = after else { continue };
+            let former = match before {
+                Some(before) => exclusion_of(before),
+                None => inherited_exclusion(after),
             };
-            let former = match self.excluded_name(selection, before) {
-                Some(former) => former.clone(),
-                None if selection.excludes_by_name(before) => lower(before),
-                None => continue,
-            };
-            if former != lower(&after.name) {
+            if let Some(former) = former.filter(|former| *former != lower(&after.name)) {
                 exclusions.insert(lower(&after.name), former);
             }
         }
@@ -289,9 +317,9 @@ impl Lineage {
         &'a self,
         selection: &'a Selection,
     ) -> impl Iterator<Item = (&'a String, &'a String)> {
-        self.renamed_exclusions
-            .iter()
-            .filter(|(name, former)| selection.has(name) && selection.excludes_by_name(former))
+        self.renamed_exclusions.iter().filter(|(name, _)| {
+            selection.has(name) && self.excluded_name(selection, name).is_some()
+        })
     }
 
     /// Returns the current name of a mapped table that was renamed.

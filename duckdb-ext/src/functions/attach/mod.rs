@@ -51,8 +51,7 @@ static PARAMETERS: LazyLock<Vec<Parameter>> =
 
 pub(crate) static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Function {
     name: "maniac_attach",
-    description: "Starts or resumes a mirror, and returns when its tables have every earlier commit. \
-                  Call maniac_detach before you close the database in a process that continues.",
+    description: "Starts or resumes a mirror, and waits for it. Detach it before you close the database.",
     parameters: &PARAMETERS,
     columns: loaded_tables::COLUMNS,
     is_long: |_, _| true,

@@ -37,3 +37,11 @@ impl Freshness {
         !self.is_stale && self.running_since.is_none()
     }
 }
+
+/// The progress of the refresh that an attach waits for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum OverdueRefresh {
+    /// It starts as soon as the views that it reads have had theirs.
+    Waiting,
+    Running,
+}

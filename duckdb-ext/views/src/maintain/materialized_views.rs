@@ -73,6 +73,7 @@ impl MaterializedViews {
             };
             view.freshness.next = view.freshness.next.min(previous.freshness.next);
             view.computed_at = previous.computed_at;
+            view.overdue = previous.overdue;
             if previous.state == ViewState::NeedsRebuild {
                 view.state = ViewState::NeedsRebuild;
             }

@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::freshness::Freshness;
+use super::freshness::{Freshness, OverdueRefresh};
 use super::materialized_views::{MaterializedViews, pending_delta};
 use super::view::{View, ViewState};
 use crate::plan::column::Column;
@@ -93,11 +93,14 @@ impl Refreshes {
                 Ok(refresh) => {
                     view.freshness.is_stale = false;
                     view.freshness.running_since = Some(refresh.started);
+                    view.overdue = view.overdue.and(Some(OverdueRefresh::Running));
                     self.0.push(refresh);
                 }
                 Err(error) => {
                     tracing::warn!(view = view.name, kind = ?error.kind(), "could not start the refresh of a view");
                     view.freshness.next = Instant::now() + DEFAULT_INTERVAL;
+                    view.overdue = None;
+                    view.refresh_error = Some(error.summary());
                 }
             }
         }
@@ -127,28 +130,42 @@ impl MaterializedViews {
         true
     }
 
-    /// Ends the wait of each view whose rows were computed before this process attached the mirror.
+    /// Makes the refresh of each view overdue whose rows may not be those of `version`, and of each
+    /// view that reads one. They then run in the order of their dependencies.
     ///
-    /// The age of such rows is unknown. If they waited for a whole interval, a program that runs
+    /// The age of stored rows is unknown. If they waited for a whole interval, a program that runs
     /// for less than that would never refresh them.
-    pub fn request_first_refreshes(&mut self) {
-        for view in &mut self.list {
-            if is_behind(view) && view.computed_at.is_none() {
-                view.freshness.next = view.freshness.next.min(Instant::now());
+    pub fn request_overdue_refreshes(&mut self, version: Version) {
+        for index in 0..self.list.len() {
+            let view = &self.list[index];
+            let may_differ = view.is_volatile() || view.freshness.version != Some(version);
+            let is_overdue = (is_behind(view) && may_differ) || self.reads_overdue_view(view);
+            if is_overdue && view.is_whole() && view.stores_rows() {
+                self.list[index].overdue = Some(OverdueRefresh::Waiting);
             }
         }
     }
 
-    /// Returns true if this process has yet to refresh a view whose rows may not be those of
-    /// `version`.
-    pub fn has_overdue_refresh(&self, version: Version) -> bool {
-        self.list.iter().any(|view| {
-            let may_differ = view.is_volatile() || view.freshness.version != Some(version);
-            let has_tried = view.computed_at.is_some() || view.refresh_error.is_some();
-            let is_waiting = is_behind(view) && !has_tried;
-            view.state == ViewState::Live && is_waiting && may_differ
-        })
+    /// Returns true until those refreshes have ended, successfully or not.
+    pub fn has_overdue_refresh(&self) -> bool {
+        self.list.iter().any(is_overdue)
     }
+
+    /// Returns true if a view depends on one whose overdue refresh has not ended.
+    fn reads_overdue_view(&self, reader: &View) -> bool {
+        // A view reads only earlier ones, so one pass finds all that are affected.
+        let mut affected: Vec<&str> = Vec::new();
+        for view in self.list.iter().take_while(|view| view.name != reader.name) {
+            if is_overdue(view) || affected.iter().any(|name| view.reads(name)) {
+                affected.push(&view.name);
+            }
+        }
+        affected.iter().any(|name| reader.reads(name))
+    }
+}
+
+fn is_overdue(view: &View) -> bool {
+    view.overdue.is_some() && view.state == ViewState::Live && is_behind(view)
 }
 
 /// Returns true for a refreshed view whose rows may be old. Incremental and plain views have no
@@ -198,7 +215,11 @@ fn time_to_refresh(views: &MaterializedViews, view: &View) -> Option<Duration> {
     if lacks_input {
         return None;
     }
-    Some(next.saturating_duration_since(Instant::now()))
+    match view.overdue {
+        Some(_) if views.reads_overdue_view(view) => None,
+        Some(_) => Some(Duration::ZERO),
+        None => Some(next.saturating_duration_since(Instant::now())),
+    }
 }
 
 impl Refresh {
@@ -317,6 +338,9 @@ impl Refresh {
         view.freshness = Freshness::new(Some(self.version), is_stale, pause);
         view.computed_at = Some(self.started);
         view.refresh_error = None;
+        // A refresh that began earlier has read older rows, and does not count.
+        view.overdue
+            .take_if(|overdue| *overdue == OverdueRefresh::Running);
 
         // A difference becomes the pending delta of the view's only step.
         if self.is_delta
@@ -358,6 +382,8 @@ impl Refresh {
         let view = &mut views.list[index];
         view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
         view.refresh_error = Some(error.summary());
+        view.overdue
+            .take_if(|overdue| *overdue == OverdueRefresh::Running);
         if !view.may_retry(error) && view.plan == failed_plan {
             view.state = ViewState::Failed(error.summary());
         }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::backfill::Backfill;
 use super::catalog::{StoredStep, StoredView};
-use super::freshness::Freshness;
+use super::freshness::{Freshness, OverdueRefresh};
 use super::step::StepState;
 use crate::plan::step_plan::Class;
 use crate::view_plan::{Mode, ViewPlan};
@@ -88,6 +88,7 @@ pub(crate) struct View {
     pub freshness: Freshness,
     /// The start of the last completed computation in this process.
     pub computed_at: Option<Instant>,
+    pub overdue: Option<OverdueRefresh>,
     /// The error of the last refresh, if that has failed.
     pub refresh_error: Option<String>,
     /// Schedules the next attempt to compute a view that has stopped.
@@ -117,6 +118,7 @@ impl View {
             partition_by: Vec::new(),
             freshness: Freshness::new(None, false, Duration::ZERO),
             computed_at: None,
+            overdue: None,
             refresh_error: None,
             restart: Backoff::default(),
         }

@@ -67,7 +67,9 @@ pub use permissions::{
     access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories,
     process_access, restrict,
 };
-pub use process::{at_exit, duplicate_stderr, find_symbol, path_of_pipe, peek, thread_cpu_time};
+pub use process::{
+    at_exit, duplicate_stderr, find_symbol, mapped_files, path_of_pipe, peek, thread_cpu_time,
+};
 pub use process_local::{ProcessLocal, ProcessSetting};
 pub use reopen_guard::ReopenGuard;
 pub use signal::ignore_broken_pipes;

@@ -1,5 +1,6 @@
 //! Information about processes and threads, and control over the calling thread.
 
+use std::collections::BTreeSet;
 use std::ffi::{CStr, c_void};
 use std::fs;
 use std::io::Read;
@@ -18,6 +19,17 @@ pub fn thread_cpu_time() -> Duration {
 /// Returns a path by which this process can open a pipe again, while it is open.
 pub fn path_of_pipe(pipe: &std::io::PipeWriter) -> String {
     format!("/dev/fd/{}", pipe.as_raw_fd())
+}
+
+/// Returns the paths of the files that the process has mapped, such as its libraries. Returns
+/// `None` on a system without `/proc`.
+pub fn mapped_files() -> Option<BTreeSet<String>> {
+    let maps = fs::read("/proc/self/maps").ok()?;
+    let maps = String::from_utf8_lossy(&maps);
+    let paths = maps
+        .lines()
+        .filter_map(|line| Some(&line[line.find('/')?..]));
+    Some(paths.map(str::to_owned).collect())
 }
 
 /// Registers a function that runs when the process exits normally.
