@@ -67,8 +67,8 @@ pub(crate) fn with_overdue_warning(rows: Rows, mirror: &Mirror, error: &Error) -
 pub(crate) fn warn_of_overdue_work(mirror: &Mirror, error: &Error) -> String {
     tracing::error!(
         mirror = mirror.name,
-        reason = error.without_values(),
-        "overdue work is not done"
+        kind = ?error.kind(),
+        "overdue work is not done; the result of the attach has the reason"
     );
     format!("overdue work of {} is not done: {error}", mirror.name)
 }
