@@ -114,12 +114,14 @@ fn class(message: &str) -> ErrorClass {
 }
 
 /// The words with which DuckDB, SQLite and PostgreSQL reject the second of two commits to a lake.
-const LOST_COMMITS: [&str; 5] = [
+const LOST_COMMITS: [&str; 6] = [
     "Duplicate key \"snapshot_id",
     "UNIQUE constraint",
     "Conflict on",
     "ducklake_snapshot_pkey",
     "could not serialize",
+    // SQLite refuses to write in a transaction that began before another one committed.
+    "into DuckLake: database is locked",
 ];
 
 /// Recognizes the failures to which a caller reacts specifically. Returns `None` for all others.
