@@ -5,7 +5,7 @@
     reason = "tests access the real file system and clock"
 )]
 
-use crate::common::{at, close, commit, commit_on, open};
+use crate::common::{at, close, commit, commit_on, eventually, open, open_at};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{Commit, Durability, Payload, StoreError, Transaction, VersionRef};
 
@@ -118,6 +118,10 @@ fn large_entries_and_many_segments() {
 
     close(store);
     std::fs::remove_file(dir.path().join("s.maniac/HEAD")).unwrap();
+    // A background thread may still be dropping the store, and have its claim on the old file.
+    eventually("the end of the claim", || {
+        open_at(&dir.path().join("s.maniac")).is_ok()
+    });
     let store = open(&dir);
 
     let expected: Vec<u8> = big
