@@ -15,7 +15,6 @@ use crate::tiers;
 /// Makes a mirror that has just been attached begin its overdue work, and returns without waiting
 /// for it.
 pub fn begin(mirror: &Mirror) {
-    publish(mirror);
     request(mirror);
     if let Some((_, lake)) = mirror.tiers() {
         request(lake);
@@ -33,10 +32,9 @@ pub fn finish(mirror: &Mirror, deadline: Instant) -> Result<()> {
         // Maintenance gives the lake other files, which may let more rows leave the hot tier.
         request(mirror);
     }
-    let report = wait(mirror, deadline)?;
-    if !report.materialized_views.is_empty() {
-        publish(mirror);
-    }
+    wait(mirror, deadline)?;
+    // The refreshed views have other rows now, and a tenant has caught up only since its attach.
+    publish(mirror);
 
     check(&mirror.report())?;
     match mirror.tiers() {
@@ -46,7 +44,9 @@ pub fn finish(mirror: &Mirror, deadline: Instant) -> Result<()> {
 }
 
 /// Publishes to Iceberg, if the mirror does that. The mirror's status shows a failure.
-fn publish(mirror: &Mirror) {
+///
+/// This waits for the worker, so call it before [`begin`] gives that long work.
+pub fn publish(mirror: &Mirror) {
     if let Some(lake) = mirror.in_lake()
         && mirror.iceberg().is_some()
     {
@@ -61,7 +61,7 @@ fn request(mirror: &Mirror) {
     drop(mirror.submit(Box::new(move |pipeline| pipeline.overdue_work = first)));
 }
 
-fn wait(mirror: &Mirror, deadline: Instant) -> Result<Report> {
+fn wait(mirror: &Mirror, deadline: Instant) -> Result<()> {
     let has_ended = |report: &Report| {
         let is_running = matches!(
             report.state,
@@ -78,7 +78,7 @@ fn wait(mirror: &Mirror, deadline: Instant) -> Result<Report> {
                  first. Give it longer with timeout := ..."
             ),
         )),
-        _ => Ok(report),
+        _ => Ok(()),
     }
 }
 

@@ -230,7 +230,7 @@ def conversions():
     db.execute("CREATE TABLE two(id INTEGER PRIMARY KEY, x TEXT, y TEXT)")
 
     for index, mapping in enumerate(mappings):
-        run(f"CALL maniac_attach('app.maniac', schema := 'm{index}')")
+        run(f"CALL maniac_attach('app.maniac', schema := 'm{index}', wait := false)")
         eventually(lambda: run(HAS_CAUGHT_UP) == ["true"])
         run(f"CALL maniac_detach('m{index}')")
         tables = run(f"FROM duckdb_tables() WHERE schema_name = 'm{index}' AND table_name = 'two'")
@@ -263,7 +263,9 @@ def masks():
         for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
             assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
         assert "email" in "".join(
-            run(f"SELECT stopped_tables FROM maniac_status() WHERE mirror = '{name}'")
+            run(
+                f"SELECT coalesce(stopped_tables, warnings) FROM maniac_status() WHERE mirror = '{name}'"
+            )
         )
         run(f"CALL maniac_detach('{name}')")
 

@@ -183,12 +183,12 @@ def main(kind):
     files = "SELECT count(*) FROM ducklake_list_files('lake', 'orders', schema => 'app')"
     for site in jobs, service:
         assert site.lake_value(outdated) == 0, f"{site.folder.name} has kept old snapshots"
+        # A merge waits for eight small files, which the two sites reach in different nights.
+        assert site.lake_value(files) <= 8, f"{site.folder.name} has not merged its files"
         version = site.lake_value("SELECT version FROM lake.app._maniac_state")
         assert site.published("orders")[1] == version, f"{site.folder.name} has not published"
         if HAS_FAKE_CLOCK:
             assert {name: site.published_rows(name) for name in EXPECTED} == site.expected()
-    counts = jobs.lake_value(files), service.lake_value(files)
-    assert counts[0] <= 2 * counts[1], f"current files of the jobs and of the service: {counts}"
     if HAS_FAKE_CLOCK:
         stored = [len(list(site.folder.rglob("*.parquet"))) for site in (jobs, service)]
         print(f"Parquet files of the jobs and of the service: {stored}", file=sys.stderr)

@@ -354,6 +354,7 @@ impl InstanceHost {
         };
         let attached = start::attach(&instance, plan, Some(tenancy))?;
         if attached.loaded.is_some() {
+            overdue::publish(&attached.mirror);
             overdue::begin(&attached.mirror);
         }
         Ok(attached.mirror)

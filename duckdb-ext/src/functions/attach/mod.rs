@@ -89,6 +89,9 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     let is_started = attached.loaded.is_some();
     let _progress = wait.and_then(|_| ProgressLine::of(mirror));
     let caught_up = catch_up(instance, mirror, attached.loaded, wait);
+    if is_started && caught_up.is_ok() {
+        overdue::publish(mirror);
+    }
     // A mirror that has not caught up in time still runs, and so gets to this work later.
     if is_started {
         overdue::begin(mirror);
