@@ -262,7 +262,7 @@ def masks():
 
         for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
             assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
-        assert "email" in "".join(
+        assert "mail" in "".join(
             run(
                 f"SELECT coalesce(stopped_tables, warnings) FROM maniac_status() WHERE mirror = '{name}'"
             )

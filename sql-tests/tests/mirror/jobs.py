@@ -187,7 +187,7 @@ def overdue_work_that_fails_or_lasts_is_a_warning():
     warning = "SELECT warnings FROM maniac_attach('app.db'{}) WHERE table_name IS NULL"
 
     app.execute("INSERT INTO t VALUES (2, 2)")
-    assert job(warning.format("")) == ""
+    assert job(warning.format(", batch_interval := '1 hour'")) == ""
     assert job("FROM app.total") == "6"
 
     slow = "SELECT count(*) AS n FROM t, range(1000000000000) WHERE hash(id + range) = 0 AND id > 2"

@@ -529,6 +529,11 @@ impl Worker {
             if (Migration::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
                 return Ok(());
             }
+            // So does overdue work, for which an attach may be waiting.
+            if self.pipeline.overdue_work.is_some() && !mirror.is_urgent() {
+                mirror.sleep_unless_urgent(Instant::now() + COUNT_INTERVAL);
+                return self.prepare_tables();
+            }
             // Return now and then during a long interval, so that the lake is still checked and
             // maintained.
             let until = deadline.min(Instant::now() + MAX_POLL_INTERVAL);
