@@ -137,6 +137,18 @@ impl Index {
         merged.collect()
     }
 
+    /// Returns the branch and the version that a lineage's commit has merged, if it is a merge.
+    pub(crate) fn merged_by(
+        &self,
+        lineage: &Lineage,
+        commit: Version,
+    ) -> Option<(BranchId, Version)> {
+        let previous = Version(commit.0.checked_sub(1)?);
+        self.merges(lineage, previous)
+            .find(|(version, ..)| *version == commit)
+            .map(|(_, branch, merged)| (branch, merged))
+    }
+
     /// Returns the merge commits after a version, each with the branch and version that it merged.
     fn merges<'i>(
         &'i self,

@@ -112,6 +112,20 @@ impl Snapshot {
         })
     }
 
+    /// Returns the snapshot that this one's commit has merged. Returns `None` if that commit is no
+    /// merge, or if its source is pruned.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn merged(&self) -> Result<Option<Snapshot>, StoreError> {
+        let epoch = self.store.epochs().current();
+        let source = epoch.index.read().merged_by(&self.lineage, self.version);
+        match source {
+            Some(point) => self.ancestor(point),
+            None => Ok(None),
+        }
+    }
+
     /// Returns the graph of all paths from `ancestor` to this snapshot, which are its first and its
     /// last node. The graph is empty if there is no path.
     pub fn paths_from(&self, ancestor: &Snapshot) -> BTreeMap<(Version, BranchId), Parents> {
