@@ -20,7 +20,7 @@ use maniac_sink::{Connection, Target};
 use maniac_views::stored_view_names;
 
 use crate::apply::applier::{Applier, Generation};
-use crate::predecessor::Definition;
+use crate::definition::Definition;
 
 /// The longest time for which a superseded snapshot is kept. It holds files that the lake has
 /// compacted, so it is much shorter than the lake's own retention.
@@ -120,11 +120,12 @@ impl IcebergExport {
 
         // Histories are maintained in the hot tier. The lake has their backup, at a version of its
         // own.
-        if let Some(backup) = Definition::backup(session, target)? {
-            let histories = backup.histories(session, target).into_iter();
-            relations.extend(
-                histories.map(|(_, history)| in_lake(history.name, Version(backup.version))),
-            );
+        if let Some(backup) = Definition::of_tiers(session, target)? {
+            for history in backup.histories(session, target) {
+                if backup.records(&history.name) {
+                    relations.push(in_lake(history.name, Version(backup.version)));
+                }
+            }
         }
         let views = stored_view_names(session, hot)?.into_iter();
         let lake_views = applier.materialized_views();

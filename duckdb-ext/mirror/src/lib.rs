@@ -31,6 +31,7 @@ mod apply;
 mod audit;
 mod bootstrap;
 mod branches;
+mod definition;
 #[cfg(test)]
 mod fixtures;
 mod iceberg;
@@ -54,6 +55,7 @@ mod warnings;
 mod worker;
 
 pub use apply::applier::Applier;
+pub use apply::loader::LoadObserver;
 pub use apply::mapper::{Evolution, Stage};
 pub use apply::source_views::SourceView;
 pub use apply::state::AlteredColumn;

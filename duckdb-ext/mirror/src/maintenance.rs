@@ -15,7 +15,7 @@ use maniac_sink::{Continuity, MaintenanceRequest, StepReport};
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
 use crate::apply::mapper::Evolution;
-use crate::tiers::backup;
+use crate::tiers::lake_definition;
 
 /// Maintains the mirrored tables, and the tables of views, histories, shadows and backups.
 pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
@@ -39,7 +39,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
     shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
     let histories = [
         state.history_names(),
-        backup::table_names(sink.connection())?,
+        lake_definition::table_names(sink.connection())?,
     ]
     .concat();
     // The source cannot supply these tables again, so the lake must protect their files during

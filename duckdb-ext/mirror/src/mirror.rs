@@ -705,16 +705,6 @@ impl Mirror {
         })
     }
 
-    /// Backs up a tiered mirror's definition in its lake. If that fails, the next flush retries.
-    pub fn back_up(&self) {
-        if let Some((_, lake)) = self.tiers()
-            && let Err(error) = lake.with_pipeline(Pipeline::back_up_hot_tier)
-        {
-            tracing::warn!(kind = ?error.kind(), mirror = self.name, "cannot back up the hot tier");
-            lake.update(|report| report.record_error(&error));
-        }
-    }
-
     /// Takes the next command. After running it, the worker must call `update` to wake its caller.
     pub(crate) fn next_command(&self) -> Option<Command> {
         self.inner.lock().commands.pop_front()

@@ -20,7 +20,6 @@ use crate::audit::Audit;
 use crate::iceberg::IcebergExport;
 use crate::migration::driver::Migration;
 use crate::report::OverdueWork;
-use crate::tiers::backup;
 use crate::tiers::lake_tier::{InventoryTrigger, LakeTier};
 use crate::{maintenance, tiers};
 
@@ -89,7 +88,7 @@ impl Pipeline {
         iceberg.publish(&mut self.applier, None)
     }
 
-    /// Runs a tier's work between batches. The lake tier adopts the hot tier's mappings and
+    /// Runs a tier's work between batches. The lake tier stores the hot tier's definition and
     /// publishes its flushes. The hot tier makes one move of rows between the tiers.
     ///
     /// # Errors
@@ -121,13 +120,13 @@ impl Pipeline {
         }
     }
 
-    /// In a lake tier, updates the backup of the hot tier's definition and histories.
+    /// In a lake tier, stores the hot tier's definition and the newest rows of its histories.
     ///
     /// # Errors
     /// Fails if the transaction fails. The next flush tries again.
-    pub fn back_up_hot_tier(&mut self) -> Result<()> {
+    pub fn store_hot_tier(&mut self) -> Result<()> {
         match &self.lake_tier {
-            Some(lake_tier) => backup::update(&mut self.applier, lake_tier.hot_target()),
+            Some(lake_tier) => lake_tier.store_definition(&mut self.applier),
             None => Ok(()),
         }
     }

@@ -1,97 +1,70 @@
-//! Finds the mappings, views and histories of a mirror with the same name in another database.
+//! Finds the schemas that have one mirror's name and branch, and decides whose definition holds.
 //!
-//! The lake of a tiered mirror keeps a backup of what only the hot tier has, so that it can be the
-//! predecessor of a lost native database. See docs/design/mappings.md#lineage.
-//!
-//! A new mirror inherits these from such a *predecessor*, because the source cannot supply them.
-//!
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
+//! A move leaves a schema behind, a tiered mirror has two, and an old database file may return at
+//! any time. See docs/design/definitions.md.
 
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session, columns};
+use maniac_model::config::Attachment;
 use maniac_model::error::Result;
-use maniac_model::schema::{BACKUP_TABLE, History, Lineage, Mappings, STATE_TABLE};
+use maniac_model::schema::STATE_TABLE;
 use maniac_model::source::Identity;
 use maniac_model::sql::{literal, sql};
 use maniac_sink::Target;
 use maniac_sink::state::{self, StateRow};
-use maniac_sink::upgrade::applied_version;
-use maniac_views::ViewDefinitions;
-use serde::{Deserialize, Serialize};
+use maniac_sink::upgrade::{applied_time, applied_version};
 
-use crate::apply::mapper::{HistoryGap, Mapper};
+use crate::definition::Definition;
 
-/// The parts of a mirror that cannot be derived from its source.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Definition {
-    /// The version that the mappings were written for, and that the histories have reached.
-    pub version: u64,
-    pub mappings: Mappings,
-    pub lineage: Lineage,
-    pub views: ViewDefinitions,
-    /// See `Mapper::resynced_ms`.
-    pub resynced_ms: i64,
-    #[serde(default)]
-    pub gaps: Vec<HistoryGap>,
-}
-
-impl Definition {
-    /// Reads a mirror's definition at `version`, or the backup of its hot tier if it has one.
-    pub(crate) fn read(session: &Session, target: &Target, version: Version) -> Result<Definition> {
-        if let Some(backup) = Definition::backup(session, target)? {
-            return Ok(backup);
-        }
-        let mapper = Mapper::read(session, target)?.unwrap_or_default();
-        let views = ViewDefinitions::read(session, target)?;
-        Ok(Definition {
-            // Inherited histories may be ahead of the mirror's own version.
-            version: version.0.max(mapper.histories_at()),
-            mappings: mapper.mappings().clone(),
-            lineage: mapper.lineage().clone(),
-            views,
-            resynced_ms: mapper.resynced_ms(),
-            gaps: mapper.gaps().to_vec(),
-        })
-    }
-
-    /// Returns the backup of a hot tier's definition, or `None` if the lake has none.
-    pub(crate) fn backup(session: &Session, lake: &Target) -> Result<Option<Definition>> {
-        state::read_document(session, lake, BACKUP_TABLE)
-    }
-
-    /// Returns the histories that exist in `target`, each with the name of its source table.
-    pub(crate) fn histories(&self, session: &Session, target: &Target) -> Vec<(&str, History)> {
-        let histories = self
-            .mappings
-            .iter()
-            .filter_map(|(table, mapping)| Some((table, mapping.history().ok()??)));
-        histories
-            .filter(|(_, history)| target.columns(session, &history.name).is_some())
-            .collect()
-    }
-}
-
-/// A mirror of the same branch in another database, from which a new mirror inherits.
+/// A schema from which a mirror may inherit its definition and its histories.
+#[derive(Clone)]
 pub(crate) struct Predecessor {
     pub target: Target,
     pub state: StateRow,
+    /// The stored source and options, which are empty if they cannot be read.
+    pub attachment: Attachment,
     pub definition: Definition,
+    /// True for a lake that stores the definition of a tiered mirror.
+    pub is_lake_tier: bool,
 }
 
 impl Predecessor {
-    /// Returns the most recent mirror of the same branch and name. Looks into all databases.
+    pub(crate) fn read(
+        session: &Session,
+        target: Target,
+        state: StateRow,
+        of: &Identity,
+    ) -> Result<Predecessor> {
+        let of_tiers = Definition::of_tiers(session, &target)?;
+        let is_lake_tier = of_tiers.is_some();
+        let definition = match of_tiers {
+            Some(definition) => definition,
+            None => {
+                // If the snapshots that recorded a later version have expired, the state row's
+                // version counts.
+                let version =
+                    applied_version(session, &target, of, &state)?.unwrap_or(state.version);
+                let committed_ms = applied_time(session, &target, of, &state)?;
+                Definition::of_schema(session, &target, version, committed_ms)?
+            }
+        };
+        Ok(Predecessor {
+            target,
+            attachment: state.attachment().unwrap_or_default(),
+            state,
+            definition,
+            is_lake_tier,
+        })
+    }
+
+    /// Returns the schemas with the name of `target` in all other databases, whatever they mirror.
     /// The caller must not hold `Sessions::work`.
-    pub(crate) fn find(
+    pub(crate) fn others(
         session: &Lease,
         target: &Target,
         of: &Identity,
-    ) -> Result<Option<Predecessor>> {
+    ) -> Result<Vec<Predecessor>> {
         // Listing the tables of a thousand mirrors takes a tenth of a second, so first check
         // cheaply whether any other database may have this mirror.
         let others = sql!(
@@ -111,14 +84,12 @@ impl Predecessor {
             Ok(databases.iter().any(may_have_mirror))
         })?;
         if !has_candidate {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         session.with_writers_paused(|session| Predecessor::search(session, target, of))
     }
 
-    /// Reads the mirrors with this name in all other databases, and returns the newest one of the
-    /// branch `of`.
-    fn search(session: &Session, target: &Target, of: &Identity) -> Result<Option<Predecessor>> {
+    fn search(session: &Session, target: &Target, of: &Identity) -> Result<Vec<Predecessor>> {
         let rows = session.query(&sql!(
             "SELECT database_name, type FROM duckdb_tables() JOIN duckdb_databases() USING (database_name) \
              WHERE lower(schema_name) = lower({}) AND table_name = '{STATE_TABLE}' AND database_name <> {} \
@@ -126,26 +97,80 @@ impl Predecessor {
             literal(&target.schema),
             literal(&target.catalog)
         ))?;
-        let mut candidates = Vec::new();
+        let mut schemas = Vec::new();
         for mut row in rows.into_iter().map(Row::from) {
             let catalog: String = row.get()?;
             let kind: String = row.get()?;
             let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
-            if state.store == of.store && state.branch_id == of.branch_id {
-                // If the snapshots that recorded a later version have expired, the state row's
-                // version counts.
-                let version =
-                    applied_version(session, &target, of, &state)?.unwrap_or(state.version);
-                candidates.push(Predecessor {
-                    definition: Definition::read(session, &target, version)?,
-                    target,
-                    state,
-                });
-            }
+            schemas.push(Predecessor::read(session, target, state, of)?);
         }
-        Ok(candidates
-            .into_iter()
-            .max_by_key(|candidate| candidate.definition.version))
+        Ok(schemas)
+    }
+
+    /// Returns the schema whose definition holds, among those of one mirror. `lake` is the lake that
+    /// a call makes a tier, if any.
+    pub(crate) fn newest<'a>(
+        schemas: &'a [Predecessor],
+        lake: Option<&Target>,
+    ) -> Option<&'a Predecessor> {
+        let generation = schemas.iter().map(Predecessor::generation).max()?;
+        let mut current = schemas
+            .iter()
+            .filter(|schema| schema.generation() == generation);
+        let is_owner = |schema: &&Predecessor| {
+            schema.is_lake_tier || lake.is_some_and(|lake| schema.is_in(lake))
+        };
+        match current.clone().find(is_owner) {
+            Some(owner) => current
+                .find(|cache| cache.is_current_cache_of(owner))
+                .or(Some(owner)),
+            // These are independent mirrors, or there is only one.
+            None => current.max_by_key(|schema| schema.definition.version),
+        }
+    }
+
+    /// Returns true for native tables that have all that a lake's definition and histories have.
+    /// They may also have a change that ended before the lake had stored it.
+    fn is_current_cache_of(&self, lake: &Predecessor) -> bool {
+        // Under another policy, the tiers would give the same commits different rows.
+        if self.target.lake || self.state.on_mismatch != lake.state.on_mismatch {
+            return false;
+        }
+        let cached = &self.definition;
+        let owned = &lake.definition;
+        if cached.number > owned.number {
+            return self.attachment.may_be_tier();
+        }
+        cached.number == owned.number
+            && cached.declares_same(owned)
+            && cached.version >= owned.version
+    }
+
+    /// Returns the names of the histories and the views, which a successor creates too.
+    pub(crate) fn inherited_names(&self, session: &Session) -> Vec<String> {
+        let histories = self.definition.histories(session, &self.target);
+        let views = self.definition.views.queries();
+        let names = histories.into_iter().map(|history| history.name);
+        names
+            .chain(views.map(|(name, _)| name.to_owned()))
+            .collect()
+    }
+
+    pub(crate) fn generation(&self) -> u32 {
+        self.attachment.generation
+    }
+
+    pub(crate) fn is_in(&self, target: &Target) -> bool {
+        self.target.catalog == target.catalog
+    }
+
+    pub(crate) fn mirrors(&self, branch: &Identity) -> bool {
+        self.state.store == branch.store && self.state.branch_id == branch.branch_id
+    }
+
+    /// Returns the version that the definition holds for.
+    pub(crate) fn version(&self) -> Version {
+        Version(self.definition.version)
     }
 }

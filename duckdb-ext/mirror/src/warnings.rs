@@ -35,6 +35,17 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
             ),
         });
     }
+    for name in lineage.lost(applier.mappings()) {
+        let history = applier.mappings().history_of(name);
+        warnings.push(Warning {
+            table: name.into(),
+            subject: history.map_or(name.into(), |history| history.name),
+            message: format!(
+                "the mapping of {name} has lost its table. If another table has replaced that, repeat the mapping \
+                 for it. To remove the mapping, call maniac_map for {name} without options"
+            ),
+        });
+    }
     for table in applier.state().tables.iter() {
         let warning = |subject: &str, message| Warning {
             table: table.name.clone(),
@@ -67,6 +78,7 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
             history,
             after,
             until,
+            ..
         } in applier.state().mapper.gaps()
         {
             // A gap without an end belongs to a table that has stopped, which the status reports

@@ -3,6 +3,7 @@
 //! A tiered mirror has two targets: its *hot tier* keeps recent rows in a DuckDB database, and its
 //! lake has all rows. A lake's *catalog* is the set of tables that list its snapshots and files.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use crate::catalog_location::CatalogLocation;
@@ -244,6 +245,23 @@ impl Target {
             "SELECT table_name FROM {tables} UNION ALL SELECT view_name FROM {views}"
         ))?;
         Ok(rows.into_iter().flatten().flatten().collect())
+    }
+
+    /// Checks that none of `names` is among the `taken` names of the schema's tables and views.
+    ///
+    /// # Errors
+    /// Returns an input error if one is.
+    pub fn check_names_free(&self, taken: &[String], names: &[String]) -> Result<()> {
+        let taken: HashSet<String> = taken.iter().map(|name| name.to_ascii_lowercase()).collect();
+        let is_taken = |name: &&String| taken.contains(&name.to_ascii_lowercase());
+        match names.iter().find(is_taken) {
+            None => Ok(()),
+            Some(name) => Err(Error::input(format!(
+                "{} has a table {name} that is not a mirror's: rename it, or choose another schema with \
+                 schema := '...'",
+                self.display_name()
+            ))),
+        }
     }
 
     /// Returns the names and the types of a table's or view's columns, as DESCRIBE prints them. A

@@ -18,7 +18,7 @@ use std::time::Duration;
 use maniac_base::{BranchId, Kind, PageSource, Presence, SourceKind, Version};
 use maniac_diff::{Readable, Trees, match_tables};
 use maniac_follow::FileCapture;
-use maniac_history::{Bookmark, commit_time, named_head, sound_schema_of};
+use maniac_history::{Bookmark, commit_time, named_head, renamed_tables, sound_schema_of};
 use maniac_sqlite_format::{
     Database, FormatError, RecordFields, RowLayout, Schema, Selection, Table, full_payload,
 };
@@ -240,17 +240,17 @@ impl Source for LocalSource {
         let Some(before) = self.retained_snapshot(of, from)? else {
             return Ok(Vec::new());
         };
-        let old = sound_schema_of(&before).map_err(|error| self.of_history(error))?;
-        let pairs = match_tables(&old, &*self.schema(to)?)
-            .into_iter()
-            .filter_map(|pair| pair.old.zip(pair.new));
-        let renamed = pairs.filter(|(old, new)| old.name != new.name);
-        Ok(renamed
-            .map(|(old, new)| TableChange {
-                before: Some(old.name.clone()),
-                after: Some(source_table(&new)),
-            })
-            .collect())
+        let renames =
+            renamed_tables(&before, &self.snapshot(to)?).map_err(|error| self.of_history(error))?;
+        let schema = self.schema(to)?;
+        let mut changes = Vec::new();
+        for rename in renames {
+            changes.push(TableChange {
+                before: Some(rename.from),
+                after: schema.table(&rename.to).map(|table| source_table(table)),
+            });
+        }
+        Ok(changes)
     }
 
     fn backlog(&self, after: Version, wanted: TableFilter) -> Result<Option<Box<dyn Backlog>>> {

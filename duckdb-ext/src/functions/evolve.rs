@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::{EvolutionStatus, MirrorState, Pipeline, Stage};
+use maniac_mirror::tiers::{change_definition, commit_definition};
+use maniac_mirror::{EvolutionStatus, Mirror, MirrorState, Pipeline, Stage};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;
 use maniac_views::ViewRequest;
@@ -77,18 +78,17 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let statuses = match args.text("query") {
         None if refresh.is_none() => {
             let (mirror, table, mapping) = mapping_request(instance, args)?;
-            mirror.with_pipeline(move |pipeline| {
+            change(&mirror, move |pipeline| {
                 pipeline
                     .migration
-                    .evolve(&mut pipeline.applier, &table, mapping, keep)?;
-                Ok(statuses_of(pipeline))
+                    .evolve(&mut pipeline.applier, &table, mapping, keep)
             })
         }
         Some(sql) if !has_table_options(args)? => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let name = args.text_at(1, "the view's name")?;
             let functions = functions(instance)?;
-            mirror.with_pipeline(move |pipeline| {
+            change(&mirror, move |pipeline| {
                 let request = ViewRequest {
                     name: &name,
                     sql: &sql,
@@ -98,8 +98,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                 };
                 pipeline
                     .migration
-                    .evolve_view(&mut pipeline.applier, &request, functions, keep)?;
-                Ok(statuses_of(pipeline))
+                    .evolve_view(&mut pipeline.applier, &request, functions, keep)
             })
         }
         _ => Err(Error::input(
@@ -112,13 +111,23 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
-    let statuses = mirror.with_pipeline(move |pipeline| {
-        pipeline
-            .migration
-            .roll_back(&mut pipeline.applier, &table)?;
-        Ok(statuses_of(pipeline))
+    let statuses = change(&mirror, move |pipeline| {
+        pipeline.migration.roll_back(&mut pipeline.applier, &table)
     })?;
     Ok(rows(statuses))
+}
+
+/// Starts or ends an evolution, and returns the statuses as they are right afterwards.
+fn change(
+    mirror: &Mirror,
+    work: impl FnOnce(&mut Pipeline) -> Result<()> + Send + 'static,
+) -> Result<Vec<EvolutionStatus>> {
+    change_definition(mirror, || {
+        mirror.with_pipeline(move |pipeline| {
+            work(pipeline)?;
+            Ok(statuses_of(pipeline))
+        })
+    })
 }
 
 /// With `wait`, it returns when no shadow is being built any more, or the mirror no longer
@@ -127,6 +136,13 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     loop {
         let statuses = mirror.with_pipeline(|pipeline| Ok(statuses_of(pipeline)))?;
+        // A swap is a change of the definition, and so is not done until a tier's lake has it.
+        if statuses
+            .iter()
+            .any(|status| status.evolution.exchanged.is_some())
+        {
+            commit_definition(&mirror)?;
+        }
         let is_running = matches!(
             mirror.report().state,
             MirrorState::Streaming | MirrorState::CatchingUp

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
+use maniac_mirror::tiers::change_definition;
 use maniac_mirror::{
-    Applier, CopyProgress, LoadedTable, Mirror, check_deterministic, report_tables,
+    Applier, CopyProgress, LoadObserver, LoadedTable, Mirror, check_deterministic, report_tables,
 };
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mapping, Mappings, Pairs};
+use maniac_model::schema::{Mapping, Pairs};
 use maniac_model::source::Value;
 
 use super::loaded_tables::{COLUMNS, rows};
@@ -84,6 +85,11 @@ pub(crate) fn mapping_request(
         .iter()
         .find(|source| source.name.eq_ignore_ascii_case(&table))
     else {
+        // The mapping of a table that no longer exists can still be removed.
+        if mapping == Mapping::default() && mirror.report().mappings.get(&table).is_some() {
+            wait_for_schema(&mirror, head);
+            return Ok((mirror, table, mapping));
+        }
         // The source explains why it cannot supply a table that exists, such as a view or an
         // internal table.
         if let Some(reason) = mirror.source.refusal(head, &table)? {
@@ -98,40 +104,42 @@ pub(crate) fn mapping_request(
     };
     check_deterministic(&instance.sessions.lease()?, source, &mapping)?;
 
-    // The mapping was validated against the latest schema, so let the mirror catch up. A paused or
-    // failed mirror applies it at its current version.
-    if let Err(error) = mirror.wait(head, TIMEOUT) {
-        tracing::debug!(table, kind = ?error.kind(), "mapping a table before its mirror has caught up");
-    }
+    wait_for_schema(&mirror, head);
     Ok((mirror, source.name.clone(), mapping))
+}
+
+/// Lets a mirror reach the version against which a mapping was validated. A paused or failed mirror
+/// applies the mapping at its current version.
+fn wait_for_schema(mirror: &Mirror, head: Version) {
+    if let Err(error) = mirror.wait(head, TIMEOUT) {
+        tracing::debug!(kind = ?error.kind(), "mapping a table before its mirror has caught up");
+    }
 }
 
 /// Replaces the whole mapping. A call without options removes it.
 fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, table, mapping) = mapping_request(instance, args)?;
     let source = mirror.source.clone();
-    let (reloaded, version) = configure(&mirror, move |applier| {
+    let change = move |applier: &mut Applier, progress: LoadObserver| {
         // These checks run on the mirror's thread, so that nothing changes between them and the
         // reload.
         maniac_mirror::check_selected(&*source, &applier.options().selection, &[table.as_str()])?;
         maniac_mirror::Migration::check_not_evolving(applier, &table)?;
         applier.check_alias(&table, &mapping)?;
-        let mut mappings = applier.mappings().clone();
-        mappings.set(&table, mapping);
-        Ok(mappings)
-    })?;
+        applier.map_table(&table, mapping, progress)
+    };
+    let (reloaded, version) = change_definition(&mirror, || configure(&mirror, change))?;
     Ok(rows(&mirror, reloaded, version))
 }
 
 /// Reconfigures a mirror between two batches. Returns the reloaded tables and their version.
 pub(crate) fn configure(
     mirror: &Arc<Mirror>,
-    new_mappings: impl FnOnce(&mut Applier) -> Result<Mappings> + Send + 'static,
+    change: impl FnOnce(&mut Applier, LoadObserver) -> Result<Vec<LoadedTable>> + Send + 'static,
 ) -> Result<(Vec<LoadedTable>, Version)> {
     let reporter = mirror.clone();
     let (reloaded, version, update_tables, views) = mirror.with_applier(move |applier| {
-        let mappings = new_mappings(applier)?;
-        let reloaded = applier.configure(mappings, &|table: &str, counter: Arc<CopyProgress>| {
+        let reloaded = change(applier, &|table: &str, counter: Arc<CopyProgress>| {
             reporter.copying(table, counter)
         });
         // The status must stop showing a load, even if it has failed.
@@ -147,8 +155,6 @@ pub(crate) fn configure(
             report.record_mismatches(table.copied);
         }
     });
-    // A tiered mirror backs up its mappings in its lake. This does nothing for another one.
-    mirror.back_up();
     Ok((reloaded, version))
 }
 

@@ -1,8 +1,7 @@
 //! `maniac_view` and related functions, which manage materialized views.
 //!
 //! A view is *live* unless it has stopped after an error. A *deferred* view is computed in the
-//! background, and awaits its rows until then. `Mirror::back_up` copies the definitions of a tiered
-//! mirror to its lake, and does nothing for another one.
+//! background, and awaits its rows until then.
 //!
 //! `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
 //! its transactions. A *lake's lock* lets only one of this instance's mirrors work in that lake at
@@ -12,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
+use maniac_mirror::tiers::{change_definition, commit_definition};
 use maniac_mirror::{Mirror, MirrorState};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
@@ -132,14 +132,14 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         partition_by: args.texts("partition_by"),
     };
 
-    let view = make_view(instance, &mirror, &name, &config)?;
+    let view = change_definition(&mirror, || make_view(instance, &mirror, &name, &config))?;
     let view = wait_while(&mirror, view, |view| view.is_awaiting_rows)?;
     if !view.is_live {
         // Do not leave a new view behind that could not be computed.
         if is_new {
             mirror
                 .with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))?;
-            mirror.back_up();
+            commit_definition(&mirror)?;
         }
         return Err(Error::input(format!("view {}: {}", view.name, view.reason)));
     }
@@ -239,7 +239,7 @@ pub(crate) fn make_view(
     let sql = config.query.clone();
     let functions = functions(instance)?;
     let partition_by = config.partition_by.clone();
-    let view = mirror.with_applier(move |applier| {
+    mirror.with_applier(move |applier| {
         let request = ViewRequest {
             name: &name,
             sql: &sql,
@@ -248,9 +248,7 @@ pub(crate) fn make_view(
             partition_by: &partition_by,
         };
         maniac_mirror::materialized::create(applier, &request, functions)
-    })?;
-    mirror.back_up();
-    Ok(view)
+    })
 }
 
 /// Parses the `refresh` option: a duration, or `always`. A duration is at least one second.
@@ -362,9 +360,8 @@ fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let name = args.text_at(1, VIEW_NAME)?;
     let view_name = name.clone();
     // The worker may be computing this very view, so interrupt that instead of waiting for it.
-    mirror.interrupting(Some(&view_name), || {
-        mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name))
-    })?;
-    mirror.back_up();
+    let remove =
+        || mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name));
+    change_definition(&mirror, || mirror.interrupting(Some(&view_name), remove))?;
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(view_name)]))))
 }

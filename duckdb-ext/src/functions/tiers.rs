@@ -134,17 +134,15 @@ pub(crate) fn wait_for_both_tiers(mirror: &Mirror, timeout: Duration) -> Result<
 
 /// Brings the lake tier, if there is one, to the version of the hot tier.
 fn flush_lake_tier(mirror: &Mirror, timeout: Duration) -> Result<()> {
-    let Some((link, lake)) = mirror.tiers() else {
+    let Some((_, lake)) = mirror.tiers() else {
         return Ok(());
     };
-    // The hot tier publishes its mappings only between batches, so publish the current ones now.
-    let (mappings, version) =
-        mirror.with_applier(|applier| Ok((applier.mappings().clone(), applier.version())))?;
-    link.set_mappings(&mappings, version);
+    let version = mirror.with_applier(|applier| Ok(applier.version()))?;
     lake.wait_while_advancing(version, timeout)?;
+    maniac_mirror::tiers::commit_definition(mirror)?;
     lake.with_pipeline(|pipeline| {
         pipeline.sync_tiers()?;
-        pipeline.back_up_hot_tier()?;
+        pipeline.store_hot_tier()?;
         pipeline.publish_inventory(InventoryTrigger::Call)
     })
 }

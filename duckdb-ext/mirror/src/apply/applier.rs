@@ -208,14 +208,16 @@ impl Applier {
         let outcome = repeat_aborted(|| {
             let draft = draft.insert(state.clone());
             in_transaction(sink, |sink| {
-                let value = work(&mut Context {
+                let mut cx = Context {
                     source,
                     sink,
                     options,
                     state: draft,
                     rejects,
                     source_views,
-                })?;
+                };
+                let value = work(&mut cx)?;
+                cx.write_mapper(state)?;
                 // The source cannot supply a history table's rows again, so the lake must protect
                 // its files during the commit.
                 sink.connection().with_continuity(|continuity| {
@@ -226,6 +228,12 @@ impl Applier {
         });
         let mut draft = draft.expect("the transaction has been attempted");
 
+        // Even a commit that has reported an error may have changed what the lake must store.
+        if let Some(tier) = sink.tier()
+            && !draft.mapper.is_unchanged_since(&state.mapper)
+        {
+            tier.link().record_definition_change();
+        }
         if outcome.is_ok() {
             std::mem::swap(state, &mut draft);
         }
@@ -533,6 +541,30 @@ impl Applier {
         let is_changed =
             |source: &str, before: &Mappings| mappings.get(source) != before.get(source);
         self.reconfigure(&is_changed, |cx, failed_mappings| {
+            remap::apply_mappings(cx, mappings.clone(), failed_mappings, progress)
+        })
+    }
+
+    /// Replaces the mapping of one table, as [`Applier::configure`] does. If the table is held back
+    /// as a possible successor of a lost one, an empty mapping releases it too.
+    ///
+    /// # Errors
+    /// Fails as `configure` does.
+    pub fn map_table(
+        &mut self,
+        table: &str,
+        mapping: Mapping,
+        progress: LoadObserver,
+    ) -> Result<Vec<LoadedTable>> {
+        self.reconcile()?;
+        let mut mappings = self.mappings().clone();
+        mappings.set(table, mapping);
+        let is_changed =
+            |source: &str, before: &Mappings| mappings.get(source) != before.get(source);
+        self.reconfigure(&is_changed, |cx, failed_mappings| {
+            if mappings.get(table).is_none() {
+                remap::release_suspect(cx, table)?;
+            }
             remap::apply_mappings(cx, mappings.clone(), failed_mappings, progress)
         })
     }

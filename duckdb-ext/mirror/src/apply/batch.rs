@@ -296,9 +296,6 @@ pub(crate) fn write(
         stats.altered,
     )?;
     cx.write_tables(&tables_before)?;
-    if !cx.state.mapper.is_unchanged_since(&mapper_before) {
-        cx.state.mapper.write(cx.sink)?;
-    }
     cx.sink.set_commit_message(&versions(commits), Some(at))?;
     cx.state.version = at;
     Ok(stats)
@@ -401,12 +398,12 @@ fn apply_schema_changes<'c>(
                 .mapper
                 .follow_exclusions(selection, &earlier, all_changes);
         }
-        previous = commit.version;
         let mut changes = selected_changes(cx.state.mapper.lineage(), selection, all_changes);
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         // Mappings move to the tables that succeed theirs. `successors` pairs the old and new
         // source names.
-        let successors = remap::follow_migration(cx, &mut changes, commit.version)?;
+        let successors = remap::follow_migration(cx, &mut changes, previous, commit.version)?;
+        previous = commit.version;
         let has_renames = successors.iter().any(|(old, new)| old != new);
         let tables_before_renames = has_renames.then(|| cx.state.tables.clone());
         let mapped = remap::map_changes(

@@ -50,6 +50,29 @@ impl Context<'_> {
         )
     }
 
+    /// Raises the number of the mirror's definition. A hot tier counts from the number that its
+    /// lake has, so that the changes which it could not store there never outnumber a stored one.
+    pub(crate) fn revise_definition(&mut self) {
+        let in_lake = self
+            .sink
+            .tier()
+            .and_then(|tier| tier.link().stored_number());
+        let stored = in_lake.unwrap_or(self.state.mapper.number());
+        self.state.mapper.raise_number(stored);
+    }
+
+    /// Stores the mapper if the transaction has changed it or the definition since `before`.
+    pub(crate) fn write_mapper(&mut self, before: &MirrorState) -> Result<()> {
+        let is_revised = self.state.mapper.number() != before.mapper.number();
+        if !is_revised && !self.state.has_same_definition(before) {
+            self.revise_definition();
+        }
+        if self.state.mapper.is_unchanged_since(&before.mapper) {
+            return Ok(());
+        }
+        self.state.mapper.write(self.sink)
+    }
+
     /// Labels the transaction with a message and the state's version.
     pub(crate) fn set_commit_message(&self, message: &str) -> Result<()> {
         self.sink

@@ -25,25 +25,17 @@
 //! row.
 
 use maniac_base::Version;
-use maniac_duckdb_host::{Row, Session};
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, MirrorColumn, MirrorTable, Step, Tables};
+use maniac_model::schema::{History, MirrorTable, Tables};
 use maniac_model::source::{Value, now_ms};
 use maniac_model::sql::{Joined, Sql, ident, sql};
-use maniac_sink::{Connection, Sink, Target, delta, reuse, state, upsert};
+use maniac_sink::{Connection, Sink, Target, delta, reuse, upsert};
 
+use crate::apply::history_columns::{self, HistoryColumns};
 use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
 
-const VERSION_COLUMNS: [(&str, &str); 5] = [
-    ("valid_from", "TIMESTAMP"),
-    ("valid_to", "TIMESTAMP"),
-    ("from_version", "BIGINT"),
-    ("to_version", "BIGINT"),
-    ("is_last", "BOOLEAN"),
-];
-const SOFT_DELETE_COLUMNS: [(&str, &str); 2] =
-    [("deleted_at", "TIMESTAMP"), ("deleted_version", "BIGINT")];
 /// Holds each key whose row has changed, and whether that row still exists.
 const CHANGED: &str = "temp.main._maniac_versions";
 
@@ -115,29 +107,39 @@ pub(crate) fn record(
     if exists && at.0 < state.mapper.histories_at() {
         return Ok(());
     }
-    let changed = if exists { changed } else { None };
+    let mut changed = if exists { changed } else { None };
     // A full comparison follows a load, after which the history may have a gap to close, or the
     // table other columns.
     if changed.is_none() {
-        if state.mapper.close_gap(name, at, !exists) {
-            state.mapper.write(sink)?;
+        state.mapper.close_gap(name, at, !exists);
+        history_columns::create_or_alter(sink, &state.tables, &table, definition)?;
+    }
+
+    let connection @ Connection {
+        session, target, ..
+    } = sink.connection();
+    let mut columns = HistoryColumns::read(connection, &table, definition)?;
+    if let Some(keys) = changed
+        && columns.may_need_widening()
+    {
+        let widen = |rows: &Sql| columns.widen_for(&sql!("(SELECT t.* FROM {rows})"));
+        // The views of a rewritten history are rebuilt, which a full comparison arranges.
+        if upsert::of_keys(session, target, &table, keys, widen)? {
+            columns = HistoryColumns::read(connection, &table, definition)?;
+            changed = None;
         }
-        rename_keys(sink, &table, name)?;
-        create_or_alter(sink.connection(), &state.tables, &table, definition)?;
     }
 
     // Collect in `CHANGED` the keys whose rows differ from the history's current rows.
-    let Connection {
-        session, target, ..
-    } = sink.connection();
     let now = target.table(&table.name);
     let history = target.table(name);
     // This is the list of the columns that the table has in the mirror.
     let projected = delta::columns_of(&table);
     let keys = table.key_list();
+    let converted = columns.in_stored_types();
     // `_maniac_new` is true if the key has a new row, and false if its row was deleted.
     let compare = |now: &Sql, valid: &Sql| {
-        let now = sql!("SELECT {projected} FROM {now}");
+        let now = sql!("SELECT {converted} FROM {now}");
         let valid = sql!("SELECT {projected} FROM {valid}");
         session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {CHANGED} AS SELECT {keys}, bool_or(_maniac_new) AS _maniac_new FROM \
@@ -203,10 +205,10 @@ pub(crate) fn record(
         }
     }
 
-    // The value that kept a column VARCHAR may have been overwritten just now, so try the cast
+    // The value that kept a column wide may have been overwritten just now, so try the cast
     // again.
     if changed.is_none() && !has_versions {
-        create_or_alter(sink.connection(), &state.tables, &table, definition)?;
+        history_columns::create_or_alter(sink, &state.tables, &table, definition)?;
     }
     Ok(())
 }
@@ -227,7 +229,13 @@ pub(crate) fn close_dropped(
             .values()
             .any(|stopped| stopped.table.as_ref() == Some(name))
     };
-    let history_of = |source: &str| mapper.mappings().get(source)?.history().ok()?;
+    // The rows of a table that may have a successor are not known to be deleted.
+    let history_of = |source: &str| {
+        if state.mapper.lineage().may_have_successor(source) {
+            return None;
+        }
+        mapper.mappings().history_of(source)
+    };
     let of_dropped_tables = before
         .unlike(&state.tables)
         .filter(|table| state.tables.position(&table.source).is_none())
@@ -246,8 +254,11 @@ pub(crate) fn close_dropped(
         .filter_map(|(source, _)| history_of(source));
 
     for history in of_dropped_tables.chain(of_dropped_stopped_tables) {
-        // The history continues if its table was only renamed.
-        if !state.history_names().contains(&history.name) {
+        // The history continues if its table was only renamed, even if that has stopped it.
+        let mut stopped = state.mapper.stopped().keys();
+        let is_of_stopped = stopped
+            .any(|table| state.mapper.mappings().history_of(table).as_ref() == Some(&history));
+        if !is_of_stopped && !state.history_names().contains(&history.name) {
             close_rows(connection, &state.mapper, &history, at)?;
         }
     }
@@ -267,11 +278,7 @@ pub(crate) fn abandon_versions(
     let Connection {
         session, target, ..
     } = sink.connection();
-    for History { name, has_versions } in mapper
-        .mappings()
-        .iter()
-        .filter_map(|(_, mapping)| mapping.history().ok()?)
-    {
+    for History { name, has_versions } in mapper.mappings().histories() {
         let versions: &[_] = if has_versions {
             &["from_version", "to_version"]
         } else {
@@ -333,241 +340,73 @@ fn time_of(connection: &Connection, mapper: &Mapper, at: Version) -> Result<Sql>
     ))
 }
 
-/// Renames a history's key columns to the names that they now have in the table.
-fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Result<()> {
-    let Connection {
-        session, target, ..
-    } = sink.connection();
-    // A history that does not exist yet has nothing to rename.
-    let Some(history_columns) = target.columns(session, history) else {
-        return Ok(());
-    };
-    let history_has = |name: &str| {
-        history_columns
-            .iter()
-            .any(|(column, _)| column.eq_ignore_ascii_case(name))
-    };
-    let keys = |table: &MirrorTable| {
-        table
-            .key_columns()
-            .map(|column| column.name.clone())
-            .collect::<Vec<_>>()
-    };
-    if keys(table).iter().all(|key| history_has(key)) {
-        return Ok(());
-    }
-
-    // The stored metadata still has the names from before this transaction.
-    let stored = state::read_tables(session, target)?;
-    let former = stored
-        .position(&table.source)
-        .map_or(Vec::new(), |index| keys(&stored[index]));
-    // If the old column still exists, the key was replaced rather than renamed.
-    let is_gone = |name: &str| {
-        table
-            .output_columns()
-            .iter()
-            .all(|(column, _)| !column.eq_ignore_ascii_case(name))
-    };
-    let renamed = former
-        .into_iter()
-        .zip(keys(table))
-        .filter(|(from, to)| history_has(from) && is_gone(from) && !history_has(to));
-    for (from, to) in renamed {
-        sink.alter(&Step::RenameColumn {
-            table: history.to_string(),
-            from,
-            to,
-        })?;
-    }
-    Ok(())
+/// The rows of a history that an earlier copy lacks: those of the keys changed since its version.
+pub(crate) struct ChangesSince {
+    pub keys: Sql,
+    pub version: u64,
 }
 
-/// Creates a history table, or gives the existing one the columns and types of the mapped table.
-fn create_or_alter(
+/// Copies a history from another schema, without the `omitted` columns. With `changes`, an earlier
+/// copy is only brought up to date.
+pub(crate) fn copy_from(
     connection: &Connection,
-    tables: &Tables,
-    table: &MirrorTable,
-    history: &History,
+    from: &Target,
+    name: &str,
+    omitted: &[String],
+    changes: Option<ChangesSince>,
 ) -> Result<()> {
-    let name = &history.name;
-    let metadata_columns: &[_] = if history.has_versions {
-        &VERSION_COLUMNS
-    } else {
-        &SOFT_DELETE_COLUMNS
-    };
     let Connection {
         session, target, ..
     } = connection;
-    let mapping_error = |message| Error::Mapping {
-        table: table.source.clone(),
-        key: history.key().to_string(),
-        message,
+    // The source cannot supply these rows again, so a lake must protect the history's files.
+    connection.with_continuity(|continuity| continuity.files().histories.insert(name.to_owned()));
+    let mut columns = from.columns(session, name).unwrap_or_default();
+    columns.retain(|(column, _)| {
+        history_columns::is_metadata(column)
+            || omitted
+                .iter()
+                .all(|other| !other.eq_ignore_ascii_case(column))
+    });
+    let selected = columns.iter().map(|(column, _)| ident(column)).joined(", ");
+    let original = sql!("(SELECT {selected} FROM {})", from.table(name));
+    let copy = target.table(name);
+
+    // A partial copy needs the same columns on both sides.
+    let has_same_columns = target.columns(session, name).as_ref() == Some(&columns);
+    let Some(ChangesSince { keys, version }) = changes.filter(|_| has_same_columns) else {
+        return reuse::replace_rows(connection, name, &sql!("FROM {original}"));
     };
-    // The name must be neither that of a mirrored table nor that of another table's history.
-    let is_taken = |other: &MirrorTable| {
-        other.name.eq_ignore_ascii_case(name)
-            || (other.source != table.source
-                && other
-                    .history()
-                    .is_some_and(|taken| taken.name.eq_ignore_ascii_case(name)))
+    // A soft-delete table does not record when a row was written, so all its rows are compared.
+    let recent = if history_columns::has_versions(&columns) {
+        sql!("from_version >= {version} OR to_version >= {version}")
+    } else {
+        "true".into()
     };
-    let qualified = target.table(name);
-    let projected = table.output_columns();
-    if tables.iter().any(|other| is_taken(other)) {
-        return Err(mapping_error(format!(
-            "the mirror has a table {name} already: choose another name"
-        )));
-    }
-    let is_metadata = |column: &str| {
-        metadata_columns
-            .iter()
-            .any(|(reserved, _)| reserved.eq_ignore_ascii_case(column))
-    };
-    if let Some((column, _)) = projected.iter().find(|(column, _)| is_metadata(column)) {
-        return Err(mapping_error(format!(
-            "{name} has a column {column} of its own: rename the table's"
-        )));
-    }
-
-    if target.columns(session, name).is_none() {
-        let metadata_definitions = metadata_columns
-            .iter()
-            .map(|(name, data_type)| sql!("{name} {data_type}"));
-        let columns = projected
-            .iter()
-            .map(|(name, data_type)| sql!("{} {data_type}", ident(name)))
-            .chain(metadata_definitions);
-        session.run(&sql!("CREATE TABLE {qualified} ({})", columns.joined(", ")))?;
-        return Ok(());
-    }
-
-    // The table exists. Check that it is a history of the same kind.
-    let describe = sql!("SELECT column_name, column_type FROM (DESCRIBE {qualified})");
-    let mut existing_columns: Vec<(String, String)> = Vec::new();
-    for mut row in session.query(&describe)?.into_iter().map(Row::from) {
-        existing_columns.push((row.get()?, row.get()?));
-    }
-    let type_of = |name: &str| {
-        existing_columns
-            .iter()
-            .find(|(column, _)| column.eq_ignore_ascii_case(name))
-            .map(|(_, data_type)| data_type.as_str())
-    };
-    if metadata_columns
-        .iter()
-        .any(|(name, data_type)| type_of(name) != Some(data_type))
-    {
-        let problem = if history.has_versions {
-            "is not a history table"
-        } else {
-            "has no soft deletes"
-        };
-        return Err(mapping_error(format!(
-            "there is a table {name} that {problem}: choose another name, or drop it"
-        )));
-    }
-
-    // Find the columns whose types must change.
-    let mut casts = Vec::new();
-    for (column, data_type) in &projected {
-        let Some(before) = type_of(column).filter(|before| data_type != before) else {
-            continue;
-        };
-        // Old row versions exist only in the history, so the cast must be lossless.
-        let is_plain = |(index, plain): (usize, &MirrorColumn)| {
-            plain.name == *column
-                && plain.column_type.to_string() == data_type.as_str()
-                && !table.in_key(index)
-        };
-        // A plain VARCHAR column outside the key may keep its type if old values do not fit the new
-        // one.
-        let may_stay = before == "VARCHAR" && table.columns.iter().enumerate().any(is_plain);
-        let column = ident(column);
-        let cast = sql!("CAST({column} AS {data_type})");
-        let before = Sql::unchecked(before);
-        // A value is lost if casting it to the new type and back changes it.
-        let changed = sql!("TRY_CAST(TRY_{cast} AS {before}) IS DISTINCT FROM {column}");
-        let lossy_row = sql!("SELECT 'one' FROM {qualified} WHERE {changed} LIMIT 1");
-        if session.value(&lossy_row)?.is_some() {
-            if may_stay {
-                continue;
-            }
-            return Err(mapping_error(format!(
-                "{column} of {name} is {before} and can't become {data_type}: choose another name for a new one"
-            )));
-        }
-        casts.push(sql!("{cast} AS {column}"));
-    }
-
-    let added = projected
-        .iter()
-        .filter(|(column, _)| type_of(column).is_none());
-    if casts.is_empty() {
-        for (column, data_type) in added {
-            let add_column = sql!(
-                "ALTER TABLE {qualified} ADD COLUMN {} {data_type}",
-                ident(column)
-            );
-            session
-                .run(&add_column)
-                .map_err(|error| mapping_error(format!("{name}: {error}")))?;
-        }
-        return Ok(());
-    }
-
-    // DuckLake supports few type changes in ALTER TABLE, so the table is rewritten.
-    let added: Sql = added
-        .map(|(column, data_type)| sql!(", NULL::{data_type} AS {}", ident(column)))
-        .collect();
-    let converted = sql!(
-        "SELECT * REPLACE ({}){added} FROM {qualified}",
-        casts.iter().joined(", ")
-    );
-    reuse::replace_rows(connection, name, &converted)
-        .map_err(|error| mapping_error(format!("{name}: {error}")))
+    let changed = sql!("hash({keys}) IN (FROM temp.main._maniac_changed)");
+    let statements = [
+        sql!(
+            "CREATE OR REPLACE TEMP TABLE _maniac_changed AS SELECT hash({keys}) \
+             FROM (FROM {original} WHERE {recent} EXCEPT FROM {copy} WHERE {recent})"
+        ),
+        sql!("DELETE FROM {copy} WHERE {changed}"),
+        sql!("INSERT INTO {copy} FROM {original} WHERE {changed}"),
+    ];
+    run_all(session, &statements)
 }
 
-/// Copies a history from another mirror. `earlier` has its key columns and the version of an
-/// earlier copy; then only the keys that have changed since are copied.
-pub(crate) fn copy_from(
-    sink: &mut dyn Sink,
-    from: &Target,
-    history: &History,
-    earlier: Option<(Sql, u64)>,
-) -> Result<()> {
-    let Connection {
-        session, target, ..
-    } = sink.connection();
-    // The source cannot supply these rows again, so a lake must protect the history's files.
-    sink.connection()
-        .with_continuity(|continuity| continuity.files().histories.insert(history.name.clone()));
-    let original = from.table(&history.name);
-    let copy = target.table(&history.name);
-    let shape = |of: &Target| of.columns(session, &history.name);
-    let statements = match earlier {
-        // A partial copy needs the same columns on both sides. Otherwise all rows are replaced.
-        Some((keys, since)) if shape(from) == shape(target) => {
-            // A soft-delete table does not record when a row was written, so all its rows are
-            // compared.
-            let recent = if history.has_versions {
-                sql!("from_version >= {since} OR to_version >= {since}")
-            } else {
-                "true".into()
-            };
-            let changed = sql!("hash({keys}) IN (FROM temp.main._maniac_changed)");
-            vec![
-                sql!(
-                    "CREATE OR REPLACE TEMP TABLE _maniac_changed AS SELECT hash({keys}) \
-                         FROM (FROM {original} WHERE {recent} EXCEPT FROM {copy} WHERE {recent})"
-                ),
-                sql!("DELETE FROM {copy} WHERE {changed}"),
-                sql!("INSERT INTO {copy} FROM {original} WHERE {changed}"),
-            ]
-        }
-        _ => {
-            return reuse::replace_rows(sink.connection(), &history.name, &sql!("FROM {original}"));
-        }
-    };
-    run_all(session, &statements)
+/// Returns a query for the `version` and the `time` of each change that a history has recorded. It
+/// has no rows if the history does not exist.
+pub(crate) fn recorded_changes(session: &Session, target: &Target, name: &str) -> Sql {
+    let table = target.table(name);
+    match target.columns(session, name) {
+        None => sql!("SELECT 0 AS version, NULL::TIMESTAMP AS time WHERE false"),
+        Some(columns) if history_columns::has_versions(&columns) => sql!(
+            "SELECT from_version AS version, valid_from AS time FROM {table} \
+             UNION SELECT to_version, valid_to FROM {table} WHERE to_version IS NOT NULL"
+        ),
+        Some(_) => sql!(
+            "SELECT deleted_version AS version, deleted_at AS time FROM {table} \
+             WHERE deleted_version IS NOT NULL"
+        ),
+    }
 }

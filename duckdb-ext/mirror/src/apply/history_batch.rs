@@ -32,6 +32,7 @@ use maniac_sink::netting::{Key, Net, NetTable, Nets};
 use maniac_sink::{Connection, RowsJob, Sink, delta, upsert};
 
 use crate::apply::history::{end_of, has_same_key, repeats_values, run_all};
+use crate::apply::history_columns::HistoryColumns;
 use crate::apply::mapper::Mapper;
 use crate::apply::state::MirrorState;
 use crate::load::narrow;
@@ -111,6 +112,10 @@ pub(crate) fn record(
         &table,
         &commits[commits.len() - 1],
     )?;
+    let columns = HistoryColumns::read(sink.connection(), &table, history)?;
+    if columns.widen_for(&Sql::new(VERSIONS))? {
+        state.views.history_reloaded(&history.name);
+    }
     find_changes(sink.connection(), &table, history, &keys)?;
 
     let connection @ Connection {

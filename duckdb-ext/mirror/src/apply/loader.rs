@@ -20,15 +20,15 @@ use maniac_model::source::SourceTable;
 use maniac_sink::Sink;
 
 use crate::apply::context::Context;
-use crate::apply::history;
 use crate::apply::lake_load::load_from_lake;
 use crate::apply::state::MirrorState;
+use crate::apply::{history, history_columns};
 use crate::load::copy::{CopyProgress, copy_table};
 use crate::load::rejects::Rejects;
 use crate::load::stats::WriteStats;
 
 /// Is called when the load of a table starts, with the table's name and its row counter.
-pub(crate) type LoadObserver<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
+pub type LoadObserver<'a> = &'a dyn Fn(&str, Arc<CopyProgress>);
 
 /// Creates and fills a table that does not exist in the sink or is retired, and updates its
 /// history. `index` is the table's position in the state, and `at` the version to load.
@@ -44,6 +44,10 @@ pub(crate) fn load(
     cx.rejects.delete(cx.sink.connection(), &name)?;
     // The materialized views that read the table must be rebuilt.
     cx.state.views.table_reloaded(&name);
+    if cx.state.tables[index].history().is_some() {
+        let table = cx.state.tables.table(index);
+        history_columns::widen_key_for_history(cx.sink.connection(), table)?;
+    }
     // Only the hot tier of a tiered mirror can take the rows from a lake. Any other copies them
     // from the source.
     let copied = match load_from_lake(cx, index, at)? {

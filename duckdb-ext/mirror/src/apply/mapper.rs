@@ -46,6 +46,9 @@ struct StoredMapper {
     resynced_ms: i64,
     #[serde(default)]
     gaps: Vec<HistoryGap>,
+    /// The number of the mirror's definition.
+    #[serde(default)]
+    number: u64,
 }
 
 /// A range of versions of which a history table has only the net change.
@@ -53,6 +56,9 @@ struct StoredMapper {
 pub(crate) struct HistoryGap {
     /// The name of the history table.
     pub history: String,
+    /// The name that its table had in the source. An earlier release did not store it.
+    #[serde(default)]
+    pub table: Option<String>,
     /// The last version that it has before the gap.
     pub after: u64,
     /// The first version that it has after the gap, or `None` while its table is stopped.
@@ -77,6 +83,27 @@ impl Mapper {
         }))
     }
 
+    /// Sets the number and the evolutions of an inherited definition.
+    pub(crate) fn set_inherited(&mut self, number: u64, evolutions: Vec<Evolution>) {
+        let stored = self.edit();
+        stored.number = number;
+        stored.evolutions = evolutions;
+    }
+
+    /// Returns the mapper of a new lake tier, which leaves histories and evolutions to its hot tier.
+    pub(crate) fn for_lake_tier(&self) -> Mapper {
+        Mapper(Arc::new(StoredMapper {
+            mappings: self.mappings().without_histories(),
+            lineage: self.lineage().clone(),
+            ..StoredMapper::default()
+        }))
+    }
+
+    /// Takes over the stopped tables of the mapper that this one replaces, which still exist.
+    pub(crate) fn keep_stopped_of(&mut self, former: &Mapper) {
+        self.edit().stopped = former.stopped().clone();
+    }
+
     /// Reads the stored state. Returns `None` if the mirror has never been configured.
     pub(crate) fn read(session: &Session, target: &Target) -> Result<Option<Mapper>> {
         let Some((config, stored_json)) = state::read_config(session, target)? else {
@@ -94,8 +121,9 @@ impl Mapper {
         }))))
     }
 
-    /// Writes everything except the evolutions, in the current transaction.
-    pub(crate) fn write(&self, sink: &mut dyn Sink) -> Result<()> {
+    /// Writes everything except the evolutions. The applier calls this at the end of each
+    /// transaction that has changed the mapper.
+    pub(crate) fn write(&self, sink: &dyn Sink) -> Result<()> {
         let stored_json = serde_json::to_string(&*self.0).map_err(Error::source)?;
         state::write_config(
             sink.session(),
@@ -106,9 +134,38 @@ impl Mapper {
         Ok(())
     }
 
+    /// Returns true if the mirror has never had anything to store here.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.mappings().is_empty() && *self.lineage() == Lineage::default() && self.number() == 0
+    }
+
     /// Returns true if nothing has been modified since `earlier` was cloned from this mapper.
     pub(crate) fn is_unchanged_since(&self, earlier: &Mapper) -> bool {
         Arc::ptr_eq(&self.0, &earlier.0)
+    }
+
+    /// Makes the current transaction store the mapper, for changes that were made before it.
+    pub(crate) fn mark_changed(&mut self) {
+        self.edit();
+    }
+
+    /// Returns true if both have the same part of the mirror's definition.
+    pub(crate) fn has_same_definition(&self, other: &Mapper) -> bool {
+        self.is_unchanged_since(other)
+            || (self.mappings() == other.mappings()
+                && self.evolutions() == other.evolutions()
+                && self.resynced_ms() == other.resynced_ms())
+    }
+
+    /// Returns the number of the mirror's definition, which rises with each change.
+    pub(crate) fn number(&self) -> u64 {
+        self.0.number
+    }
+
+    /// Gives the definition the number after `stored`, which is that of the owner's definition.
+    pub(crate) fn raise_number(&mut self, stored: u64) {
+        let number = &mut self.edit().number;
+        *number = (*number).max(stored + 1);
     }
 
     fn edit(&mut self) -> &mut StoredMapper {
@@ -189,6 +246,15 @@ impl Mapper {
         }
     }
 
+    /// Forgets the lost tables of `former` whose mappings have been removed since.
+    pub(crate) fn forget_unmapped_lost_tables(&mut self, former: &Mapper) {
+        for table in former.lineage().lost(former.mappings()) {
+            if self.mappings().get(table).is_none() {
+                self.edit().lineage.forget(table);
+            }
+        }
+    }
+
     pub(crate) fn clear_lineage(&mut self) {
         self.edit().lineage.clear_tables();
     }
@@ -214,13 +280,28 @@ impl Mapper {
         }
     }
 
-    /// Moves mappings to the tables that succeed theirs in a schema change.
-    pub(crate) fn move_mappings(&mut self, changes: &[TableChange]) -> Successors {
+    /// Moves mappings to the tables that succeed theirs in a schema change after the version
+    /// `after`. See [`Lineage::follow`].
+    pub(crate) fn move_mappings(
+        &mut self,
+        changes: &[TableChange],
+        proved: &[TableChange],
+        after: Version,
+    ) -> Successors {
         if self.mappings().is_empty() {
             return Vec::new();
         }
         let stored = self.edit();
-        stored.lineage.follow(&mut stored.mappings, changes)
+        let moves = stored.lineage.follow(&mut stored.mappings, changes, proved);
+
+        // Until the user names a lost table's successor, its history is interrupted.
+        let dropped = changes.iter().filter_map(|change| change.before.as_ref());
+        for table in dropped {
+            if self.lineage().may_have_successor(table) {
+                self.open_gap(table, after);
+            }
+        }
+        moves
     }
 
     /// Returns the stopped tables by their lower-case source names.
@@ -284,45 +365,51 @@ impl Mapper {
 
     /// Records that all histories skip the versions between two others, if there are any.
     pub(crate) fn add_gaps(&mut self, after: Version, until: Version) {
-        let histories: Vec<_> = self
-            .mappings()
-            .iter()
-            .filter_map(|(_, mapping)| mapping.history().ok()?)
-            .collect();
-        if histories.is_empty() || until <= after.next() {
+        if until <= after.next() {
             return;
         }
-        for history in histories {
+        for (table, _) in self.mappings().clone().iter() {
+            // The history of a lost table has an open gap, or no more rows to miss.
+            let is_lost = self
+                .lineage()
+                .lost(self.mappings())
+                .any(|lost| lost.eq_ignore_ascii_case(table));
+            let Some(history) = self.mappings().history_of(table).filter(|_| !is_lost) else {
+                continue;
+            };
             self.gaps_mut().push(HistoryGap {
                 history: history.name,
+                table: Some(table.to_owned()),
                 after: after.0,
                 until: Some(until.0),
             });
         }
     }
 
-    /// Records that the history of a source table, if it has one, ends at a version.
+    /// Records that the history of a source table ends at a version, unless it has none, or has
+    /// ended before.
     pub(crate) fn open_gap(&mut self, source: &str, after: Version) {
-        if let Some(history) = self
-            .mappings()
-            .get(source)
-            .and_then(|mapping| mapping.history().ok()?)
-        {
-            self.gaps_mut().push(HistoryGap {
-                history: history.name,
-                after: after.0,
-                until: None,
-            });
+        let Some(history) = self.mappings().history_of(source) else {
+            return;
+        };
+        let is_open = |gap: &HistoryGap| gap.history == history.name && gap.until.is_none();
+        if self.gaps().iter().any(is_open) {
+            return;
         }
+        self.gaps_mut().push(HistoryGap {
+            history: history.name,
+            table: Some(source.to_owned()),
+            after: after.0,
+            until: None,
+        });
     }
 
-    /// Records that a history continues at a version, or begins there if it `is_new`. Returns true
-    /// if that has changed its gaps.
-    pub(crate) fn close_gap(&mut self, history: &str, at: Version, is_new: bool) -> bool {
+    /// Records that a history continues at a version, or begins there if it `is_new`.
+    pub(crate) fn close_gap(&mut self, history: &str, at: Version, is_new: bool) {
         let is_affected =
             |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
         if !self.gaps().iter().any(is_affected) {
-            return false;
+            return;
         }
         self.gaps_mut().retain_mut(|gap| {
             if !is_affected(gap) {
@@ -336,7 +423,6 @@ impl Mapper {
             // Keep the gap only if it contains a version.
             at.0 > gap.after + 1
         });
-        true
     }
 
     /// Returns the version up to which inherited histories already contain the changes.
@@ -373,20 +459,25 @@ impl Mapper {
     /// Replaces the evolution of a table or view, in memory and in the current transaction.
     pub(crate) fn write_evolution(
         &mut self,
-        Connection {
-            session, target, ..
-        }: &Connection,
+        connection: &Connection,
         evolution: &Evolution,
     ) -> Result<()> {
         let evolutions = &mut self.edit().evolutions;
         evolutions.retain(|other| !other.table.eq_ignore_ascii_case(&evolution.table));
         evolutions.push(evolution.clone());
+        self.write_evolutions(connection)
+    }
 
-        state::write_evolutions(
-            session,
-            target,
-            &serde_json::to_string(evolutions).map_err(Error::source)?,
-        )
+    /// Forgets all evolutions, in memory and in the current transaction.
+    pub(crate) fn clear_evolutions(&mut self, connection: &Connection) -> Result<()> {
+        self.edit().evolutions.clear();
+        self.write_evolutions(connection)
+    }
+
+    /// Writes the evolutions in the current transaction.
+    pub(crate) fn write_evolutions(&self, connection: &Connection) -> Result<()> {
+        let json = serde_json::to_string(self.evolutions()).map_err(Error::source)?;
+        state::write_evolutions(&connection.session, &connection.target, &json)
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod context;
 pub(crate) mod evolution_records;
 pub(crate) mod history;
 pub(crate) mod history_batch;
+mod history_columns;
 mod lake_load;
 pub(crate) mod loader;
 pub(crate) mod mapper;

@@ -20,36 +20,73 @@ use std::collections::HashMap;
 
 use maniac_base::Version;
 use maniac_model::error::Result;
-use maniac_model::schema::{Mappings, MirrorTable, Tables};
+use maniac_model::schema::{Mapping, Mappings, MirrorTable, Tables};
 use maniac_model::source::{SourceTable, TableChange};
 use maniac_sink::{Sink, state};
 
 use crate::apply::context::Context;
 use crate::apply::loader;
 use crate::apply::loader::LoadObserver;
-use crate::apply::mapper::{HistoryGap, Successors};
+use crate::apply::mapper::{Mapper, Successors};
 use crate::apply::recovery::FailedMappings;
 use crate::apply::state::MirrorState;
 use crate::load::rejects::Rejects;
 use crate::load::stats::LoadedTable;
 
-/// Replaces the mappings, and reloads the tables that are missing or whose mappings differ. The
-/// tables in `failed_mappings` have failed in an earlier attempt, and stop.
+/// Replaces the mappings with the user's, and runs [`reload_changed_tables`].
 pub(crate) fn apply_mappings(
     cx: &mut Context,
     mappings: Mappings,
     failed_mappings: &FailedMappings,
     progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
-    cx.sink.check_owner()?;
-    let stored = cx.state.tables.clone();
     let former_mapper = cx.state.mapper.clone();
     let former_mappings = former_mapper.mappings();
+    // End the histories of the changed mappings with an open gap, because one may continue later.
+    for (table, former) in former_mappings.iter() {
+        if mappings.get(table) != Some(former) {
+            cx.state.mapper.open_gap(table, cx.state.version);
+        }
+    }
     *cx.state.mapper.mappings_mut() = mappings;
-    let mut to_load = Vec::new();
-    let sources = cx.selected_tables(cx.state.version)?;
     // The lineage begins with the mirror's first mapping, and is cleared after its last one.
     start_lineage(cx, cx.state.version)?;
+
+    for source in cx.selected_tables(cx.state.version)? {
+        let name = &source.name;
+        let is_unchanged = cx.state.mapper.mappings().get(name) == former_mappings.get(name);
+        if is_unchanged || failed_mappings.contains_key(&name.to_ascii_lowercase()) {
+            continue;
+        }
+        // The mapping of a lost table has moved if the user has repeated it for this one.
+        let mapping = cx.state.mapper.mapping_of(name);
+        let lineage = former_mapper.lineage();
+        if let Some(lost) = lineage.continued_by(former_mappings, name, &mapping) {
+            cx.state.mapper.mappings_mut().set(lost, Mapping::default());
+            let from = former_mapper.mapping_of(lost).target.unwrap_or(lost.into());
+            let to = mapping.target.as_ref().unwrap_or(name);
+            cx.state.views.table_renamed(cx.sink, &from, to)?;
+        }
+        // Record the table's present columns in the lineage, as those that the new mapping is for.
+        cx.state.mapper.trust(&source);
+    }
+    cx.state.mapper.forget_unmapped_lost_tables(&former_mapper);
+    reload_changed_tables(cx, &former_mapper, failed_mappings, progress)
+}
+
+/// Reloads the tables that are missing, or that `former_mapper` has mapped in another way than the
+/// present one. The tables in `failed_mappings` have failed in an earlier attempt, and stop.
+pub(crate) fn reload_changed_tables(
+    cx: &mut Context,
+    former_mapper: &Mapper,
+    failed_mappings: &FailedMappings,
+    progress: LoadObserver,
+) -> Result<Vec<LoadedTable>> {
+    cx.sink.check_owner()?;
+    let stored = cx.state.tables.clone();
+    let former_mappings = former_mapper.mappings();
+    let mut to_load = Vec::new();
+    let sources = cx.selected_tables(cx.state.version)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &sources)?;
 
     // Find the tables to load, and stop those whose unchanged mappings fail.
@@ -61,28 +98,11 @@ pub(crate) fn apply_mappings(
             cx.state.stop(&source.name, &source.name, reason);
             continue;
         }
-        if differs {
-            // End the old mapping's history with an open gap, because it may be mapped again later.
-            let ended = former_mappings
-                .get(&source.name)
-                .and_then(|mapping| mapping.history().ok()?);
-            let after = cx.state.version.0;
-            cx.state
-                .mapper
-                .gaps_mut()
-                .extend(ended.map(|history| HistoryGap {
-                    history: history.name,
-                    after,
-                    until: None,
-                }));
-            // Record the table's present columns in the lineage, as those that the new mapping is
-            // for.
-            cx.state.mapper.trust(&source);
-        }
         // A table's withheld columns return when the mirror loses its last mapping.
         let is_as_before =
             cx.state.mapper.applied_mapping(&key) == former_mapper.applied_mapping(&key);
-        if !differs && is_as_before && cx.state.tables.position(&key).is_some() {
+        let is_suspect = cx.state.mapper.lineage().is_suspect(&key);
+        if !differs && is_as_before && !is_suspect && cx.state.tables.position(&key).is_some() {
             continue;
         }
         // A mapping that the caller has just changed must work, so its failure is returned. A table
@@ -131,12 +151,8 @@ pub(crate) fn apply_mappings(
     }
 
     // A new mapping may give a table another name in the mirror, although its source name stays.
-    record_renames(
-        cx.sink,
-        cx.state,
-        &stored,
-        stored.iter().map(|table| (&*table.source, &*table.source)),
-    )?;
+    let successors = stored.iter().map(|table| (&*table.source, &*table.source));
+    record_renames(cx.sink, cx.state, &stored, successors)?;
 
     // Store the selection of tables with the unchanged version.
     state::rebase(
@@ -145,11 +161,24 @@ pub(crate) fn apply_mappings(
         &cx.options.selection,
     )?;
     cx.write_tables(&stored)?;
-    cx.state.mapper.write(cx.sink)?;
     // The `true` plans the materialized views again, because their tables may have other columns.
     cx.finish_views(true)?;
     cx.set_commit_message(&format!("mapped at version {}", cx.state.version))?;
     Ok(loaded)
+}
+
+/// Records the user's word that a table does not succeed the lost one with which it appeared.
+pub(crate) fn release_suspect(cx: &mut Context, table: &str) -> Result<()> {
+    if !cx.state.mapper.lineage().is_suspect(table) {
+        return Ok(());
+    }
+    for source in cx.selected_tables(cx.state.version)? {
+        if source.name.eq_ignore_ascii_case(table) {
+            cx.state.mapper.trust(&source);
+            cx.revise_definition();
+        }
+    }
+    Ok(())
 }
 
 /// Returns true if the mapping of a stopped table binds. The rows that stopped it may be gone. To
@@ -236,24 +265,24 @@ pub(crate) fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
     Ok(())
 }
 
-/// Moves mappings for the schema changes of the commit `at`. A table that loses its mapping is
-/// added to the changes as dropped and created. Returns the old and the new source name of each
-/// table that continues.
+/// Moves mappings for the schema changes between the versions `from` and `at`. A table that loses
+/// its mapping is added to the changes as dropped and created. Returns the old and the new source
+/// name of each table that continues.
 pub(crate) fn follow_migration(
     cx: &mut Context,
     changes: &mut Vec<TableChange>,
+    from: Version,
     at: Version,
 ) -> Result<Successors> {
-    let surviving_tables = changes
-        .iter()
-        .filter_map(|change| Some((change.before.clone()?, change.after.as_ref()?.name.clone())));
-    let mut successors: Successors = surviving_tables.collect();
+    let proved = proved_renames(cx, changes, from, at)?;
+    let mut successors = successors_in(changes);
+    successors.extend(successors_in(&proved));
     if changes.is_empty() || cx.state.mapper.mappings().is_empty() {
         return Ok(successors);
     }
 
     start_lineage(cx, cx.state.version)?;
-    for (old, new) in cx.state.mapper.move_mappings(changes) {
+    for (old, new) in cx.state.mapper.move_mappings(changes, &proved, from) {
         let tables = cx.selected_tables(at)?;
         // The table from which the mapping has moved may still exist, and must then be loaded
         // without it.
@@ -282,27 +311,80 @@ pub(crate) fn follow_migration(
 }
 
 /// Moves mappings to the tables of a version that the mirror reaches without reading its commits.
-pub(crate) fn follow_missed_migrations(cx: &mut Context, at: Version) -> Result<Successors> {
+/// `from` is the version for which the mappings hold, or `None` if the source's history lacks it.
+pub(crate) fn follow_missed_migrations(
+    cx: &mut Context,
+    from: Option<Version>,
+    at: Version,
+) -> Result<Successors> {
     start_lineage(cx, at)?;
-    let tables = cx.selected_tables(at)?;
-    let changes = cx.state.mapper.lineage().changes_to(&tables);
-    Ok(cx.state.mapper.move_mappings(&changes))
+    let tables = cx.source.tables(at)?;
+    let lineage = cx.state.mapper.lineage();
+    let changes = lineage.changes_to(&tables, &cx.options.selection);
+    let proved = match from {
+        Some(from) => proved_renames(cx, &changes, from, at)?,
+        None => Vec::new(),
+    };
+
+    let mut successors = successors_in(&proved);
+    let after = from.unwrap_or(at);
+    successors.extend(cx.state.mapper.move_mappings(&changes, &proved, after));
+    Ok(successors)
+}
+
+/// Returns the renames that `changes` show as a dropped and a created table, as a merge does, or a
+/// commit that stands for several.
+fn proved_renames(
+    cx: &Context,
+    changes: &[TableChange],
+    from: Version,
+    at: Version,
+) -> Result<Vec<TableChange>> {
+    let mut dropped = Vec::new();
+    let mut created = Vec::new();
+    for change in changes {
+        match (&change.before, &change.after) {
+            (Some(name), None) => dropped.push(name.to_ascii_lowercase()),
+            (None, Some(table)) => created.push(table),
+            _ => {}
+        }
+    }
+    if dropped.is_empty() || created.is_empty() || from >= at {
+        return Ok(Vec::new());
+    }
+
+    let branch = &cx.sink.connection().branch;
+    let mut renames = cx.source.renamed((branch, from), at)?;
+    renames.retain(|rename| match (&rename.before, &rename.after) {
+        (Some(name), Some(table)) => {
+            dropped.contains(&name.to_ascii_lowercase()) && created.contains(&table)
+        }
+        _ => false,
+    });
+    Ok(renames)
+}
+
+/// Returns the old and the new source name of each table that exists on both sides of its change.
+fn successors_in(changes: &[TableChange]) -> Successors {
+    let names =
+        |change: &TableChange| Some((change.before.clone()?, change.after.as_ref()?.name.clone()));
+    changes.iter().filter_map(names).collect()
 }
 
 /// Keeps the tables excluded that have other names at a version which the mirror reaches without
-/// reading its commits. That is known only while the source has the mirror's version.
-pub(crate) fn follow_missed_exclusions(cx: &mut Context, at: Version) -> Result<()> {
+/// reading its commits. That is known only while the source has the version `from`.
+pub(crate) fn follow_missed_exclusions(cx: &mut Context, from: Version, at: Version) -> Result<()> {
     let selection = &cx.options.selection;
-    if selection.exclude.is_empty() {
+    if selection.exclude.is_empty() || from >= at {
         return Ok(());
     }
-    let Ok(earlier) = cx.source.tables(cx.state.version) else {
+    let Ok(earlier) = cx.source.tables(from) else {
         return Ok(());
     };
 
     let tables = cx.source.tables(at)?;
     let has = |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name == name);
-    let applied = (&cx.sink.connection().branch, cx.state.version);
+    let applied = (&cx.sink.connection().branch, from);
     let mut changes = cx.source.renamed(applied, at)?;
     let renamed_from = Vec::from_iter(changes.iter().filter_map(|change| change.before.clone()));
     let renamed_to = Vec::from_iter(changes.iter().filter_map(|change| change.after.clone()));

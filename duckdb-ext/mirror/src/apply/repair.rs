@@ -49,7 +49,7 @@ pub(crate) fn on_attach(
     reload_tables(cx, drifted, progress)?;
     cx.write_tables(stored)?;
     if !cx.state.mapper.stopped().is_empty() {
-        cx.state.mapper.write(cx.sink)?;
+        cx.state.mapper.mark_changed();
     }
     cx.set_commit_message(&format!("repaired at version {}", cx.state.version))
 }

@@ -88,6 +88,18 @@ impl SourceViews {
         Ok(views)
     }
 
+    /// Returns the statements that drop all translated views and aliases.
+    pub(crate) fn drop_statements(&self, target: &Target) -> Vec<Sql> {
+        let mut statements = Vec::new();
+        for (name, _) in self.created.values() {
+            statements.push(drop_statement(target, name));
+        }
+        for (schema, name) in &self.aliases {
+            statements.push(drop_statement(&target.with_schema(schema), name));
+        }
+        statements
+    }
+
     pub(crate) fn list(&self) -> Vec<SourceView> {
         self.statuses.clone()
     }

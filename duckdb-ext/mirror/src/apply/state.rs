@@ -90,14 +90,17 @@ impl MirrorState {
         Ok(())
     }
 
+    /// Returns true if both have the same definition.
+    pub(crate) fn has_same_definition(&self, other: &MirrorState) -> bool {
+        self.mapper.has_same_definition(&other.mapper)
+            && self.views.has_same_definitions(&other.views)
+    }
+
     /// Stops a table: it keeps its rows and receives no more changes. `before` and `after` are its
     /// source names before and after the commit that stops it.
     pub(crate) fn stop(&mut self, before: &str, after: &str, reason: &str) {
         let stopped_name = self.mapper.take_stopped(before);
-        // A table that was stopped already has its gap, which began when it first stopped.
-        if stopped_name.is_none() {
-            self.mapper.open_gap(after, self.version);
-        }
+        self.mapper.open_gap(after, self.version);
         let table = self
             .tables
             .take(before)

@@ -23,14 +23,11 @@
 //! Both tiers are attached by a call of their own, and share a *link*. A call is that of the lake
 //! tier if the link's lake is its target.
 
-use std::collections::HashSet;
-
 use maniac_base::Version;
-use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_iceberg::prepare_lake;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Lineage, OnMismatch, Tables};
+use maniac_model::schema::{Mappings, OnMismatch};
 use maniac_model::sql::sql;
 use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
@@ -48,16 +45,20 @@ use crate::apply::remap;
 use crate::apply::source_views::SourceViews;
 use crate::apply::state::MirrorState;
 use crate::audit::Audit;
+use crate::bootstrap::inherit::Start;
 use crate::bootstrap::named_tables;
 use crate::bootstrap::overlay::Overlay;
 use crate::bootstrap::salvage::Inspection;
-use crate::bootstrap::{inherit, reload, resume};
+use crate::bootstrap::succession::Succession;
+use crate::bootstrap::{inherit, reload, resume, tier_conversion};
+use crate::definition::Definition;
 use crate::iceberg::IcebergExport;
 use crate::load::stats::LoadedTable;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::pipeline::Pipeline;
 use crate::predecessor::Predecessor;
+use crate::tiers::lake_definition;
 use crate::tiers::lake_tier::LakeTier;
 
 /// Resumes the mirror that exists in the target, or creates it by loading all tables at one version
@@ -77,17 +78,32 @@ pub fn attach(
     let _span =
         tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
 
-    // Find out what the target already contains.
-    let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-    prepare_catalog(&session, &target)?;
-    let mut continuity = if target.lake {
-        Some(Continuity::open(&session, &target, &source.identity())?)
-    } else {
-        None
+    // Find out what the target already contains, and whose definition holds.
+    let inspect = || -> Result<(Option<Continuity>, Inspection)> {
+        let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+        prepare_catalog(&session, &target)?;
+        let mut continuity = if target.lake {
+            Some(Continuity::open(&session, &target, &source.identity())?)
+        } else {
+            None
+        };
+        // The `false` says that the mirror is not running yet.
+        let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
+        Ok((continuity, inspection))
     };
-    // The `false` says that the mirror is not running yet.
-    let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
-    drop(lake);
+    let (mut continuity, mut inspection) = inspect()?;
+    let succession = match mirror.tiers() {
+        Some(_) if inspection.has_mirror() => Succession::default(),
+        Some((link, _)) => {
+            Succession::of_hot_tier(&session, &target, &source.identity(), &link.lake)?
+        }
+        // A new overlay inherits from its base mirror.
+        None if options.over.is_some() && !inspection.has_mirror() => Succession::default(),
+        None => Succession::prepare(&session, mirror, &options, &inspection)?,
+    };
+    if succession.has_discarded_target {
+        (continuity, inspection) = inspect()?;
+    }
     // The lake has lost files, so the hot tier must check the snapshots that its views read.
     if let Some(link) = &options.link
         && !inspection.missing.is_empty()
@@ -96,12 +112,7 @@ pub fn attach(
     }
     let schema_exists = inspection.schema_exists;
     let state = &inspection.state;
-    // Only a new mirror inherits, and one that overlays a base mirror (`over`) inherits from that.
-    let predecessor = if !inspection.has_mirror() && options.over.is_none() {
-        Predecessor::find(&session, &target, &source.identity())?
-    } else {
-        None
-    };
+    let predecessor = succession.predecessor;
 
     // Check the options, and fill in the omitted ones from the mirror or its predecessor. A hot
     // tier skips the check of its selection, because the lake tier has made it.
@@ -181,7 +192,12 @@ pub fn attach(
             .as_ref()
             .is_some_and(|state| state.on_mismatch == on_mismatch);
     let loaded = if inspection.has_mirror() {
-        bootstrap.reopen(&mut applier, &inspection, options)?
+        bootstrap.reopen(
+            &mut applier,
+            &inspection,
+            succession.former_hot_tier.as_ref(),
+            options,
+        )?
     } else {
         bootstrap.create(&mut applier, schema_exists, predecessor.as_ref(), options)?
     };
@@ -321,7 +337,7 @@ pub(crate) fn reattach(
         progress: &|_, _| (),
     };
     if inspection.has_mirror() {
-        bootstrap.reopen(applier, &inspection, options)?
+        bootstrap.reopen(applier, &inspection, None, options)?
     } else {
         bootstrap.create(applier, inspection.schema_exists, None, options)?
     };
@@ -364,8 +380,11 @@ struct InitialLoad<'a> {
     /// The version to load. `None` means the source's head.
     at: Option<Version>,
     over: Option<&'a Overlay>,
-    predecessor: Option<&'a Predecessor>,
+    inheritance: Option<(&'a Predecessor, Start)>,
+    /// The mirror's mappings, with their histories even if the target is a lake tier.
+    mappings: Mappings,
     schema_exists: bool,
+    is_lake_tier: bool,
     /// The caller has given the mappings and can fix them, so one that fails is an error.
     has_own_mappings: bool,
 }
@@ -376,9 +395,11 @@ impl Bootstrap<'_> {
         &self,
         applier: &mut Applier,
         inspection: &Inspection,
+        former_hot_tier: Option<&Target>,
         options: MirrorOptions,
     ) -> Result<Vec<LoadedTable>> {
         let _lake = self.lake_lock.map(Mutex::lock);
+        let given = options.mappings.map(|given| self.own_mappings(given));
         let cx = applier.context();
         let Connection {
             session, target, ..
@@ -390,18 +411,11 @@ impl Bootstrap<'_> {
 
         // Given mappings are normally applied below, as a change. A rebuild loads all tables at
         // once, so it starts from them if none are stored.
-        cx.state.mapper = match (Mapper::read(session, target)?, &options.mappings) {
+        cx.state.mapper = match (Mapper::read(session, target)?, &given) {
             (Some(stored), _) => stored,
             (None, Some(given)) if inspection.needs_rebuild() => Mapper::new(given.clone()),
             (None, _) => Mapper::default(),
         };
-        // The stored mappings may be out of date if the mirror has since run in another database.
-        if let Some(state) = &inspection.state
-            && options.mappings.is_none()
-            && options.link.is_none()
-        {
-            inherit::check_not_superseded(cx.sink.connection(), &cx.state.mapper, state.version)?;
-        }
         *cx.source_views =
             session.with_lakes_paused(|session| SourceViews::find(session, target))?;
 
@@ -412,17 +426,33 @@ impl Bootstrap<'_> {
             options.resync,
             self.progress,
         )?;
-        // A lake that was a lake tier before may have a backup of its hot tier's views and
-        // histories.
-        if !self.is_lake_tier {
-            inherit::adopt_backup(applier, self.progress)?;
+        let transactions_before = applier.generation();
+        if let Some(hot) = former_hot_tier {
+            lake_definition::store_last(applier, hot)?;
         }
-        match options.mappings {
-            Some(mappings) if mappings != *applier.mappings() => {
-                resume::configure_ahead(applier, mappings, self.progress)?;
-                resume::row_counts(applier)
-            }
-            _ => Ok(loaded),
+        if self.is_lake_tier {
+            tier_conversion::add_tiers(applier, self.progress)?;
+        } else {
+            tier_conversion::leave_tiers(applier, self.progress)?;
+        }
+        if let Some(mappings) = given
+            && mappings != *applier.mappings()
+        {
+            resume::configure_ahead(applier, mappings, self.progress)?;
+        }
+        if applier.generation() == transactions_before {
+            Ok(loaded)
+        } else {
+            resume::row_counts(applier)
+        }
+    }
+
+    /// Returns the part of the mappings that this target applies. A hot tier records the histories.
+    fn own_mappings(&self, mappings: Mappings) -> Mappings {
+        if self.is_lake_tier {
+            mappings.without_histories()
+        } else {
+            mappings
         }
     }
 
@@ -438,8 +468,16 @@ impl Bootstrap<'_> {
             .mappings
             .as_ref()
             .is_some_and(|mappings| !mappings.is_empty());
-        let has_mappings = options.mappings.is_some();
-        applier.context().state.mapper = Mapper::new(options.mappings.unwrap_or_default());
+        let given = options.mappings;
+        let mut mapper = match predecessor {
+            Some(predecessor) => inherit::mapper(&predecessor.definition, given.as_ref()),
+            None => Mapper::new(given.clone().unwrap_or_default()),
+        };
+        let mappings = mapper.mappings().clone();
+        if self.is_lake_tier {
+            mapper = mapper.for_lake_tier();
+        }
+        applier.context().state.mapper = mapper;
         // Fork the base mirror's tables. `begin` returns `None` if they cannot be shared, and all
         // tables are then loaded in full.
         let over = match options.over {
@@ -467,21 +505,24 @@ impl Bootstrap<'_> {
             .and_then(|link| link.inventory())
             .map(|inventory| inventory.version);
         let mut at = over.as_ref().map(Overlay::at).or(flushed);
+        let mut start = None;
         if let Some(Predecessor { definition, .. }) = predecessor {
-            let start = match at {
+            let preferred = match at {
                 Some(at) => at,
                 None => cx.source.head()?,
             };
-            // The predecessor's mappings apply only if the call gives none. Its histories may need
-            // the load to start at another version.
-            at = Some(inherit::definition(
-                cx.sink,
-                cx.state,
-                definition,
-                !has_mappings,
-                self.is_lake_tier,
-                start,
-            )?);
+            let mut chosen = Start::choose(cx.source, definition, preferred)?;
+            // New mappings are written for the newest schema, whatever the histories would need.
+            let has_new_mappings = mappings != definition.mappings;
+            if has_new_mappings && cx.source.tables(chosen.at)? != cx.source.tables(preferred)? {
+                chosen.at = preferred;
+                chosen.is_seamless = false;
+            }
+            at = Some(chosen.at);
+            start = Some(chosen);
+            if !self.is_lake_tier {
+                inherit::views(cx.sink, cx.state, &definition.views)?;
+            }
         }
 
         // From here on, a failure drops the schema that was created above.
@@ -495,9 +536,11 @@ impl Bootstrap<'_> {
         let load = InitialLoad {
             at,
             over: over.as_ref(),
-            predecessor,
+            inheritance: predecessor.zip(start),
+            mappings,
             schema_exists,
             has_own_mappings,
+            is_lake_tier: self.is_lake_tier,
         };
         let loaded = match prepared {
             Ok(()) => self.load(applier, &load),
@@ -543,34 +586,63 @@ impl InitialLoad<'_> {
             Some(at) => at,
             None => cx.source.head()?,
         };
-        // Inherited mappings must move to the tables that migrations have put in the place of
-        // theirs.
-        remap::follow_missed_migrations(cx, at)?;
+        let Connection {
+            session, target, ..
+        } = cx.sink.connection();
+        let mut taken_names = Vec::new();
+        if self.schema_exists {
+            taken_names = session.with_lakes_paused(|session| target.relation_names(session))?;
+        } else {
+            session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
+        }
+
+        if let Some((predecessor, start)) = self.inheritance {
+            target.check_names_free(&taken_names, &predecessor.inherited_names(session))?;
+            inherit::histories(cx.sink.connection(), predecessor, &self.mappings)?;
+            if !start.is_seamless {
+                for (old, new) in reload::skip_versions(cx, start.inherited_at, at, start.common)? {
+                    cx.state.views.add_rename(&old, &new);
+                }
+            }
+        }
+        remap::start_lineage(cx, at)?;
         let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;
         if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
             reload::reject_empty_selection(cx.source, at)?;
         }
+        let names = Vec::from_iter(tables.iter().map(|table| table.name.clone()));
+        cx.sink.target().check_names_free(&taken_names, &names)?;
 
-        let Connection {
-            session, target, ..
-        } = cx.sink.connection();
-        if self.schema_exists {
-            session.with_lakes_paused(|session| check_names_free(session, target, &tables))?;
-        } else {
-            session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
-        }
         state::create(cx.sink.connection(), at, cx.options)?;
-
-        cx.state.views.create_catalog(&mut *cx.sink)?;
-        if !cx.state.mapper.mappings().is_empty()
-            || *cx.state.mapper.lineage() != Lineage::default()
-        {
-            cx.state.mapper.write(cx.sink)?;
-        }
-        if let Some(predecessor) = self.predecessor {
-            inherit::histories(cx.sink, &cx.state.mapper, predecessor)?;
-        }
+        self.write_definition(cx, at)?;
         reload::load_tables(cx, tables, at, self.over, progress)
+    }
+
+    /// Stores the definition with which the mirror starts at the version `at`.
+    fn write_definition(&self, cx: &mut Context, at: Version) -> Result<()> {
+        cx.state.views.create_catalog(&mut *cx.sink)?;
+        if !cx.state.mapper.evolutions().is_empty() {
+            cx.state.mapper.write_evolutions(cx.sink.connection())?;
+        }
+        if !cx.state.mapper.is_empty() {
+            cx.state.mapper.mark_changed();
+        }
+        if !self.is_lake_tier {
+            return Ok(());
+        }
+
+        // Mappings that replace a predecessor's are a change, which the hot tier makes next.
+        let definition = match self.inheritance {
+            Some((predecessor, _)) => predecessor.definition.clone(),
+            None => Definition {
+                version: at.0,
+                committed_ms: cx.source.time_of(at),
+                mappings: self.mappings.clone(),
+                lineage: cx.state.mapper.lineage().clone(),
+                ..Definition::default()
+            },
+        };
+        definition.write_for_tiers(cx.sink.connection())
     }
 }
 
@@ -583,25 +655,5 @@ fn drop_empty_schema(
     let statement = sql!("DROP SCHEMA {}", target.schema_name());
     if let Err(error) = session.with_lakes_paused(|session| session.run(&statement)) {
         tracing::warn!(kind = ?error.kind(), "cannot drop the schema of a failed initial load");
-    }
-}
-
-/// Fails if an existing schema has a table or view with the name of a mirror table.
-fn check_names_free(session: &Session, target: &Target, tables: &Tables) -> Result<()> {
-    let taken: HashSet<String> = target
-        .relation_names(session)?
-        .iter()
-        .map(|name| name.to_ascii_lowercase())
-        .collect();
-    match tables
-        .iter()
-        .find(|table| taken.contains(&table.name.to_ascii_lowercase()))
-    {
-        None => Ok(()),
-        Some(table) => Err(Error::input(format!(
-            "{} has a table {} that is not a mirror's: choose another schema with schema := '...'",
-            target.display_name(),
-            table.name
-        ))),
     }
 }

@@ -164,7 +164,7 @@ impl Overlay {
             cx.state
                 .mapper
                 .follow_exclusions(&cx.options.selection, &[], &renamed);
-            cx.state.mapper.move_mappings(&renamed);
+            cx.state.mapper.move_mappings(&renamed, &[], forked.version);
         }
         cx.state.views = forked.views.clone();
         for (from, to) in renamed

@@ -24,6 +24,7 @@ use maniac_sink::{Connection, state};
 use crate::apply::applier::Applier;
 use crate::apply::context::{Context, table_filter};
 use crate::apply::loader::LoadObserver;
+use crate::apply::mapper::Successors;
 use crate::apply::recovery::FailedMappings;
 use crate::apply::{history, loader, remap};
 use crate::bootstrap::overlay::Overlay;
@@ -147,15 +148,15 @@ pub(crate) fn load_tables(
     Ok(loaded)
 }
 
-/// Replaces all tables with those at the source's head. If the source has diverged from the mirror,
+/// Replaces all tables with those at the version `at`. If the source has diverged from the mirror,
 /// `common` is the last version that they share.
 pub(crate) fn replace_tables(
     cx: &mut Context,
+    at: Version,
     common: Option<Version>,
     failed_mappings: &FailedMappings,
     progress: LoadObserver,
 ) -> Result<Vec<LoadedTable>> {
-    let at = cx.source.head()?;
     let tables_before = cx.state.tables.clone();
     let mapper_before = cx.state.mapper.clone();
     tracing::info!(version = at.0, "reloading all tables");
@@ -169,18 +170,7 @@ pub(crate) fn replace_tables(
     }
     // Store the new version, which may be lower than the old one.
     state::rebase(cx.sink.connection(), at, &cx.options.selection)?;
-    // The histories have rows of versions that the source no longer has.
-    if let Some(common) = common {
-        history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)?;
-    }
-    cx.state
-        .mapper
-        .add_gaps(common.unwrap_or(cx.state.version), at);
-
-    if common.is_none() {
-        remap::follow_missed_exclusions(cx, at)?;
-    }
-    let successors = remap::follow_missed_migrations(cx, at)?;
+    let successors = skip_versions(cx, cx.state.version, at, common)?;
     let selected = cx.selected_tables(at)?;
     loader::drop_all_but(cx.sink, cx.state, cx.rejects, &selected)?;
     // The `false` lets a failing mapping stop its table instead of failing the reload.
@@ -188,9 +178,6 @@ pub(crate) fn replace_tables(
     // The `true` says that the rows are right, so overlays that share them may keep them.
     for table in std::mem::take(&mut cx.state.tables).iter() {
         cx.sink.retire_table(&table.name, true)?;
-    }
-    if !cx.state.mapper.is_unchanged_since(&mapper_before) {
-        cx.state.mapper.write(cx.sink)?;
     }
 
     let copied = load_tables(cx, tables, at, None, progress)?;
@@ -209,7 +196,26 @@ pub(crate) fn replace_tables(
     Ok(copied)
 }
 
-/// Runs `replace_tables` in its own transaction.
+/// Takes the mappings and the histories from the version `from` to `at`, without the commits in
+/// between. `common` is as for [`replace_tables`]. Returns the renamed tables.
+pub(crate) fn skip_versions(
+    cx: &mut Context,
+    from: Version,
+    at: Version,
+    common: Option<Version>,
+) -> Result<Successors> {
+    // The histories have rows of versions that the source no longer has.
+    if let Some(common) = common {
+        history::abandon_versions(cx.sink, &mut cx.state.mapper, common, at)?;
+    } else {
+        remap::follow_missed_exclusions(cx, from, at)?;
+    }
+    let successors = remap::follow_missed_migrations(cx, common.is_none().then_some(from), at)?;
+    cx.state.mapper.add_gaps(common.unwrap_or(from), at);
+    Ok(successors)
+}
+
+/// Runs `replace_tables` for the source's head, in its own transaction.
 pub(crate) fn start_over(
     applier: &mut Applier,
     common: Option<Version>,
@@ -217,7 +223,7 @@ pub(crate) fn start_over(
 ) -> Result<Vec<LoadedTable>> {
     // No mapping is required to work, so one that fails only stops its table.
     let copied = applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
-        replace_tables(cx, common, failed_mappings, progress)
+        replace_tables(cx, cx.source.head()?, common, failed_mappings, progress)
     })?;
     applier.committed_schema_change();
     Ok(copied)

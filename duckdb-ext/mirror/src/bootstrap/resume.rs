@@ -419,7 +419,7 @@ fn divergence(
 }
 
 /// Fails if a running local process owns the mirror.
-fn check_other_owner(target: &Target, state: &StateRow, owner: &Owner) -> Result<()> {
+pub(crate) fn check_other_owner(target: &Target, state: &StateRow, owner: &Owner) -> Result<()> {
     // A token that cannot be parsed, such as that of a released mirror, names no process.
     let Some(other) = Owner::parse(&state.owner) else {
         return Ok(());

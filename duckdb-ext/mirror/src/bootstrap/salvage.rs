@@ -18,7 +18,9 @@ use std::sync::Arc;
 use maniac_base::Kind;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{COLUMNS_TABLE, CONFIG_TABLE, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE};
+use maniac_model::schema::{
+    COLUMNS_TABLE, CONFIG_TABLE, Mappings, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE,
+};
 use maniac_model::sql::sql;
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target, repairs};
@@ -28,9 +30,9 @@ use crate::apply::applier::Applier;
 use crate::apply::loader::LoadObserver;
 use crate::apply::repair;
 use crate::bootstrap::reload;
+use crate::definition::Definition;
 use crate::load::stats::LoadedTable;
 use crate::options::MirrorOptions;
-use crate::predecessor::Definition;
 
 /// The table that holds the rows of a view has one of these before the view's name.
 const VIEW_PREFIXES: [&str; 4] = [
@@ -111,12 +113,17 @@ impl Inspection {
             }
             if !inspection.missing.is_empty() {
                 // If the stored mappings are lost, only the given ones name the histories.
-                let stored = Definition::read(session, target, Default::default())?.mappings;
-                let mappings = stored
-                    .iter()
-                    .chain(options.mappings.iter().flat_map(|mappings| mappings.iter()));
-                for history in mappings.filter_map(|(_, mapping)| mapping.history().ok()?) {
-                    give_up(&mut inspection.missing, &history.name)?;
+                let stored = match Definition::of_tiers(session, target)? {
+                    Some(definition) => definition,
+                    None => Definition::of_schema(session, target, Default::default(), None)?,
+                };
+                let histories = stored.histories(session, target).into_iter();
+                let given = options.mappings.iter().flat_map(Mappings::histories);
+                for name in histories
+                    .map(|history| history.name)
+                    .chain(given.map(|history| history.name))
+                {
+                    give_up(&mut inspection.missing, &name)?;
                 }
             }
             if let Some(ids) = inspection.missing.get(STATE_TABLE) {
@@ -216,7 +223,7 @@ pub(crate) fn rebuild(
             // The `false` lets a failing mapping stop its table instead of failing the rebuild.
             cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed_mappings, false)?;
         }
-        reload::replace_tables(cx, None, failed_mappings, progress)
+        reload::replace_tables(cx, cx.source.head()?, None, failed_mappings, progress)
     })?;
     applier.committed_schema_change();
     Ok(loaded)

@@ -12,7 +12,7 @@ use maniac_model::sql::sql;
 use maniac_sink::{Connection, upgrade};
 
 use crate::apply::applier::Applier;
-use crate::tiers::backup;
+use crate::tiers::lake_definition;
 
 /// Replaces each history, view and metadata table that has inlined rows with a copy in files.
 /// Returns the schema's other inlined tables. The caller reloads those that it mirrors.
@@ -28,7 +28,7 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
     let derived_tables = [
         histories.collect(),
         applier.state().views.tables(),
-        backup::table_names(applier.connection())?,
+        lake_definition::table_names(applier.connection())?,
     ]
     .concat();
     // These tables are copied within the lake, because they are not reloaded from the source.

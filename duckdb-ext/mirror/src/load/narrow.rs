@@ -18,10 +18,13 @@ pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: b
         let Some(&declared) = column.narrower.first() else {
             return false;
         };
+        // A history may still have the keys that have widened the column.
+        if table.in_key(*index) && table.history().is_some() {
+            return false;
+        }
         let is_text = column.column_type == ColumnType::Varchar;
         let is_wide = match declared {
-            // A history may still have keys that are texts, so its key stays VARCHAR.
-            ColumnType::Untyped => is_text && !(table.in_key(*index) && table.history().is_some()),
+            ColumnType::Untyped => is_text,
             _ => is_text || of_any_type,
         };
         let has_bytes = |value: &Value| matches!(value, Value::Text(_) | Value::Blob(_));

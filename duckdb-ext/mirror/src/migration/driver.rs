@@ -459,6 +459,8 @@ impl Migration {
             cx.sink.reindex(&table)?;
             cx.state.views.table_reloaded(&table.name);
             cx.state.tables.add(table);
+            // The old mapping's history ends here, unless the new one continues it.
+            cx.state.mapper.open_gap(source, at);
             if let Some(index) = cx.state.tables.position(source) {
                 // The mapping may change any row, so `None` makes the table's history compare all
                 // rows.
@@ -510,7 +512,6 @@ impl Migration {
                 .write_evolution(cx.sink.connection(), evolution)?;
             // Writing the unchanged version fails if another process has taken the mirror over.
             state::write_version(cx.sink.connection(), cx.state.version)?;
-            cx.state.mapper.write(cx.sink)?;
             cx.set_commit_message(&format!("{} evolves", evolution.table))
         })?;
         self.failures = 0;

@@ -12,12 +12,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use maniac_model::error::{Error, Result};
-use maniac_sink::tiered::{LakeInventory, LakeTable, TierLink};
+use maniac_model::error::Result;
+use maniac_sink::tiered::{LakeInventory, LakeTable, StoredDefinition, TierLink};
 use maniac_sink::{CatalogFiles, Connection, Target, snapshot_at_version};
 
 use crate::apply::applier::Applier;
-use crate::tiers::backup;
+use crate::tiers::lake_definition::{self, StoreOutcome};
 use crate::tiers::planner::TierPlanner;
 
 /// The event after which the lake tier sends the hot tier a new inventory: the lake's tables and
@@ -125,48 +125,28 @@ impl LakeTier {
         decided
     }
 
-    /// Adopts the hot tier's mappings. If the lake has changed, updates the backup and inventory.
+    /// After a flush or a change of the definition, stores that and publishes an inventory.
     pub(crate) fn sync(&mut self, applier: &mut Applier) -> Result<()> {
-        let link = &self.link;
-        let mut has_changed = link
+        let is_published = self
+            .link
             .inventory()
-            .is_none_or(|inventory| inventory.version != applier.version());
-        let mut mapped = Ok(());
-        // The hot tier has mappings that the lake has yet to adopt, and the lake has reached their
-        // version.
-        let attempt = link.pending_mappings(applier.version()).map(|mappings| {
-            let source_tables = applier
-                .source()
-                .tables(applier.version())
-                .unwrap_or_default();
-            (mappings, source_tables)
-        });
-        // Do not repeat an attempt that has failed with the same mappings and the same schema.
-        if let Some(attempt) = attempt
-            && link.rejected_mappings().as_ref() != Some(&attempt)
-        {
-            let mappings = &attempt.0;
-            if mappings != applier.mappings() {
-                // No caller watches the progress of the reloads.
-                mapped = applier.configure(mappings.clone(), &|_, _| ()).map(drop);
-                has_changed = true;
-            }
-            match &mapped {
-                // Tables that the lake cannot map stay hot until the source's schema changes.
-                Err(Error::Mapping { .. }) => link.reject_mappings(attempt),
-                // After a transient failure, the mappings stay pending, and the next call tries
-                // again.
-                Err(error) if !error.is_final() => {}
-                _ => link.accept_mappings(mappings),
-            }
+            .is_some_and(|inventory| inventory.version == applier.version());
+        if is_published && !self.link.has_unstored_definition() {
+            return Ok(());
         }
-        if !has_changed {
-            return mapped;
-        }
-
-        // Run all steps even after a failure, and return the first error.
-        let backed_up = backup::update(applier, &link.hot);
+        // Publish the inventory even after a failure, and return the first error.
+        let stored = self.store_definition(applier);
         let published = self.publish_inventory(applier, InventoryTrigger::Flush);
-        mapped.and(backed_up).and(published)
+        stored.and(published)
+    }
+
+    /// Stores the hot tier's definition and histories in the lake, unless that must be deferred.
+    pub(crate) fn store_definition(&self, applier: &mut Applier) -> Result<()> {
+        let changes = self.link.definition_changes();
+        if let StoreOutcome::Stored(number) = lake_definition::store(applier, &self.link.hot)? {
+            self.link
+                .record_stored(StoredDefinition { number, changes });
+        }
+        Ok(())
     }
 }

@@ -5,14 +5,17 @@
 //! *hot tier* has the recent rows and changes in native DuckDB tables. The *applier* runs a
 //! mirror's transactions, and holds its state in memory.
 
-pub(crate) mod backup;
 mod clock;
+mod commit;
+pub(crate) mod lake_definition;
 pub(crate) mod lake_tier;
-mod planner;
+pub(crate) mod planner;
 
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 
+pub use self::commit::{change_definition, commit_definition};
+pub use self::planner::check_table_names;
 use crate::apply::applier::Applier;
 use crate::apply::context::Context;
 

@@ -11,13 +11,14 @@
 
 use std::collections::HashMap;
 
-use maniac_duckdb_host::Row;
-use maniac_model::config::WarmUpRule;
+use maniac_duckdb_host::{Row, Session};
+use maniac_model::config::{TierRules, WarmUpRule};
 use maniac_model::error::{Error, Result};
+use maniac_model::schema::Tables;
 use maniac_model::source::{Source, now_ms};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::tiered::{DataFile, LakeTable, TierLink, TieringKey, time_column, time_in};
-use maniac_sink::{Connection, Ranges};
+use maniac_sink::{Connection, Ranges, Target};
 
 use crate::tiers::clock::condition_at;
 
@@ -137,26 +138,14 @@ impl TierPlanner {
             (TieringKey::Whole, _) => Ranges::up_to(max.map(|_| i64::MAX)),
         };
 
-        let rule = rules
-            .warm_up
-            .0
-            .iter()
-            .find(|(table, _)| table.eq_ignore_ascii_case(name));
-        let Some((_, rule)) = rule else {
+        let Some(rule) = warm_up_rule(rules, name) else {
             return Ok(old);
         };
         let warm_up_ranges = self
             .warm_up_ranges(connection, lake, tiering_key, rule, now)
             .map_err(|error| match error {
                 // DuckDB has rejected the user's condition, so say how to replace it.
-                Error::Database { .. } => {
-                    let reason = error.summary();
-                    Error::input(format!(
-                        "keep_hot: {} fails on {name}: {reason}. The mirror remembers this option, \
-                         so give another value, or keep_hot := NULL",
-                        literal(rule.condition.trim())
-                    ))
-                }
+                Error::Database { .. } => failed_condition(name, rule, &error),
                 error => error,
             })?;
         Ok(old.without(&warm_up_ranges))
@@ -196,6 +185,72 @@ impl TierPlanner {
         self.warm_ranges.insert(name.clone(), (keys.clone(), now));
         Ok(keys)
     }
+}
+
+/// Checks the rules against the tables of a mirror that is about to get tiers, which are in
+/// `target`.
+pub(crate) fn check_rules(
+    session: &Session,
+    rules: &TierRules,
+    target: &Target,
+    tables: &Tables,
+) -> Result<()> {
+    let names = Vec::from_iter(tables.iter().map(|table| table.name.as_str()));
+    check_table_names(rules, &names)?;
+    for table in tables.iter() {
+        let name = &table.name;
+        if let Some(column) = rules.age_column.get(name)
+            && time_column(table, column).is_none()
+        {
+            return Err(no_age_column(name, column));
+        }
+        if let Some(rule) = warm_up_rule(rules, name) {
+            let condition = Sql::unchecked(&rule.condition);
+            let query = sql!("FROM {} WHERE ({condition}\n)", target.table(name));
+            session
+                .bind(&query)
+                .map_err(|error| failed_condition(name, rule, &error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each table which a rule names is among the mirror's `tables`.
+///
+/// # Errors
+/// Returns an input error that names the option and the table.
+pub fn check_table_names(rules: &TierRules, tables: &[&str]) -> Result<()> {
+    let aged = rules
+        .age_column
+        .0
+        .iter()
+        .map(|(table, _)| ("age_column", table));
+    let kept = rules.warm_up.0.iter().map(|(table, _)| ("keep_hot", table));
+    for (option, table) in aged.chain(kept) {
+        if !tables.iter().any(|name| name.eq_ignore_ascii_case(table)) {
+            return Err(Error::input(format!(
+                "{option}: the mirror has no table {table}, only {}. The mirror remembers this \
+                 option, so give another value, or {option} := NULL",
+                tables.join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn warm_up_rule<'r>(rules: &'r TierRules, table: &str) -> Option<&'r WarmUpRule> {
+    let mut rules = rules.warm_up.0.iter();
+    let (_, rule) = rules.find(|(name, _)| name.eq_ignore_ascii_case(table))?;
+    Some(rule)
+}
+
+fn failed_condition(name: &str, rule: &WarmUpRule, error: &Error) -> Error {
+    Error::input(format!(
+        "keep_hot: {} fails on {name}: {}. The mirror remembers this option, \
+         so give another value, or keep_hot := NULL",
+        literal(rule.condition.trim()),
+        error.summary()
+    ))
 }
 
 fn no_age_column(name: &str, column: &str) -> Error {

@@ -35,7 +35,7 @@ use crate::apply::applier::Applier;
 use crate::bootstrap::reload;
 use crate::maintenance;
 use crate::migration::driver::Migration;
-use crate::mirror::{DesiredState, Mirror, TierRole};
+use crate::mirror::{DesiredState, Mirror};
 use crate::overdue;
 use crate::pipeline::Pipeline;
 use crate::report::{MirrorState, OverdueWork, Retry, report_tables};
@@ -759,17 +759,8 @@ impl Worker {
     /// Synchronizes this tier with the other one. A failure is reported, and batches continue.
     fn sync_tiers(&mut self) -> ActionResult {
         let mirror = &self.mirror.clone();
-        let applier = &self.pipeline.applier;
-        match &mirror.tier_role {
-            None => return Ok(()),
-            Some(TierRole::Hot(link, lake)) => {
-                // The lake tier must reach this version before it can adopt new mappings.
-                let lake_must_follow = link.set_mappings(applier.mappings(), applier.version());
-                if lake_must_follow {
-                    lake.expedite(applier.version());
-                }
-            }
-            Some(TierRole::Lake(_)) => {}
+        if mirror.tier_role.is_none() {
+            return Ok(());
         }
 
         let is_lake_tier = mirror.lake_tier_link().is_some();

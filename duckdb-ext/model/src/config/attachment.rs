@@ -20,7 +20,8 @@ use crate::error::{Error, Result};
 pub struct Attachment {
     /// The URL or the absolute path of the source. For a set of tenants, it is their pattern.
     pub source: String,
-    /// The number of moves. If several databases have the mirror, the highest number is current.
+    /// The number of moves, and of times that tiers were added or left. If several databases have
+    /// the mirror, the highest number is current.
     #[serde(skip_serializing_if = "is_default")]
     pub generation: u32,
     /// The database or lake to which the mirror has moved, in the schema that it has left behind.
@@ -55,6 +56,12 @@ impl Attachment {
             options: options.with_absolute_paths()?,
             ..Attachment::default()
         })
+    }
+
+    /// Returns true if the schema is a tier of a tiered mirror. That of a release which stored no
+    /// source may be one.
+    pub fn may_be_tier(&self) -> bool {
+        self.options.is_tiered() || self.source.is_empty()
     }
 
     /// Returns a source's name in the form in which it is stored.

@@ -9,7 +9,7 @@
 //! is *held back*, and receives no changes. The checks are heuristics that prefer a false alarm,
 //! because a leak into a lake's snapshots cannot be taken back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +28,10 @@ pub struct Lineage {
     types: BTreeMap<String, Vec<String>>,
     /// The current name of each mapped table, by its former names.
     renamed: BTreeMap<String, String>,
-    /// Tables that appeared when a table with concealed columns disappeared, with the name of that
-    /// one.
+    /// The mapped tables that have disappeared without a proved successor.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    lost: BTreeSet<String>,
+    /// Tables that appeared when mapped tables were lost, with the names of those for a message.
     suspects: BTreeMap<String, String>,
     /// Only the tables that withhold a column, or have lost a concealed one, have an entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -95,6 +97,7 @@ impl Lineage {
     fn record(&mut self, table: &SourceTable, withholding: Withholding) {
         let name = lower(&table.name);
         self.suspects.remove(&name);
+        self.lost.remove(&name);
         self.tables.insert(name.clone(), columns_of(table));
         self.types.insert(name.clone(), types_of(table));
         if withholding == Withholding::default() {
@@ -102,6 +105,16 @@ impl Lineage {
         } else {
             self.withholdings.insert(name, withholding);
         }
+    }
+
+    /// Removes the record of a table that no longer exists, whose columns would otherwise count as
+    /// shown once it has no mapping.
+    pub fn forget(&mut self, table: &str) {
+        let name = lower(table);
+        self.tables.remove(&name);
+        self.types.remove(&name);
+        self.withholdings.remove(&name);
+        self.lost.remove(&name);
     }
 
     /// Returns the mapping under which a table with these columns is mirrored: the user's, with the
@@ -339,11 +352,63 @@ impl Lineage {
         None
     }
 
+    /// Returns the recorded columns that a mapping leaves out of a table, which may have been
+    /// renamed since. Without a name, those of all tables are returned.
+    pub fn omitted_columns(&self, mappings: &Mappings, table: Option<&str>) -> Vec<String> {
+        let table = table.map(|name| self.current_name(name).unwrap_or(name));
+        let mut omitted = Vec::new();
+        for (name, mapping) in mappings.iter() {
+            if table.is_some_and(|table| !table.eq_ignore_ascii_case(name)) {
+                continue;
+            }
+            let chosen = mapping.chosen();
+            let columns = self.tables.get(&lower(name)).into_iter().flatten();
+            omitted.extend(columns.filter(|column| !chosen.has(column)).cloned());
+        }
+        omitted
+    }
+
+    /// Returns the names of the lost tables that still have a mapping.
+    pub fn lost<'a>(&'a self, mappings: &'a Mappings) -> impl Iterator<Item = &'a str> {
+        let names = self.lost.iter().map(String::as_str);
+        names.filter(|name| mappings.get(name).is_some())
+    }
+
+    /// Returns true if a table is held back because it appeared when a mapped one was lost.
+    pub fn is_suspect(&self, table: &str) -> bool {
+        self.suspects.contains_key(&lower(table))
+    }
+
+    /// Returns true if a table is lost, and one that is held back may be its successor.
+    pub fn may_have_successor(&self, table: &str) -> bool {
+        self.lost.contains(&lower(table)) && !self.suspects.is_empty()
+    }
+
+    /// Returns the lost table whose successor the user names by giving `table` this new mapping.
+    /// That is one whose mapping has the same history, or is repeated for a table that is held
+    /// back as a possible successor.
+    pub fn continued_by<'a>(
+        &'a self,
+        mappings: &'a Mappings,
+        table: &str,
+        mapping: &Mapping,
+    ) -> Option<&'a str> {
+        self.lost(mappings).find(|lost| {
+            let Some(former) = mappings.get(lost) else {
+                return false;
+            };
+            let has_same_history = former.has_history() && former.history() == mapping.history();
+            has_same_history || (self.is_suspect(table) && former == mapping)
+        })
+    }
+
     /// Returns the tables that were dropped and created, for a mirror that has missed the commits.
-    pub fn changes_to(&self, tables: &[SourceTable]) -> Vec<TableChange> {
+    /// `tables` are all that the source has now.
+    pub fn changes_to(&self, tables: &[SourceTable], selection: &Selection) -> Vec<TableChange> {
         let mut changes = Vec::new();
         for name in self.tables.keys() {
-            if tables.iter().all(|table| lower(&table.name) != *name) {
+            let is_gone = tables.iter().all(|table| lower(&table.name) != *name);
+            if is_gone && !self.lost.contains(name) {
                 changes.push(TableChange {
                     before: Some(name.clone()),
                     after: None,
@@ -351,7 +416,7 @@ impl Lineage {
             }
         }
         for table in tables {
-            if !self.tables.contains_key(&lower(&table.name)) {
+            if self.selects(selection, table) && !self.tables.contains_key(&lower(&table.name)) {
                 changes.push(TableChange {
                     before: None,
                     after: Some(table.clone()),
@@ -361,13 +426,17 @@ impl Lineage {
         changes
     }
 
-    /// Moves mappings to the tables that succeed theirs. Returns the old and the new table of each
-    /// move that is not a rename among the `changes`.
+    /// Moves mappings to the tables that succeed theirs. `proved` are the renames that appear among
+    /// the `changes` as a dropped and a created table. Returns the old and the new table of each
+    /// other move that is not a rename among the `changes`.
     pub fn follow(
         &mut self,
         mappings: &mut Mappings,
         changes: &[TableChange],
+        proved: &[TableChange],
     ) -> Vec<(String, String)> {
+        self.rename(mappings, proved);
+
         // Forget the dropped tables that have no mapping, and follow plain renames.
         let is_created = |name: &str| {
             changes
@@ -384,15 +453,13 @@ impl Lineage {
             .filter(|name| !is_created(name))
             .map(lower)
             .collect();
-        self.tables
-            .retain(|name, _| !dropped.contains(name) || mappings.get(name).is_some());
-        self.types.retain(|name, _| self.tables.contains_key(name));
-        self.withholdings
-            .retain(|name, _| self.tables.contains_key(name));
+        for name in dropped.iter().filter(|name| mappings.get(name).is_none()) {
+            self.forget(name);
+        }
         self.rename(mappings, changes);
 
         // An unmapped new table inherits the mapping of a table that was renamed away from its
-        // name, or of the one dropped table that had the same columns.
+        // name.
         let mut moves = Vec::new();
         for TableChange { before, after } in changes {
             let is_new = |table: &&SourceTable| {
@@ -409,22 +476,7 @@ impl Lineage {
                     .get(*old)
                     .is_some_and(|old| shares_half(old, &columns))
             });
-            // Equal columns identify a successor only if one dropped and one changed table have
-            // them.
-            let twins = changes
-                .iter()
-                .filter_map(|change| change.after.as_ref())
-                .filter(|other| columns_of(other) == columns)
-                .count();
-            let replaced: Vec<_> = dropped
-                .iter()
-                .filter(|old| self.tables.get(*old) == Some(&columns))
-                .collect();
-            let replaced = match replaced[..] {
-                [old] if twins == 1 => Some(old),
-                _ => None,
-            };
-            if let Some(old) = renamed_away.or(replaced).cloned()
+            if let Some(old) = renamed_away.cloned()
                 && mappings.get(&old).is_some()
             {
                 self.rename(
@@ -440,23 +492,25 @@ impl Lineage {
             }
         }
 
-        // If a table with concealed columns has disappeared, any new table may have its values.
-        let conceals = |name: &&String| {
-            self.past_columns(name).is_some_and(|columns| {
-                columns
-                    .iter()
-                    .any(|column| !shows(mappings.get(name), column))
-            })
-        };
-        let lost = dropped.iter().find(conceals);
+        // If a mapped table has disappeared, any new table that is not accounted for may be its
+        // successor.
         self.suspects.retain(|name, _| !dropped.contains(name));
-        if let Some(lost) = lost {
+        self.lost.retain(|name| !is_created(name));
+        let mut lost = dropped;
+        lost.retain(|name| mappings.get(name).is_some());
+        self.lost.extend(lost.iter().cloned());
+        if !lost.is_empty() {
             let created = changes
                 .iter()
                 .filter(|change| change.before.is_none())
-                .filter_map(|change| change.after.as_ref());
+                .filter_map(|change| change.after.as_ref())
+                .filter(|table| {
+                    proved
+                        .iter()
+                        .all(|rename| rename.after.as_ref() != Some(table))
+                });
             self.suspects
-                .extend(created.map(|table| (lower(&table.name), lost.clone())));
+                .extend(created.map(|table| (lower(&table.name), lost.join(" or "))));
         }
         moves
     }
@@ -553,7 +607,9 @@ impl Lineage {
             && table_mapping.is_none()
         {
             return Some(format!(
-                "it appeared when the mapped table {of} disappeared. To mirror it, give it a mapping"
+                "it appeared when the mapped table {of} disappeared, and may be its successor. If it is, repeat \
+                 that table's mapping for it with maniac_map. Otherwise give it a mapping of its own, or call \
+                 maniac_map for it without options"
             ));
         }
 

@@ -186,6 +186,18 @@ impl Mappings {
             .map(|(_, mapping)| mapping)
     }
 
+    /// Returns the history table or soft-delete table of a table's mapping.
+    pub fn history_of(&self, table: &str) -> Option<History> {
+        self.get(table)?.history().ok()?
+    }
+
+    /// Returns the history tables and soft-delete tables of all mappings.
+    pub fn histories(&self) -> impl Iterator<Item = History> {
+        self.0
+            .values()
+            .filter_map(|mapping| mapping.history().ok()?)
+    }
+
     /// Sets a table's mapping. An empty mapping removes it.
     pub fn set(&mut self, table: &str, mapping: Mapping) {
         self.take(table);

@@ -443,7 +443,8 @@ pub trait Source: std::any::Any + Send + Sync {
         table: &str,
     ) -> Result<Option<ChangePieces>>;
 
-    /// Returns the tables renamed between `from` and `to`, or none if `from` has been pruned.
+    /// Returns the renames between `from` and `to` that the store can prove, also those on merged
+    /// branches. It can prove none if `from` has been pruned.
     ///
     /// # Errors
     /// Fails if the schema of either version cannot be read.

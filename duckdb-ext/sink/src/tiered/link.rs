@@ -2,8 +2,7 @@
 //!
 //! The *hot tier* applies every batch to native tables. The *lake tier* catches up from time to
 //! time in a *flush*, and then publishes an *inventory*: its tables and files at one snapshot. A
-//! *merged table* is a view of the hot tier that reads old rows from such a snapshot. *Mappings*
-//! define how source tables appear in the mirror, and the lake tier adopts those of the hot tier.
+//! *merged table* is a view of the hot tier that reads old rows from such a snapshot.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -17,8 +16,7 @@ use super::temperature::AccessTracker;
 use crate::Target;
 use maniac_duckdb_host::{FilterFunction, NumberSet};
 use maniac_model::config::TierRules;
-use maniac_model::schema::Mappings;
-use maniac_model::source::{SourceTable, now_ms};
+use maniac_model::source::now_ms;
 
 /// While flushes fail, further batches are counted as part of the last one, to bound the memory.
 const MAX_UNFLUSHED_BATCHES: usize = 10_000;
@@ -56,10 +54,10 @@ struct Exchange {
     unflushed_rows: u64,
     /// The unflushed rows that arrived after the last flush request.
     unrequested_rows: u64,
-    /// The hot tier's mappings.
-    mappings: Option<HotMappings>,
-    /// Mappings that the lake could not apply, and the source's schema at that time.
-    rejected: Option<(Mappings, Vec<SourceTable>)>,
+    /// The number of transactions in which the hot tier has changed its definition.
+    definition_changes: u64,
+    /// What the lake has stored of them. `None` until the lake tier has compared the definitions.
+    stored: Option<StoredDefinition>,
 }
 
 struct UnflushedBatch {
@@ -68,10 +66,13 @@ struct UnflushedBatch {
     applied_at: Instant,
 }
 
-struct HotMappings {
-    mappings: Mappings,
-    /// The version from which they hold, or `None` once the lake has adopted them.
-    pending_since: Option<Version>,
+/// The hot tier's definition as the lake has stored it.
+#[derive(Clone, Copy)]
+pub struct StoredDefinition {
+    /// The definition's number.
+    pub number: u64,
+    /// The value of [`TierLink::definition_changes`] before the definition was read.
+    pub changes: u64,
 }
 
 impl TierLink {
@@ -120,6 +121,7 @@ impl TierLink {
     pub fn record_loss(&self, has_lost_files: bool) {
         let exchange = &mut *self.exchange.lock();
         exchange.inventory = None;
+        exchange.stored = None;
         exchange.losses += 1;
         exchange.has_lost_files |= has_lost_files;
     }
@@ -207,52 +209,32 @@ impl TierLink {
         self.rules.flush_interval.saturating_sub(waited)
     }
 
-    /// Records the hot tier's mappings at `version`. Returns true if they have changed.
-    pub fn set_mappings(&self, mappings: &Mappings, version: Version) -> bool {
-        let mut exchange = self.exchange.lock();
-        // A history table would require one lake snapshot per commit, so the lake tier gets none.
-        let mappings = mappings.without_histories();
-        let has_changed = exchange
-            .mappings
-            .as_ref()
-            .is_none_or(|hot| hot.mappings != mappings);
-        if has_changed {
-            exchange.mappings = Some(HotMappings {
-                mappings,
-                pending_since: Some(version),
-            });
-        }
-        has_changed
+    /// Records that a transaction of the hot tier has changed its definition, or may have.
+    pub fn record_definition_change(&self) {
+        self.exchange.lock().definition_changes += 1;
     }
 
-    /// Returns the mappings that the lake has yet to adopt, once `applied` has reached their
-    /// version.
-    pub fn pending_mappings(&self, applied: Version) -> Option<Mappings> {
+    /// Returns the number of calls of [`TierLink::record_definition_change`].
+    pub fn definition_changes(&self) -> u64 {
+        self.exchange.lock().definition_changes
+    }
+
+    /// Records that the lake has stored the hot tier's definition.
+    pub fn record_stored(&self, stored: StoredDefinition) {
+        self.exchange.lock().stored = Some(stored);
+    }
+
+    /// Returns the number of the definition that the lake has, if it is known.
+    pub fn stored_number(&self) -> Option<u64> {
+        self.exchange.lock().stored.map(|stored| stored.number)
+    }
+
+    /// Returns true if the hot tier may have a definition that the lake lacks.
+    pub fn has_unstored_definition(&self) -> bool {
         let exchange = self.exchange.lock();
-        let hot = exchange.mappings.as_ref()?;
-        let since = hot.pending_since?;
-        (since <= applied).then(|| hot.mappings.clone())
-    }
-
-    /// Returns the attempt recorded by [`TierLink::reject_mappings`], if any.
-    pub fn rejected_mappings(&self) -> Option<(Mappings, Vec<SourceTable>)> {
-        self.exchange.lock().rejected.clone()
-    }
-
-    /// Records that the lake could not apply these mappings to this source schema.
-    pub fn reject_mappings(&self, attempt: (Mappings, Vec<SourceTable>)) {
-        self.exchange.lock().rejected = Some(attempt);
-    }
-
-    /// Marks the mappings as no longer pending, and clears any rejection.
-    pub fn accept_mappings(&self, mappings: &Mappings) {
-        let exchange = &mut *self.exchange.lock();
-        exchange.rejected = None;
-        if let Some(hot) = &mut exchange.mappings
-            && hot.mappings == *mappings
-        {
-            hot.pending_since = None;
-        }
+        exchange
+            .stored
+            .is_none_or(|stored| stored.changes < exchange.definition_changes)
     }
 }
 

@@ -4,7 +4,7 @@
 //! is flushed periodically. See docs/design/tiers.md.
 //!
 //! ```text
-//!   store ──> hot tier (TieredSink) ──── unflushed rows, mappings ─────> TierLink
+//!   store ──> hot tier (TieredSink) ──── unflushed rows ───────────────> TierLink
 //!         └─> lake tier (DuckLakeSink) ─ inventory: snapshot, old ranges ───┘
 //! ```
 //!
@@ -32,7 +32,7 @@ mod temperature;
 pub use inventory::{DataFile, LakeInventory, LakeTable};
 pub use key::{TieringKey, time_column, time_in};
 pub(crate) use key::{time_position, time_within};
-pub use link::{READ_FILTER, ReadCounter, TierLink};
+pub use link::{READ_FILTER, ReadCounter, StoredDefinition, TierLink};
 pub(crate) use merged::MergedTable;
 pub use merged::PROBE;
 pub(crate) use sink::TieredSink;

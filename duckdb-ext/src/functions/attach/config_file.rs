@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::Lease;
+use maniac_mirror::tiers::commit_definition;
 use maniac_mirror::{Mirror, check_deterministic};
 use maniac_model::config::{Config, Document, OptionError, ViewConfig};
 use maniac_model::error::{Error, Result};
@@ -111,7 +112,10 @@ impl ConfigFile {
                 "the source's schema has changed while the mirror caught up: attach it again",
             ));
         }
-        configure(mirror, |_| Ok(mappings)).map_err(|error| self.locate(error))?;
+        configure(mirror, |applier, progress| {
+            applier.configure(mappings, progress)
+        })
+        .map_err(|error| self.locate(error))?;
         Ok(())
     }
 
@@ -132,6 +136,6 @@ impl ConfigFile {
                 Ok(_) => {}
             }
         }
-        Ok(())
+        commit_definition(mirror)
     }
 }

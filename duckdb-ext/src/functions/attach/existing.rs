@@ -70,9 +70,7 @@ impl Candidate {
 
     /// Returns true if it is one of two tiers. A tier whose options are unknown may be one.
     fn may_be_tier(&self) -> bool {
-        self.attachment
-            .as_ref()
-            .is_none_or(|attachment| attachment.options.is_tiered() || attachment.source.is_empty())
+        self.attachment.as_ref().is_none_or(Attachment::may_be_tier)
     }
 
     /// Returns true if the call names the database or lake of this schema.
@@ -146,7 +144,7 @@ impl Existing {
             }
         }
 
-        // Take the options from the first tier that can be read. A native one is preferred, since
+        // Take the source from the first tier that can be read. A native one is preferred, since
         // others may write a lake.
         let readable = candidates
             .iter()
@@ -154,6 +152,12 @@ impl Existing {
         let origin = readable.unwrap_or(&candidates[0]);
         let mut attachment = origin.attachment.clone().unwrap_or_default();
         attachment.generation = last_generation;
+        if let [_, lake] = candidates.as_slice()
+            && lake.database.is_lake
+            && let Some(owned) = &lake.attachment
+        {
+            take_options(&mut attachment, owned);
+        }
         // The databases may be attached under other aliases now, so update their names in the
         // options.
         locate(&mut attachment.options, &candidates);
@@ -220,6 +224,14 @@ impl Existing {
             ),
         ))
     }
+}
+
+/// Replaces the options of a hot tier with those of its lake, which owns them. The paths that open
+/// the source stay, since others may write a lake.
+fn take_options(hot: &mut Attachment, lake: &Attachment) {
+    let cached = std::mem::replace(&mut hot.options, lake.options.clone());
+    hot.options.mirror.keyfile = cached.mirror.keyfile;
+    hot.options.mirror.store_dir = cached.mirror.store_dir;
 }
 
 /// Returns true for a single schema, and for a native one and one in a lake that may be two tiers.

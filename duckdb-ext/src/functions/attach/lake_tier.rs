@@ -12,11 +12,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use maniac_mirror::tiers::check_table_names;
 use maniac_mirror::{
-    BatchOptions, CopyProgress, InventoryTrigger, LoadedTable, Mirror, MirrorOptions, Pipeline,
+    BatchOptions, CopyProgress, InventoryTrigger, Mirror, MirrorOptions, Pipeline,
 };
-use maniac_model::error::{Error, Result};
-use maniac_model::schema::Mappings;
+use maniac_model::error::Result;
 use maniac_sink::tiered::TierLink;
 use parking_lot::Mutex;
 
@@ -57,12 +57,11 @@ impl LakeTier {
             source, lake_lock, ..
         } = &*self.mirror;
         let session = instance.sessions.lease()?;
-        // History tables are maintained by the hot tier only, and a tiered mirror has no base
-        // mirror.
+        // A tiered mirror has no base mirror.
         let lake_options = MirrorOptions {
             attachment: options.attachment.clone(),
             selection: options.selection.clone(),
-            mappings: options.mappings.as_ref().map(Mappings::without_histories),
+            mappings: options.mappings.clone(),
             over: None,
             link: options.link.clone(),
             ..*options
@@ -76,12 +75,8 @@ impl LakeTier {
         let is_outdated =
             source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
         if !is_outdated {
-            for (table, _) in &link.rules.age_column.0 {
-                check_is_mirrored(&tables, "age_column", table)?;
-            }
-            for (table, _) in &link.rules.warm_up.0 {
-                check_is_mirrored(&tables, "keep_hot", table)?;
-            }
+            let names = Vec::from_iter(tables.iter().map(|loaded| loaded.table.as_str()));
+            check_table_names(&link.rules, &names)?;
         }
 
         options.selection = pipeline.applier.options().selection.clone();
@@ -105,19 +100,6 @@ impl LakeTier {
         self.is_started = true;
         Ok(())
     }
-}
-
-/// Fails unless the mirror has the table that the option `parameter` names.
-fn check_is_mirrored(tables: &[LoadedTable], parameter: &str, table: &str) -> Result<()> {
-    let names: Vec<&str> = tables.iter().map(|loaded| loaded.table.as_str()).collect();
-    if names.iter().any(|name| name.eq_ignore_ascii_case(table)) {
-        return Ok(());
-    }
-    Err(Error::input(format!(
-        "{parameter}: the mirror has no table {table}, only {}. The mirror remembers this \
-         option, so give another value, or {parameter} := NULL",
-        names.join(", ")
-    )))
 }
 
 impl Drop for LakeTier {

@@ -75,13 +75,12 @@ pub(crate) static RESYNC: Function<Instance> = Function {
 fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
     let plan = Plan::of_call(instance, call)?;
     let wait = plan.call.wait();
-    let may_move = plan.call.may_move();
     instance.shutdown.guard_files()?;
     // The mirror is no tenant, so it gets a thread and a connection of its own.
     let attached = start::attach(instance, plan, None)?;
     let mirror = &attached.mirror;
     // The generation counts the moves. Mark the old schemas, so that no later process resumes them.
-    if may_move && mirror.attachment.generation > 0 {
+    if attached.loaded.is_some() && mirror.attachment.generation > 0 {
         let session = instance.sessions.lease()?;
         mark_moved_mirrors(&session, &mirror.target, mirror.attachment.generation)?;
     }

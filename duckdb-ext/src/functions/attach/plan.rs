@@ -82,8 +82,16 @@ impl Plan {
         // The generation counts the mirror's moves. This fails if the call would move it without
         // `move := true`.
         if let Some(existing) = existing {
-            plan.attachment.generation =
-                existing.generation_in(&plan.options, plan.call.may_move())?;
+            let generation = existing.generation_in(&plan.options, plan.call.may_move())?;
+            // Adding tiers and leaving them count too, so that the lake's commit decides the form.
+            let stored = &existing.attachment;
+            let changes_tiers =
+                !stored.source.is_empty() && stored.options.is_tiered() != plan.options.is_tiered();
+            plan.attachment.generation = if changes_tiers {
+                generation.max(stored.generation.saturating_add(1))
+            } else {
+                generation
+            };
         }
         Ok(plan)
     }

@@ -17,6 +17,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::CatalogCache;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_follow::{FileCapture, default_store, is_plain_file};
+use maniac_mirror::tiers::commit_definition;
 use maniac_mirror::{
     BatchOptions, CopyProgress, LoadedTable, Mirror, MirrorOptions, RouteServer, TierRole,
 };
@@ -296,9 +297,6 @@ fn load_and_start(
         instance.remove(mirror);
         return Err(error);
     }
-    // A tiered mirror backs up its mappings and views in its lake. This does nothing for another
-    // one.
-    mirror.back_up();
     Ok(Loaded { tables, version })
 }
 
@@ -312,6 +310,7 @@ fn start_companions(
 ) -> Result<()> {
     if let Some(lake_tier) = lake_tier {
         lake_tier.start(instance)?;
+        commit_definition(mirror)?;
     }
     if let Some(file) = &plan.call.config {
         file.catch_up(mirror, version)?;

@@ -20,14 +20,12 @@ pub struct ViewDefinitions {
 }
 
 impl ViewDefinitions {
-    /// Reads the definitions, without shadows and retained old versions.
+    /// Reads the definitions, including those of shadows and retained old versions.
     ///
     /// # Errors
     /// Fails if the mirror's metadata tables cannot be read.
     pub fn read(session: &Session, target: &Target) -> Result<ViewDefinitions> {
-        let views = catalog::read(session, target)?
-            .into_iter()
-            .filter(|view| !is_shadow_or_old(&view.name));
+        let views = catalog::read(session, target)?.into_iter();
         // Keep only the definition. Tables, versions and failures belong to this mirror.
         let views = views
             .map(|view| StoredView {
@@ -42,6 +40,13 @@ impl ViewDefinitions {
             views,
             renames: Renames::read(session, target)?,
         })
+    }
+
+    /// Returns the name and the query of each view.
+    pub fn queries(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.views
+            .iter()
+            .map(|view| (view.name.as_str(), view.sql.as_str()))
     }
 
     /// Returns true if there is no view.

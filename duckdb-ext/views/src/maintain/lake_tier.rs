@@ -7,26 +7,35 @@ use std::sync::Arc;
 
 use super::definitions::ViewDefinitions;
 use super::materialized_views::MaterializedViews;
-use super::view::View;
+use super::view::{View, ViewState};
 use maniac_model::error::Result;
 use maniac_sink::RowWriter;
 
 impl ViewDefinitions {
     fn partitioned(&self) -> Vec<View> {
-        self.views
-            .iter()
-            .filter(|view| !view.partition_by.is_empty())
-            .cloned()
-            .map(View::from_stored)
+        let views = self.views.iter().cloned().map(View::from_stored);
+        views
+            .filter(|view| !view.partition_by.is_empty() && !view.is_shadow_or_old())
             .collect()
     }
 
-    /// Returns true if the partitioned views of a lake tier are exactly those of these definitions.
+    /// Returns true if a lake tier may go on maintaining a view that it had before it got its hot
+    /// tier, so that the lake's readers keep it. One that reads a history has stopped.
+    fn keeps_unpartitioned(&self, existing: &View) -> bool {
+        let mut defined = self.views.iter().cloned().map(View::from_stored);
+        existing.partition_by.is_empty()
+            && !existing.is_shadow_or_old()
+            && !matches!(existing.state, ViewState::Stopped(_))
+            && defined.any(|view| view.request() == existing.request())
+    }
+
+    /// Returns true if a lake tier has exactly the partitioned views of these definitions, and no
+    /// other view that they lack.
     pub fn are_adopted_by(&self, lake: &MaterializedViews) -> bool {
         let adopted = lake
             .list
             .iter()
-            .filter(|view| !view.partition_by.is_empty());
+            .filter(|view| !self.keeps_unpartitioned(view));
         adopted
             .map(View::request)
             .eq(self.partitioned().iter().map(View::request))
@@ -39,14 +48,14 @@ impl ViewDefinitions {
     /// Fails if a statement fails.
     pub fn adopt_in(&self, lake: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
         let mut partitioned = self.partitioned();
-        // Keep the views whose definition is unchanged, and the lake's unpartitioned views.
+        // Keep the views whose definition is unchanged.
         for mut existing in std::mem::take(&mut lake.list) {
             match partitioned
                 .iter_mut()
                 .find(|view| view.is_named(&existing.name))
             {
                 Some(view) if view.request() == existing.request() => *view = existing,
-                None if existing.partition_by.is_empty() => lake.list.push(existing),
+                None if self.keeps_unpartitioned(&existing) => lake.list.push(existing),
                 _ => existing.drop(writer)?,
             }
         }

@@ -500,15 +500,24 @@ impl MaterializedViews {
         Ok(())
     }
 
-    /// Returns true if both have the same definitions.
+    /// Returns true if both have the same definitions, in the same order.
     pub fn has_same_definitions(&self, other: &MaterializedViews) -> bool {
-        let is_in_other = |view: &View| {
-            other
-                .list
-                .iter()
-                .any(|other_view| other_view.request() == view.request())
-        };
-        self.list.len() == other.list.len() && self.list.iter().all(is_in_other)
+        let others = other.list.iter().map(View::request);
+        self.list.iter().map(View::request).eq(others)
+    }
+
+    /// Plans the views without creating them. Returns the name of each that cannot be maintained in
+    /// the connection's target, with the reason.
+    pub fn unplannable(&self, connection: &Connection, tables: &Tables) -> Vec<(String, String)> {
+        let mut views = self.list.clone();
+        self.resolver.replan(&mut views, connection, tables);
+        let mut failures = Vec::new();
+        for view in views {
+            if let ViewState::Failed(reason) = view.state {
+                failures.push((view.name, reason));
+            }
+        }
+        failures
     }
 
     /// Drops these views, and schedules a build of the `other` ones instead.

@@ -1,0 +1,77 @@
+//! Turns a mirror in a lake into a lake tier, and back. Each direction is one transaction of the
+//! lake, which hands the histories over together with the version that they have reached.
+
+use maniac_model::error::Result;
+use maniac_model::schema::BACKUP_TABLE;
+
+use crate::apply::applier::Applier;
+use crate::apply::loader::LoadObserver;
+use crate::apply::{evolution_records, remap};
+use crate::bootstrap::{inherit, reload};
+use crate::definition::Definition;
+
+/// Makes a lake store its definition for a hot tier, which continues its histories and evolutions.
+/// Does nothing if it has one already.
+pub(crate) fn add_tiers(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
+    let sink = applier.sink();
+    if Definition::of_tiers(sink.session(), sink.target())?.is_some() {
+        return Ok(());
+    }
+    applier.reconfigure(&|_, _| false, |cx, failed_mappings| {
+        let definition = Definition::current(cx.sink.session(), cx.sink.target())?;
+        definition.write_for_tiers(cx.sink.connection())?;
+
+        for evolution in &definition.evolutions {
+            evolution_records::drop_shadow(cx.sink, cx.state, cx.rejects, &evolution.table)?;
+        }
+        if !definition.evolutions.is_empty() {
+            cx.state.mapper.clear_evolutions(cx.sink.connection())?;
+        }
+        let mappings = definition.mappings.without_histories();
+        remap::apply_mappings(cx, mappings, failed_mappings, progress)?;
+        Ok(())
+    })
+}
+
+/// Makes a lake that has been a tier continue the histories, the views and the evolutions of its
+/// definition itself. Does nothing for any other mirror.
+pub(crate) fn leave_tiers(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
+    let cx = applier.context();
+    let Some(definition) = Definition::of_tiers(cx.sink.session(), cx.sink.target())? else {
+        return Ok(());
+    };
+    let lake_mapper = cx.state.mapper.clone();
+    let lake_views = std::mem::take(&mut cx.state.views);
+    // A view that fails is stopped and the transaction repeated, so the views must precede it.
+    inherit::views(cx.sink, cx.state, &definition.views)?;
+    cx.state.views.reserve_names(&mut cx.state.tables);
+    let start = inherit::Start::choose(cx.source, &definition, cx.state.version)?;
+    let keeps_tables = start.at == cx.state.version && start.is_seamless;
+
+    applier.reconfigure(&|_, _| false, |cx, failed_mappings| {
+        lake_views.clone().clear(&mut *cx.sink)?;
+        cx.sink.drop_table(BACKUP_TABLE, true)?;
+        cx.state.views.create_catalog(&mut *cx.sink)?;
+        if !lake_views.tables().is_empty() {
+            cx.state.views.write(&mut *cx.sink)?;
+        }
+        cx.state.mapper = definition.to_mapper();
+        cx.state.mapper.keep_stopped_of(&lake_mapper);
+        if !definition.evolutions.is_empty() {
+            cx.state.mapper.write_evolutions(cx.sink.connection())?;
+        }
+
+        if keeps_tables {
+            remap::reload_changed_tables(cx, &lake_mapper, failed_mappings, progress)?;
+        } else {
+            // The histories decide from which version the mirror continues.
+            cx.state.version = start.inherited_at;
+            reload::replace_tables(cx, start.at, start.common, failed_mappings, progress)?;
+        }
+        // The lake tier's own number says nothing about the definition.
+        cx.state
+            .mapper
+            .raise_number(definition.number.max(lake_mapper.number()));
+        Ok(())
+    })
+}
