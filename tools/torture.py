@@ -246,6 +246,7 @@ SUITES = {
     "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),
     "lake_snapshots": sql("lake_snapshots::.*random_", max_scale=4, STEPS=90),
     "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
+    "form_changes": sql("form_changes::random_", max_scale=16, CASES=12),
     "jobs_file": sql("jobs::random_nights_of_a_file", max_scale=4, NIGHTS=100),
     "jobs_lake": sql("jobs::random_nights_of_a_lake", max_scale=1, NIGHTS=100),
     "jobs_tiers": sql("jobs::random_nights_of_tiers", max_scale=1, NIGHTS=100),

@@ -5,7 +5,10 @@ to the indexes of their levels. `applies(name, levels)` says whether a factor ap
 levels that the factors before it have.
 """
 
+import ast
 import itertools
+import os
+import random
 
 # A set of levels counts as impossible if this many random combinations cannot have it.
 ATTEMPTS = 400
@@ -84,6 +87,26 @@ class Space:
                     best = score
                     has_improved = True
         return combination
+
+
+def select(selection, factors, sample, applies=lambda name, levels: True):
+    """Returns the levels of each combination that a test's argument selects.
+
+    `selection` is `sample`, `pairs:PART/PARTS`, `triples`, or the text of one combination. Each
+    entry of `sample` has the levels that differ from the first ones of `factors`.
+    """
+    if selection == "sample":
+        defaults = {name: levels[0] for name, levels in factors.items()}
+        return [defaults | levels for levels in sample]
+    if selection == "triples":
+        space = Space(factors, applies, random.Random(int(os.environ.get("MANIAC_SEED", 1))))
+        cases = int(os.environ.get("MANIAC_CASES", 4))
+        return [space.levels(space.with_random_triple()) for _ in range(cases)]
+    if selection.startswith("pairs:"):
+        part, parts = map(int, selection.removeprefix("pairs:").split("/"))
+        space = Space(factors, applies, random.Random(1))
+        return [space.levels(combination) for combination in space.pairwise()[part - 1 :: parts]]
+    return [ast.literal_eval(selection)]
 
 
 def pairs_of(combination):

@@ -11,7 +11,6 @@ argument selects the combinations:
 A failure prints its combination, which is a valid second argument too.
 """
 
-import ast
 import contextlib
 import json
 import os
@@ -22,7 +21,7 @@ import sys
 import tempfile
 import traceback
 
-from covering import Space
+from covering import select
 from lake_catalog import TOOLS, DuckDB, Postgres, SqlError, eventually, open_store
 from lake_consumer import Consumer
 from repairs import assert_repaired
@@ -574,29 +573,13 @@ def check_options():
     assert options == listed, f"add these to FACTORS or EXCUSED, or remove them: {options ^ listed}"
 
 
-def select(selection):
-    """Returns the levels of each combination that the program's second argument selects."""
-    defaults = {name: levels[0] for name, levels in FACTORS.items()}
-    if selection == "sample":
-        return [defaults | levels for levels in SAMPLE]
-    if selection == "triples":
-        space = Space(FACTORS, applies, random.Random(int(os.environ.get("MANIAC_SEED", 1))))
-        cases = int(os.environ.get("MANIAC_CASES", 4))
-        return [space.levels(space.with_random_triple()) for _ in range(cases)]
-    if selection.startswith("pairs:"):
-        part, parts = map(int, selection.removeprefix("pairs:").split("/"))
-        space = Space(FACTORS, applies, random.Random(1))
-        return [space.levels(combination) for combination in space.pairwise()[part - 1 :: parts]]
-    return [ast.literal_eval(selection)]
-
-
 def main(selection):
     if selection == "options":
         check_options()
         return
 
     failures = 0
-    for levels in select(selection):
+    for levels in select(selection, FACTORS, SAMPLE, applies):
         os.chdir(tempfile.mkdtemp(dir=HOME))
         given = {name: level for name, level in levels.items() if level is not None}
         life = Life(given)

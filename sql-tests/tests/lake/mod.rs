@@ -2,6 +2,7 @@
 
 mod catalog_faults;
 mod combinations;
+mod form_changes;
 mod iceberg;
 mod lake_ageing;
 mod lake_consumers;
