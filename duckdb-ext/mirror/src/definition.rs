@@ -111,8 +111,7 @@ impl Definition {
 
     /// Returns true if a mapping adds to the history with this name.
     pub(crate) fn records(&self, history: &str) -> bool {
-        let mut histories = self.mappings.histories();
-        histories.any(|other| other.name.eq_ignore_ascii_case(history))
+        self.mappings.with_history(history).is_some()
     }
 
     /// Returns the histories that exist in `target`. One that has outlived its mapping is known by
@@ -145,28 +144,25 @@ impl Definition {
         existing
     }
 
-    /// Returns the columns that a copy of a history must lack, because `mappings` leave them out of
-    /// its table. Each is listed by its name in the source, and by any that this definition gives it.
-    pub(crate) fn omitted_columns(
-        &self,
-        history: &RecordedHistory,
-        mappings: &Mappings,
-    ) -> Vec<String> {
-        let table = history.table.as_deref();
-        let mut names = self.lineage.omitted_columns(mappings, table);
-        if let Some(mapping) = table.and_then(|table| self.mappings.get(table)) {
-            let renamed = names.iter().filter_map(|name| mapping.rename.get(name));
+    /// Returns the columns that a copy of a history must lack, because the mapping that continues it
+    /// leaves them out. Each is listed by its name in the source, and by any that this definition
+    /// gives it.
+    pub(crate) fn omitted_columns(&self, history: &str, mappings: &Mappings) -> Vec<String> {
+        let Some((table, mapping)) = mappings.with_history(history) else {
+            return Vec::new();
+        };
+        let mut names = self.lineage.omitted_columns(table, mapping);
+        if let Some(own) = self.mappings.get(table) {
+            let renamed = names.iter().filter_map(|name| own.rename.get(name));
             names.extend(Vec::from_iter(renamed.map(str::to_owned)));
         }
         // A mapping may give the name of an omitted column to another one.
-        if let Some(mapping) = table.and_then(|table| mappings.get(table)) {
-            let is_reused = |name: &String| {
-                let mut renames = mapping.rename.0.iter();
-                mapping.computed.get(name).is_some()
-                    || renames.any(|(_, to)| to.eq_ignore_ascii_case(name))
-            };
-            names.retain(|name| !is_reused(name));
-        }
+        let is_reused = |name: &String| {
+            let mut renames = mapping.rename.0.iter();
+            mapping.computed.get(name).is_some()
+                || renames.any(|(_, to)| to.eq_ignore_ascii_case(name))
+        };
+        names.retain(|name| !is_reused(name));
         names
     }
 }

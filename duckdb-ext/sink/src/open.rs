@@ -39,8 +39,8 @@ pub fn open(
         None if merged.is_empty() => Ok(Box::new(NativeSink::new(connection, low_lag)?)),
         None => Err(Error::input(format!(
             "{} is a tiered mirror, and some of its rows exist only in a lake: give that lake and \
-             tiered := true. To leave the tiers, move it to the lake alone with tiered := false, \
-             and then drop this schema",
+             tiered := true. To leave the tiers, move it to the lake alone with tiered := false. \
+             After that, drop this schema, or delete its database file if that has nothing else",
             connection.target.display_name()
         ))),
     }

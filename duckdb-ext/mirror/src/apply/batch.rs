@@ -402,7 +402,7 @@ fn apply_schema_changes<'c>(
         records::end_for_renamed_tables(cx.sink, cx.state, cx.rejects, &changes)?;
         // Mappings move to the tables that succeed theirs. `successors` pairs the old and new
         // source names.
-        let successors = remap::follow_migration(cx, &mut changes, previous, commit.version)?;
+        let successors = remap::follow_migration(cx, &changes, previous, commit.version)?;
         previous = commit.version;
         let has_renames = successors.iter().any(|(old, new)| old != new);
         let tables_before_renames = has_renames.then(|| cx.state.tables.clone());

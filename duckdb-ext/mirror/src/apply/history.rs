@@ -27,7 +27,7 @@
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, MirrorTable, Tables};
+use maniac_model::schema::{ColumnType, History, MirrorTable, Tables};
 use maniac_model::source::{Value, now_ms};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::{Connection, Sink, Target, delta, reuse, upsert};
@@ -112,7 +112,8 @@ pub(crate) fn record(
     // table other columns.
     if changed.is_none() {
         state.mapper.close_gap(name, at, !exists);
-        history_columns::create_or_alter(sink, &state.tables, &table, definition)?;
+        let mapping = state.mapper.mapping_of(&table.source);
+        history_columns::create_or_alter(sink, &state.tables, &table, definition, &mapping)?;
     }
 
     let connection @ Connection {
@@ -208,7 +209,7 @@ pub(crate) fn record(
     // The value that kept a column wide may have been overwritten just now, so try the cast
     // again.
     if changed.is_none() && !has_versions {
-        history_columns::create_or_alter(sink, &state.tables, &table, definition)?;
+        HistoryColumns::read(sink.connection(), &table, definition)?.take_types_of_table()?;
     }
     Ok(())
 }
@@ -367,7 +368,17 @@ pub(crate) fn copy_from(
                 .iter()
                 .all(|other| !other.eq_ignore_ascii_case(column))
     });
-    let selected = columns.iter().map(|(column, _)| ident(column)).joined(", ");
+    let mut selected = Vec::new();
+    for (column, column_type) in &mut columns {
+        // A lake would round a HUGEINT.
+        if *column_type == Some(ColumnType::HugeInt) && !target.has_hugeint() {
+            *column_type = Some(ColumnType::Varchar);
+            selected.push(sql!("{0}::VARCHAR AS {0}", ident(column)));
+        } else {
+            selected.push(ident(column));
+        }
+    }
+    let selected = selected.iter().joined(", ");
     let original = sql!("(SELECT {selected} FROM {})", from.table(name));
     let copy = target.table(name);
 

@@ -7,13 +7,15 @@
 //! 2. the type that it has now, which may be wider
 //! 3. `VARCHAR`
 //!
-//! Keys are compared in the mapped table's type, so there the table keeps the wider type instead.
+//! Keys are compared in the mapped table's type, so there the table keeps the wider type instead. A
+//! rowid cannot, so the old keys that are no integers move to a column of their own.
 
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, MirrorTable, Step, Tables};
+use maniac_model::schema::{History, Mapping, MirrorTable, Step, Tables, masks};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::{Connection, Sink, reuse, state};
 
+use crate::apply::mapper::Mapper;
 use crate::load::expressions::bind;
 
 const VERSION_COLUMNS: [(&str, &str); 5] = [
@@ -32,6 +34,7 @@ pub(crate) fn create_or_alter(
     tables: &Tables,
     table: &MirrorTable,
     history: &History,
+    mapping: &Mapping,
 ) -> Result<()> {
     check_names(tables, table, history)?;
     if !sink.connection().has_table(&history.name) {
@@ -42,12 +45,23 @@ pub(crate) fn create_or_alter(
     let connection = sink.connection();
     let stored = HistoryColumns::read(connection, table, history)?;
     stored.check_kind()?;
-    let rows = connection.target.table(&table.name);
-    stored.alter(&Alteration {
-        casts: stored.casts_after_load(&rows)?,
-        added: stored.missing_columns(),
-        dropped: stored.omitted_columns()?,
-    })
+    let dropped = stored.dropped_columns(mapping)?;
+    stored.alter(&stored.alteration_after_load(dropped)?)
+}
+
+/// Returns the mapping under which a history got its rows before the current transaction, or `None`
+/// if the history has just been inherited together with its mapping.
+fn former_mapping(connection: &Connection, history: &str) -> Result<Option<Mapping>> {
+    let stored = Mapper::read(&connection.session, &connection.target)?.unwrap_or_default();
+    if let Some((_, mapping)) = stored.mappings().with_history(history) {
+        return Ok(Some(mapping.clone()));
+    }
+    // The mapping of an ended history is not known any more, so assume that it has shown everything.
+    let has_ended = stored
+        .gaps()
+        .iter()
+        .any(|gap| gap.history.eq_ignore_ascii_case(history));
+    Ok(has_ended.then(Mapping::default))
 }
 
 /// Widens the key columns of a table that is about to be loaded, if its history has keys that their
@@ -98,11 +112,15 @@ fn is_lossless(
     from: &Sql,
     to: &Sql,
 ) -> Result<bool> {
-    let column = ident(column);
-    let is_altered =
-        sql!("TRY_CAST(TRY_CAST({column} AS {to}) AS {from}) IS DISTINCT FROM {column}");
+    let is_altered = is_altered_by_cast(column, from, to);
     let altered_row = sql!("SELECT 'one' FROM {rows} WHERE {is_altered} LIMIT 1");
     Ok(connection.session.value(&altered_row)?.is_none())
+}
+
+/// Returns the condition that a column's value does not survive a cast to another type and back.
+fn is_altered_by_cast(column: &str, from: &Sql, to: &Sql) -> Sql {
+    let column = ident(column);
+    sql!("TRY_CAST(TRY_CAST({column} AS {to}) AS {from}) IS DISTINCT FROM {column}")
 }
 
 /// Returns true if a history with these columns keeps every version, and not only the last.
@@ -268,6 +286,8 @@ struct Alteration {
     casts: Vec<(String, Sql)>,
     added: Vec<(String, Sql)>,
     dropped: Vec<String>,
+    /// The keys with old values that do not fit the table's type.
+    retyped_keys: Vec<DifferingColumn>,
 }
 
 impl<'a> HistoryColumns<'a> {
@@ -369,52 +389,105 @@ impl<'a> HistoryColumns<'a> {
         differing
     }
 
-    /// Chooses the types of the differing columns, now that the mapped table has `new_rows`.
-    fn casts_after_load(&self, new_rows: &Sql) -> Result<Vec<(String, Sql)>> {
+    /// Gives each column the mapped table's type, if its values now allow that.
+    pub(crate) fn take_types_of_table(&self) -> Result<()> {
+        self.alter(&self.alteration_after_load(Vec::new())?)
+    }
+
+    /// Chooses the columns and their types, now that the mapped table has been loaded. A `dropped`
+    /// column that the table still has is added again, without its values.
+    fn alteration_after_load(&self, dropped: Vec<String>) -> Result<Alteration> {
+        let is_dropped = |name: &str| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+        let mut alteration = Alteration::default();
+        for (name, data_type) in self.table.output_columns() {
+            if self.type_of(name).is_none() || is_dropped(name) {
+                alteration.added.push((name.to_owned(), data_type));
+            }
+        }
+
         let old_rows = self.connection.target.table(&self.history.name);
-        let mut casts = Vec::new();
+        let new_rows = self.connection.target.table(&self.table.name);
         for column in self.differing_columns() {
             let DifferingColumn {
                 name,
                 own_type,
                 stored_type,
             } = &column;
+            if is_dropped(name) {
+                continue;
+            }
             if is_lossless(self.connection, &old_rows, name, stored_type, own_type)? {
-                casts.push((column.name, column.own_type));
+                alteration.casts.push((column.name, column.own_type));
             } else if self.table.key_columns().any(|key| key.name == *name) {
-                return Err(self.error(format!(
-                    "the key {name} of {} is {stored_type}, and its old values do not fit {own_type}: choose \
-                     another name for a new one",
-                    self.history.name
-                )));
-            } else if !column.keeps_values_of(self.connection, new_rows)? {
-                casts.push((column.name, Sql::new("VARCHAR")));
+                alteration.retyped_keys.push(column);
+            } else if !column.keeps_values_of(self.connection, &new_rows)? {
+                alteration.casts.push((column.name, Sql::new("VARCHAR")));
             }
         }
-        Ok(casts)
+        alteration.dropped = dropped;
+        Ok(alteration)
     }
 
-    fn missing_columns(&self) -> Vec<(String, Sql)> {
-        let columns = self.table.output_columns().into_iter();
-        columns
-            .filter(|(name, _)| self.type_of(name).is_none())
-            .map(|(name, data_type)| (name.to_owned(), data_type))
-            .collect()
+    /// Returns the columns whose old values the history must lose under `mapping`, because each later
+    /// write of their rows would put those values into new files.
+    ///
+    /// # Errors
+    /// Fails if the mapping has just concealed a column, and the history has others that the table
+    /// no longer has. One of those may be the same column under an earlier name.
+    fn dropped_columns(&self, mapping: &Mapping) -> Result<Vec<String>> {
+        let mut dropped = self.omitted_columns()?;
+        let former = former_mapping(self.connection, &self.history.name)?;
+        let Some(former) = former.filter(|former| former != mapping) else {
+            return Ok(dropped);
+        };
+        for (name, _) in &self.columns {
+            let mut sources = self.table.columns.iter();
+            let is_of_source = sources.any(|column| column.name.eq_ignore_ascii_case(name));
+            if is_of_source && masks(mapping, name) && !masks(&former, name) {
+                dropped.push(name.clone());
+            }
+        }
+        let concealed = dropped.first().cloned();
+
+        let mut unexplained = Vec::new();
+        for (name, _) in &self.columns {
+            if self.is_shown(name) || is_metadata(name) || dropped.contains(name) {
+                continue;
+            }
+            if former.computed.get(name).is_some() {
+                dropped.push(name.clone());
+            } else {
+                unexplained.push(name.as_str());
+            }
+        }
+        if let Some(concealed) = concealed
+            && !unexplained.is_empty()
+        {
+            return Err(self.error(format!(
+                "{} has columns that its table no longer has ({}), and they may hold values of {concealed}, which \
+                 this mapping conceals: drop them with ALTER TABLE, or name another history",
+                self.history.name,
+                unexplained.join(", ")
+            )));
+        }
+        Ok(dropped)
     }
 
-    /// Returns the history's columns that the source still has, but the mapping leaves out. Each
-    /// later write of their rows would put their values into new files.
+    /// Returns true if the mapped table has a column of this name.
+    fn is_shown(&self, name: &str) -> bool {
+        let outputs = self.table.output_columns();
+        outputs
+            .iter()
+            .any(|(output, _)| output.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns the history's columns that the source still has, but the mapping leaves out.
     fn omitted_columns(&self) -> Result<Vec<String>> {
         let Connection {
             session, target, ..
         } = self.connection;
-        let outputs = self.table.output_columns();
-        let is_shown = |name: &str| {
-            let mut outputs = outputs.iter();
-            outputs.any(|(output, _)| output.eq_ignore_ascii_case(name))
-        };
         let mut omitted = self.table.columns.clone();
-        omitted.retain(|column| !is_shown(&column.name));
+        omitted.retain(|column| !self.is_shown(&column.name));
         if omitted.is_empty() {
             return Ok(Vec::new());
         }
@@ -433,7 +506,7 @@ impl<'a> HistoryColumns<'a> {
         let mut dropped = Vec::new();
         for (column, _) in &self.columns {
             let is_omitted = names.iter().any(|name| name.eq_ignore_ascii_case(column));
-            if is_omitted && !is_shown(column) && !is_metadata(column) {
+            if is_omitted && !self.is_shown(column) && !is_metadata(column) {
                 dropped.push(column.clone());
             }
         }
@@ -449,7 +522,7 @@ impl<'a> HistoryColumns<'a> {
                 "dropping an excluded column from a history"
             );
         }
-        let altered = if alteration.casts.is_empty() {
+        let altered = if alteration.casts.is_empty() && alteration.retyped_keys.is_empty() {
             self.alter_in_place(alteration)
         } else {
             self.rewrite(alteration)
@@ -472,13 +545,37 @@ impl<'a> HistoryColumns<'a> {
         Ok(())
     }
 
+    /// Returns the select items for a key in the table's type, and for a new column with the old
+    /// values that do not fit that type.
+    fn split_key(&self, key: &DifferingColumn) -> [Sql; 2] {
+        let mut former_name = format!("former_{}", key.name);
+        while self.type_of(&former_name).is_some() || self.is_shown(&former_name) {
+            former_name.insert_str(0, "former_");
+        }
+        let column = ident(&key.name);
+        let own_type = &key.own_type;
+        let is_altered = is_altered_by_cast(&key.name, &key.stored_type, own_type);
+        [
+            sql!(
+                "CASE WHEN NOT ({is_altered}) THEN TRY_CAST({column} AS {own_type}) END AS {column}"
+            ),
+            sql!(
+                "CASE WHEN {is_altered} THEN {column} END AS {}",
+                ident(&former_name)
+            ),
+        ]
+    }
+
     /// Writes the rows again, because DuckLake supports few changes of type in ALTER TABLE.
     fn rewrite(&self, alteration: &Alteration) -> Result<()> {
         let mut columns = Vec::new();
         for (name, _) in &self.columns {
             let mut casts = alteration.casts.iter();
             let cast = casts.find(|(column, _)| column.eq_ignore_ascii_case(name));
-            if let Some((_, data_type)) = cast {
+            let mut retyped_keys = alteration.retyped_keys.iter();
+            if let Some(key) = retyped_keys.find(|key| key.name.eq_ignore_ascii_case(name)) {
+                columns.extend(self.split_key(key));
+            } else if let Some((_, data_type)) = cast {
                 columns.push(sql!("CAST({0} AS {data_type}) AS {0}", ident(name)));
             } else if !alteration.dropped.contains(name) {
                 columns.push(ident(name));

@@ -42,6 +42,9 @@ pub(crate) fn apply_mappings(
 ) -> Result<Vec<LoadedTable>> {
     let former_mapper = cx.state.mapper.clone();
     let former_mappings = former_mapper.mappings();
+    former_mapper
+        .lineage()
+        .check_renames(former_mappings, &mappings)?;
     // End the histories of the changed mappings with an open gap, because one may continue later.
     for (table, former) in former_mappings.iter() {
         if mappings.get(table) != Some(former) {
@@ -265,12 +268,11 @@ pub(crate) fn start_lineage(cx: &mut Context, at: Version) -> Result<()> {
     Ok(())
 }
 
-/// Moves mappings for the schema changes between the versions `from` and `at`. A table that loses
-/// its mapping is added to the changes as dropped and created. Returns the old and the new source
-/// name of each table that continues.
+/// Moves mappings for the schema changes between the versions `from` and `at`. Returns the old and
+/// the new source name of each table that continues.
 pub(crate) fn follow_migration(
     cx: &mut Context,
-    changes: &mut Vec<TableChange>,
+    changes: &[TableChange],
     from: Version,
     at: Version,
 ) -> Result<Successors> {
@@ -282,31 +284,7 @@ pub(crate) fn follow_migration(
     }
 
     start_lineage(cx, cx.state.version)?;
-    for (old, new) in cx.state.mapper.move_mappings(changes, &proved, from) {
-        let tables = cx.selected_tables(at)?;
-        // The table from which the mapping has moved may still exist, and must then be loaded
-        // without it.
-        let unmapped_table = tables
-            .into_iter()
-            .find(|table| table.name.eq_ignore_ascii_case(&old));
-        if let Some(table) = unmapped_table {
-            match changes
-                .iter_mut()
-                .find(|change| change.after.as_ref() == Some(&table))
-            {
-                Some(change) => change.after = None,
-                None => changes.push(TableChange {
-                    before: Some(table.name.clone()),
-                    after: None,
-                }),
-            }
-            changes.push(TableChange {
-                before: None,
-                after: Some(table),
-            });
-        }
-        successors.push((old, new));
-    }
+    successors.extend(cx.state.mapper.move_mappings(changes, &proved, from));
     Ok(successors)
 }
 

@@ -118,7 +118,7 @@ pub(crate) fn histories(
     mappings: &Mappings,
 ) -> Result<()> {
     for history in definition.histories(&connection.session, target) {
-        let omitted = definition.omitted_columns(&history, mappings);
+        let omitted = definition.omitted_columns(&history.name, mappings);
         history::copy_from(connection, target, &history.name, &omitted, None)?;
     }
     Ok(())

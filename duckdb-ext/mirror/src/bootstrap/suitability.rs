@@ -8,12 +8,13 @@ use std::sync::Arc;
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{ColumnType, Mapping, MirrorTable, Tables};
+use maniac_model::schema::{ColumnType, Mapping, Mappings, MirrorTable, Tables};
 use maniac_sink::{Connection, Locators, Target, new_owner, state};
 use maniac_views::references::references;
 use maniac_views::{Functions, MaterializedViews};
 
 use crate::apply::mapper::Stage;
+use crate::definition::RecordedHistory;
 use crate::load::expressions::project;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
@@ -52,6 +53,16 @@ pub(crate) fn check(
         check_mappings(session, old, &stored, home).map_err(refusal)?;
     }
     check_views(session, mirror, old, &tables, home).map_err(refusal)?;
+    if let Some(given) = given {
+        old.definition
+            .lineage
+            .check_renames(&old.definition.mappings, given)?;
+    }
+    if mirror.target.lake && !old.is_in(&mirror.target) {
+        session
+            .with_lakes_paused(|session| check_histories(session, options, old))
+            .map_err(refusal)?;
+    }
 
     let Some(link) = link else {
         return Ok(());
@@ -132,6 +143,37 @@ fn check_mappings(
             }
         }
         project(session, new, &mapping, &mut table)?;
+    }
+    Ok(())
+}
+
+/// Fails if the copy of a history could take excluded values into a lake. A history loses those only
+/// when the mapping that continues it is changed.
+fn check_histories(session: &Session, options: &MirrorOptions, old: &Predecessor) -> Result<()> {
+    let definition = &old.definition;
+    let lineage = &definition.lineage;
+    let mappings = options.mappings.as_ref().unwrap_or(&definition.mappings);
+    let selection = &options.selection;
+    let conceals_any =
+        !selection.is_all() || lineage.revealed(mappings, &Mappings::default()).is_some();
+
+    for RecordedHistory { name, .. } in definition.histories(session, &old.target) {
+        if let Some(column) = lineage.revealed(mappings, &definition.mappings) {
+            return Err(Error::input(format!(
+                "the configuration excludes {column}, which the mirror does not yet, and the history {name} may \
+                 have its values"
+            )));
+        }
+        let is_continued = mappings
+            .with_history(&name)
+            .is_some_and(|(table, _)| selection.has(table));
+        if conceals_any && !is_continued {
+            return Err(Error::input(format!(
+                "the history {name} is no longer recorded, and may have values that are now excluded. It stays \
+                 behind if you give it another name with ALTER TABLE {} RENAME TO ...",
+                old.target.table(&name)
+            )));
+        }
     }
     Ok(())
 }

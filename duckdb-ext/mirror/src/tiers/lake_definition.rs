@@ -180,8 +180,13 @@ fn write_changes(
         && current.version >= stored.version;
     for history in histories {
         let name = &history.name;
-        let has_ended = !current.records(name) && !stored.records(name);
-        if has_ended && has_only_grown && connection.has_table(name) {
+        // Another copy of an ended history could write values that have been excluded since.
+        let is_selected = history
+            .table
+            .as_ref()
+            .is_some_and(|table| cx.options.selection.has(table));
+        let has_ended = !is_selected || (!current.records(name) && !stored.records(name));
+        if has_ended && connection.has_table(name) {
             continue;
         }
         check_name_is_free(cx, name)?;
@@ -196,7 +201,7 @@ fn write_changes(
             }),
             _ => None,
         };
-        let omitted = current.omitted_columns(&history, &current.mappings);
+        let omitted = current.omitted_columns(name, &current.mappings);
         history::copy_from(connection, hot, name, &omitted, changes)?;
     }
     current.write_for_tiers(connection)?;

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::conversion::is_conversion;
 use super::mapping::{Mapping, Mappings};
 use super::selection::Selection;
+use crate::error::{Error, Result};
 use crate::source::{SourceTable, TableChange};
 
 /// What a mirror with mappings remembers about the source's tables. All names are in lower case.
@@ -352,20 +353,33 @@ impl Lineage {
         None
     }
 
-    /// Returns the recorded columns that a mapping leaves out of a table, which may have been
-    /// renamed since. Without a name, those of all tables are returned.
-    pub fn omitted_columns(&self, mappings: &Mappings, table: Option<&str>) -> Vec<String> {
-        let table = table.map(|name| self.current_name(name).unwrap_or(name));
-        let mut omitted = Vec::new();
-        for (name, mapping) in mappings.iter() {
-            if table.is_some_and(|table| !table.eq_ignore_ascii_case(name)) {
-                continue;
+    /// Returns the recorded columns that a table's mapping leaves out.
+    pub fn omitted_columns(&self, table: &str, mapping: &Mapping) -> Vec<String> {
+        let chosen = mapping.chosen();
+        let columns = self.tables.get(&lower(table)).into_iter().flatten();
+        columns
+            .filter(|column| !chosen.has(column))
+            .cloned()
+            .collect()
+    }
+
+    /// Fails if `given` mappings were written before a rename: they map a table's former name, and
+    /// would remove the mapping that has followed it.
+    ///
+    /// # Errors
+    /// Returns an input error that names both tables.
+    pub fn check_renames(&self, current: &Mappings, given: &Mappings) -> Result<()> {
+        for (former, renamed) in &self.renamed {
+            let gains_mapping = current.get(former).is_none() && given.get(former).is_some();
+            let loses_mapping = current.get(renamed).is_some() && given.get(renamed).is_none();
+            if gains_mapping && loses_mapping && !self.lost.contains(renamed) {
+                return Err(Error::input(format!(
+                    "the mapping of {former} has followed its table to the name {renamed}, which the configuration \
+                     would leave without one. Add [tables.{renamed}] to it, with columns = [\"*\"] for a plain copy"
+                )));
             }
-            let chosen = mapping.chosen();
-            let columns = self.tables.get(&lower(name)).into_iter().flatten();
-            omitted.extend(columns.filter(|column| !chosen.has(column)).cloned());
         }
-        omitted
+        Ok(())
     }
 
     /// Returns the names of the lost tables that still have a mapping.
@@ -458,43 +472,35 @@ impl Lineage {
         }
         self.rename(mappings, changes);
 
-        // An unmapped new table inherits the mapping of a table that was renamed away from its
-        // name.
-        let mut moves = Vec::new();
+        // A migration may rename a table out of the way, and create its replacement under the old
+        // name. That one is held back, and gets the mapping if the renamed table is then dropped.
         for TableChange { before, after } in changes {
-            let is_new = |table: &&SourceTable| {
-                before.as_ref() != Some(&table.name) && mappings.get(&table.name).is_none()
-            };
-            let Some(table) = after.as_ref().filter(is_new) else {
-                continue;
-            };
-            let columns = columns_of(table);
-            // A migration may rename the old table out of the way, and then create the new one
-            // under its name.
-            let renamed_away = self.renamed.get(&lower(&table.name)).filter(|old| {
-                self.tables
-                    .get(*old)
-                    .is_some_and(|old| shares_half(old, &columns))
-            });
-            if let Some(old) = renamed_away.cloned()
-                && mappings.get(&old).is_some()
+            let Some(table) = after else { continue };
+            let is_new = before.as_ref() != Some(&table.name);
+            if is_new
+                && mappings.get(&table.name).is_none()
+                && let Some(renamed) = self.current_name(&table.name)
+                && mappings.get(renamed).is_some()
             {
-                self.rename(
-                    mappings,
-                    &[TableChange {
-                        before: Some(old.clone()),
-                        after: Some(table.clone()),
-                    }],
-                );
-                // The mapping has moved without a rename in the source, so `old` is no former name.
-                self.renamed.remove(&old);
-                moves.push((old, table.name.clone()));
+                self.suspects.insert(lower(&table.name), renamed.to_owned());
+            }
+        }
+        self.suspects.retain(|name, _| !dropped.contains(name));
+        let mut moves = Vec::new();
+        for (name, renamed) in self.renamed.clone() {
+            if self.is_suspect(&name) && dropped.contains(&renamed) {
+                self.rename_records(mappings, vec![(renamed.clone(), name.clone())]);
+                let mapping = mappings.get(&renamed).cloned().unwrap_or_default();
+                mappings.set(&renamed, Mapping::default());
+                mappings.set(&name, mapping);
+                // The mapping has moved without a rename in the source, so that is no former name.
+                self.renamed.remove(&renamed);
+                moves.push((renamed, name));
             }
         }
 
         // If a mapped table has disappeared, any new table that is not accounted for may be its
         // successor.
-        self.suspects.retain(|name, _| !dropped.contains(name));
         self.lost.retain(|name| !is_created(name));
         let mut lost = dropped;
         lost.retain(|name| mappings.get(name).is_some());
@@ -523,7 +529,14 @@ impl Lineage {
                 lower(&change.after.as_ref()?.name),
             ))
         });
+        self.rename_records(mappings, pairs.collect());
+        if let Some(renamed) = mappings.renamed(changes) {
+            *mappings = renamed;
+        }
+    }
 
+    /// Moves records from the first name of each pair to the second. `mappings` have the old names.
+    fn rename_records(&mut self, mappings: &Mappings, pairs: Vec<(String, String)>) {
         // All names are released first, because tables may exchange them.
         let mut moved = Vec::new();
         for (from, to) in pairs {
@@ -561,9 +574,6 @@ impl Lineage {
                     .or_insert(types.unwrap_or_default());
                 self.tables.entry(to).or_insert(columns);
             }
-        }
-        if let Some(renamed) = mappings.renamed(changes) {
-            *mappings = renamed;
         }
     }
 
@@ -606,6 +616,14 @@ impl Lineage {
         if let Some(of) = self.suspects.get(&name)
             && table_mapping.is_none()
         {
+            if let Some(renamed) = self.current_name(&name)
+                && !self.lost.contains(renamed)
+            {
+                return Some(format!(
+                    "it has the former name of the mapped table {renamed}, whose mapping it gets if that table is \
+                     dropped. If both stay, give it a mapping of its own, or call maniac_map for it without options"
+                ));
+            }
             return Some(format!(
                 "it appeared when the mapped table {of} disappeared, and may be its successor. If it is, repeat \
                  that table's mapping for it with maniac_map. Otherwise give it a mapping of its own, or call \
@@ -755,13 +773,13 @@ fn types_of(table: &SourceTable) -> Vec<String> {
 
 /// A mapping conceals a column by omitting it, or by replacing it with more than a conversion.
 fn shows(mapping: Option<&Mapping>, column: &str) -> bool {
-    mapping.is_none_or(|mapping| {
-        mapping.chosen().has(column)
-            && mapping
-                .computed
-                .get(column)
-                .is_none_or(|value| is_conversion(value, column))
-    })
+    mapping.is_none_or(|mapping| mapping.chosen().has(column) && !masks(mapping, column))
+}
+
+/// Returns true if a mapping replaces a source column by an expression that does not reveal it.
+pub fn masks(mapping: &Mapping, column: &str) -> bool {
+    let expression = mapping.computed.get(column);
+    expression.is_some_and(|expression| !is_conversion(expression, column))
 }
 
 /// Returns true if a mapping lists or renames a column by its exact name.

@@ -191,6 +191,14 @@ impl Mappings {
         self.get(table)?.history().ok()?
     }
 
+    /// Returns the table whose mapping has the history or soft-delete table with this name.
+    pub fn with_history(&self, history: &str) -> Option<(&str, &Mapping)> {
+        self.iter().find(|(table, _)| {
+            let own = self.history_of(table);
+            own.is_some_and(|own| own.name.eq_ignore_ascii_case(history))
+        })
+    }
+
     /// Returns the history tables and soft-delete tables of all mappings.
     pub fn histories(&self) -> impl Iterator<Item = History> {
         self.0

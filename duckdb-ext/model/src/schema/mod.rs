@@ -21,7 +21,7 @@ pub use convert::{
     Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show,
 };
 pub use layout::partition_keys;
-pub use lineage::Lineage;
+pub use lineage::{Lineage, masks};
 pub use literal::typed_literal;
 pub use maniac_types::{ColumnType, Element, time};
 use maniac_types::{convert, decimal};

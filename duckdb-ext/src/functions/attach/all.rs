@@ -159,9 +159,7 @@ impl SetPlan {
         if let Some(set) = existing {
             // The generation counts the set's moves. This fails if the call would move it without
             // `move := true`.
-            attachment.generation = set
-                .existing
-                .generation_in(&plan.options, plan.call.may_move())?;
+            attachment.generation = set.existing.generation_in(&plan.options, &plan.call)?;
         }
         Ok(SetPlan {
             definition: TenantDefinition { attachment, config },

@@ -18,6 +18,8 @@ use maniac_mirror::stored::{Database, StoredMirror};
 use maniac_model::config::{Attachment, Options};
 use maniac_model::error::{Error, Result};
 
+use super::call::Call;
+
 /// A mirror or a set of tenants that a call resumes.
 pub(crate) struct Existing {
     /// Its source and options. They name the databases in which it was found.
@@ -178,7 +180,7 @@ impl Existing {
     /// # Errors
     /// Fails if they leave one of its databases, or if the mirror has already moved to one that is
     /// missing, unless the call allows a move. Always fails if one of them is read-only.
-    pub(crate) fn generation_in(&self, options: &Options, may_move: bool) -> Result<u32> {
+    pub(crate) fn generation_in(&self, options: &Options, call: &Call) -> Result<u32> {
         let name = options.mirror.schema.as_deref().unwrap_or_default();
         if let Some(home) = &self.read_only_home {
             // A move could neither inherit the mappings from there, nor mark the old tables.
@@ -188,14 +190,17 @@ impl Existing {
             )));
         }
         if let Some(successor) = &self.attachment.moved_to {
-            if may_move {
+            // This schema lacks the mappings that were changed since, such as an exclusion.
+            if call.may_move() && call.config.is_some() {
                 // The successor has the next generation and must lose if it is attached again, so
                 // skip that generation.
                 return Ok(self.last_generation.saturating_add(2));
             }
             return Err(Error::not_found(format!(
                 "the mirror {name} has moved to {successor}, which is not attached or no longer has it: \
-                 ATTACH that first. To move the mirror back, add move := true"
+                 ATTACH that first. If it is lost, so are all changes of the mappings since the move. To move the \
+                 mirror back, add move := true, and give the mappings with config := ...; maniac_config('{name}') \
+                 has those from before the move"
             )));
         }
 
@@ -210,7 +215,7 @@ impl Existing {
         let Some(abandoned) = self.homes.iter().find(|home| !is_kept(home)) else {
             return Ok(self.last_generation);
         };
-        if may_move {
+        if call.may_move() {
             return Ok(self.last_generation.saturating_add(1));
         }
         Err(Error::with_kind(

@@ -82,7 +82,7 @@ impl Plan {
         // The generation counts the mirror's moves. This fails if the call would move it without
         // `move := true`.
         if let Some(existing) = existing {
-            let generation = existing.generation_in(&plan.options, plan.call.may_move())?;
+            let generation = existing.generation_in(&plan.options, &plan.call)?;
             // Adding tiers and leaving them count too, so that the lake's commit decides the form.
             let stored = &existing.attachment;
             let changes_tiers =
