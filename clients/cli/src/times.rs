@@ -21,7 +21,7 @@ pub(crate) fn check_unless_branch(session: &Session, text: &str) -> Result {
     Err(Failure::new(Kind::Input, format!("'{text}': {reason}")))
 }
 
-/// Returns true if a branch has this name, which takes precedence over a time.
+/// Returns true if a branch has this name.
 pub(crate) fn is_branch(session: &Session, text: &str) -> Result<bool> {
     let count = session.value(
         "SELECT count(*) FROM maniac_branches WHERE name = ?",

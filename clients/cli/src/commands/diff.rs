@@ -28,6 +28,16 @@ pub(crate) fn diff(context: &Context, args: &Diff) -> Result {
     // Refuse a time that is in the future, or whose zone is uncertain.
     times::check_unless_branch(&session, from)?;
     times::check_unless_branch(&session, to)?;
+
+    // A...B names both ends itself, so it takes no second argument.
+    let to = if !to.is_empty() {
+        Value::Text(to.to_owned())
+    } else if from.contains("...") {
+        Value::Null
+    } else {
+        Value::Integer(session.head()?)
+    };
+    let from = Value::Text(from.to_owned());
     print(context, &session, from, to, &args.options)
 }
 
@@ -53,44 +63,28 @@ pub(crate) fn show(context: &Context, args: &Show) -> Result {
         terminal.flush()?;
     }
     // The changes of a transaction are the difference from the version before it.
-    let previous = (version - 1).to_string();
+    let previous = Value::Integer(version - 1);
     print(
         context,
         &session,
-        &previous,
-        &version.to_string(),
+        previous,
+        Value::Integer(version),
         &args.options,
     )
 }
 
-/// Prints a difference. An empty `to` is the head of the branch.
+/// Prints the difference between two arguments of `maniac_diff`.
 fn print(
     context: &Context,
     session: &Session,
-    from: &str,
-    to: &str,
+    from: Value,
+    to: Value,
     options: &DiffOptions,
 ) -> Result {
     const SCRIPT: &str = "SELECT sql FROM maniac_diff_sql(?, ?, ?)";
     // A shadow table that is asked for by name is printed like any other.
     const ROWS: &str = "SELECT table_name, op, key, old, new, iif(?3 IS NULL, shadow_of, NULL) \
                         FROM maniac_diff(?1, ?2, ?3, ?4)";
-
-    // A number is a version, even if a branch has that name.
-    let point = |text: &str| match text.parse() {
-        Ok(version) => Value::Integer(version),
-        Err(_) => Value::Text(text.to_owned()),
-    };
-    // A...B names both ends itself, so it takes no second argument.
-    let to = if !to.is_empty() {
-        Some(point(to))
-    } else if from.contains("...") {
-        None
-    } else {
-        let branch = session.value("SELECT maniac_branch()", [])?;
-        Some(Value::Text(text(&branch)))
-    };
-    let from = point(from);
 
     let RowFilter { table, key } = &options.rows;
     if options.stat {

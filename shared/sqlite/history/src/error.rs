@@ -39,6 +39,11 @@ pub enum HistoryError {
         "\"{asked}\" is not a branch, tag, version or ISO-8601 time; maniac_branches and maniac_tags list the valid names"
     )]
     BadPoint { asked: String },
+    /// A text has two meanings.
+    #[error(
+        "\"{asked}\" is ambiguous: it names a branch, and also a tag, version or time; rename the branch first"
+    )]
+    AmbiguousPoint { asked: String },
     /// Neither of two compared snapshots has this table.
     #[error(
         "neither version {from} nor version {to} has a table \"{name}\"; maniac_tables lists the tables"
@@ -128,7 +133,7 @@ impl HistoryError {
             HistoryError::Diff { source, .. } => source.kind(),
             HistoryError::BadPoint { .. } | HistoryError::NoSuchTable { .. } => Kind::NotFound,
             HistoryError::Renamed { .. } => Kind::NotFound,
-            HistoryError::Backwards { .. } => Kind::Input,
+            HistoryError::Backwards { .. } | HistoryError::AmbiguousPoint { .. } => Kind::Input,
         }
     }
 }

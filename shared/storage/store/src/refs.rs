@@ -36,7 +36,7 @@ use crate::retention::{Retention, Tag};
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
-use crate::version_ref::{VersionRef, check_name, time_text};
+use crate::version_ref::{VersionRef, check_new_name, time_text};
 
 /// Starts the names of the branches and tags that migrations and clones keep for themselves.
 pub const RESERVED_PREFIX: &str = "maniac/";
@@ -423,10 +423,7 @@ impl<'a> Refs<'a> {
             name: name.to_owned(),
             reason,
         };
-        check_name(name).map_err(refuse)?;
-        if !matches!(VersionRef::parse(name), Ok(VersionRef::Tag(_))) {
-            return Err(refuse("it would be parsed as a version or a time"));
-        }
+        check_new_name(name).map_err(refuse)?;
 
         let head = self.branch_by_id(branch)?.head;
         let at = match at {
@@ -723,7 +720,7 @@ fn check_drop(index: &Index, name: &str, ids: &[BranchId], tags: &[Tag]) -> Resu
 }
 
 fn check_branch_name(name: &str) -> Result<(), StoreError> {
-    check_name(name).map_err(|reason| StoreError::BadBranchName {
+    check_new_name(name).map_err(|reason| StoreError::BadBranchName {
         name: name.to_owned(),
         reason,
     })

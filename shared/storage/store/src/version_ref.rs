@@ -60,8 +60,20 @@ fn parse_time(text: &str) -> Option<i64> {
     Some(zoned.timestamp().as_millisecond())
 }
 
-/// Validates the name of a branch or a tag, and returns the reason if it is invalid.
-pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
+/// Validates the name of a new branch or tag, and returns the reason if it is invalid.
+pub(crate) fn check_new_name(name: &str) -> Result<(), &'static str> {
+    check_name(name)?;
+    if name.contains("..") {
+        return Err("two dots would be parsed as a range, so use another separator");
+    }
+    match VersionRef::parse(name) {
+        Ok(VersionRef::Tag(_)) => Ok(()),
+        _ => Err("it would be parsed as a version or a time, so put a word before it"),
+    }
+}
+
+/// Returns the reason if no branch or tag can have this name.
+fn check_name(name: &str) -> Result<(), &'static str> {
     if name.is_empty() {
         Err("it is empty")
     } else if name.len() > 255 {
@@ -101,5 +113,23 @@ mod tests {
             error.contains("is neither a version nor an ISO-8601 time"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn a_new_name_has_no_other_meaning() {
+        for (name, is_accepted) in [
+            ("pr-3", true),
+            ("3a", true),
+            ("release 2024-02-29", true),
+            ("3", false),
+            ("+3", false),
+            ("1..2", false),
+            ("a...b", false),
+            ("2024-02-29", false),
+            ("2 hours ago", false),
+            ("", false),
+        ] {
+            assert_eq!(check_new_name(name).is_ok(), is_accepted, "{name}");
+        }
     }
 }

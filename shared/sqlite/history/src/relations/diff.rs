@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
-use maniac_store::{Snapshot, Store, VersionRef};
+use maniac_store::{RESERVED_PREFIX, Snapshot, Store, VersionRef};
 
 use super::{Field, Relation, Row, Rows, Type};
 use crate::row_probe::RowProbe;
@@ -29,8 +29,7 @@ pub const DIFF: Relation = Relation {
 pub enum Point {
     /// A version of the caller's branch.
     Version(i64),
-    /// In order of precedence: a branch at its head, a tag, or a version or time of the caller's
-    /// branch.
+    /// A branch at its head, a tag, or a version or time of the caller's branch.
     Text(String),
 }
 
@@ -50,17 +49,41 @@ impl Point {
         }
     }
 
+    /// Returns the branch that a text names, if any.
+    ///
+    /// # Errors
+    /// `AmbiguousPoint` if the text also names a tag, or reads as a version or a time. An earlier
+    /// release accepted such names for branches.
+    pub fn named_branch(store: &Arc<Store>, text: &str) -> Result<Option<BranchId>, HistoryError> {
+        let branches = store.refs().all_branches()?;
+        let Some(named) = branches.iter().find(|branch| branch.name == text) else {
+            return Ok(None);
+        };
+        let has_other_meaning = match VersionRef::parse(text)? {
+            // A migration gives one name to its branch and to a tag, and always means the branch.
+            VersionRef::Tag(name) if name.starts_with(RESERVED_PREFIX) => false,
+            VersionRef::Tag(name) => store.refs().tags()?.iter().any(|tag| tag.name == name),
+            VersionRef::Version(_) | VersionRef::Time(_) => true,
+        };
+        if has_other_meaning {
+            return Err(HistoryError::AmbiguousPoint {
+                asked: text.to_owned(),
+            });
+        }
+        Ok(Some(named.id))
+    }
+
     /// Returns the snapshot that the argument refers to. `branch` is the caller's branch.
     ///
     /// # Errors
-    /// `BadPoint` if the text cannot be interpreted. `Store` if the version is unavailable.
+    /// `BadPoint` or `AmbiguousPoint` unless the text has one meaning. `Store` if the version is
+    /// unavailable.
     pub fn snapshot(&self, store: &Arc<Store>, branch: BranchId) -> Result<Snapshot, HistoryError> {
         let at = match self {
             Point::Version(version) => VersionRef::parse(&version.to_string())?,
             Point::Text(text) => {
-                let branches = store.refs().all_branches()?;
-                if let Some(named) = branches.iter().find(|branch| branch.name == *text) {
-                    return Ok(store.newest_snapshot(named.id)?.1);
+                if let Some(named) = Point::named_branch(store, text)? {
+                    return Ok(store.newest_snapshot(named)?.1);
                 }
                 match VersionRef::parse(text) {
                     // A tag may be on any branch, so it is not resolved on the caller's.
