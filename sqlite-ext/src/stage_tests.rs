@@ -105,6 +105,66 @@ fn describe(merged: Result<Merged, MergeError>) -> Result<String, String> {
 
 #[test]
 #[rustfmt::skip]
+fn a_pruned_log_gives_the_same_result_or_a_refusal() {
+    let setup = "CREATE TABLE a(id INTEGER PRIMARY KEY AUTOINCREMENT, x, y); INSERT INTO a(x) VALUES ('one');
+        SELECT maniac_tag('start'); INSERT INTO a(x) VALUES ('two')";
+    let pruned = |script: &str| format!("{script}; SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()");
+    let edit = &pruned("UPDATE a SET y = 1 WHERE id = 2");
+    let insert = "INSERT INTO a(x) VALUES ('new')";
+    let doubt = "!may have deleted row 2";
+    let all = "SELECT * FROM a";
+    check(Operation::Merge, setup, &[
+        // AUTOINCREMENT shows that the row is the same, also after an undo.
+        ("UPDATE a SET x = 'TWO' WHERE id = 2", edit, all, &[("abort", "1,one,Null 2,TWO,1")]),
+        ("DELETE FROM a; SELECT maniac_revert(maniac_head()); UPDATE a SET x = upper(x)", edit, all, &[("abort", "1,ONE,Null 2,TWO,1")]),
+        // It shows nothing above a counter that a reset has lowered.
+        (&format!("SELECT maniac_reset('start'); {insert}"), edit, all, &[
+            ("abort", doubt), ("theirs", doubt), ("a=ids not reused", "1,one,Null 2,new,1"),
+        ]),
+        ("SELECT maniac_reset('start'); UPDATE a SET x = 'ONE'", &pruned("UPDATE a SET y = 1 WHERE id = 1"), all, &[("abort", "1,ONE,1")]),
+        (&format!("SELECT maniac_branch_create('old', 'main', 'start'); SELECT maniac_reset('old'); {insert}"), edit, all, &[("abort", doubt)]),
+        // Without it, only a row below an unchanged one is known.
+        ("UPDATE t SET qty = 0 WHERE id = 1", &pruned("UPDATE t SET name = 'x' WHERE id = 1"), T, &[("abort", "1,x,0 2,b,20")]),
+        ("UPDATE t SET qty = 0 WHERE id = 2", &pruned("UPDATE t SET name = 'x' WHERE id = 2"), T, &[("abort", doubt)]),
+        // No policy deletes a row that may be a new one.
+        ("DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'new', 0)", &pruned("DELETE FROM t WHERE id = 2"), T, &[("ours", "1,a,10 2,new,0"), ("theirs", doubt)]),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn an_undo_lists_new_parents_and_stale_counters() {
+    let setup = "CREATE TABLE total(n, note); INSERT INTO total VALUES (1, NULL);
+        CREATE TRIGGER added AFTER INSERT ON c BEGIN UPDATE total SET n = n + 1; END;
+        CREATE TRIGGER removed AFTER DELETE ON c BEGIN UPDATE total SET n = n - 1; END";
+    let delete = "DELETE FROM t WHERE id = 2";
+    let new_parent = "the row gets another parent";
+    let stale = "the counter total.n may be stale";
+    for (mistake, later, words, part, is_listed) in [
+        (delete, "INSERT INTO t VALUES (3, 'b', 0)", "ours, t=identified by (name)", new_parent, true),
+        (delete, "INSERT INTO t VALUES (2, 'b', 0)", "ours, t=identified by (name)", new_parent, true),
+        (delete, "INSERT INTO t VALUES (3, 'b', 20)", "ours, t=identified by (name)", new_parent, false),
+        // The rule is advised only for rows that are equal apart from their ids.
+        (delete, "INSERT INTO t VALUES (3, 'b', 20)", "ours", "t=identified by", true),
+        (delete, "INSERT INTO t VALUES (3, 'b', 0)", "ours", "t=identified by", false),
+        ("DELETE FROM t", "INSERT INTO t VALUES (3, 'a', 10), (4, 'b', 0)", "ours", "t=identified by", false),
+        (delete, "INSERT INTO c VALUES ('saw', 1)", "theirs", stale, true),
+        (delete, "INSERT INTO c VALUES ('saw', 1)", "total.n=sum", stale, false),
+        ("UPDATE total SET note = 1", "UPDATE total SET note = 2", "theirs", stale, false),
+    ] {
+        let folder = TempDir::new().unwrap();
+        let (db, main) = open(&folder, "s", "main", &format!("{ORDERS}; {setup}; {mistake}"));
+        let version = main.head().unwrap().version();
+        db.execute_batch(later).unwrap();
+        let request = serde_json::json!({"revert": version.0, "on_conflict": words}).to_string();
+        let undone = Undo::parse(&main, &request).unwrap().apply_to_branch(&db, &main).unwrap();
+        let listed = format!("{:?}", undone.applied.conflicts);
+        assert_eq!(listed.contains(part), is_listed, "{mistake}; {later}; {words}: {listed}");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
 fn diff_finds_later_writes_by_column() {
     let both = "UPDATE t SET name = id, qty = qty - 1";
 let replace = "DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'x', 0)";
@@ -118,7 +178,14 @@ let replace = "DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'x', 0)";
         ]),
         (both, "UPDATE t SET qty = 20 WHERE id = 2", T, &[("abort", "!t.qty changed again")]),
         (both, "UPDATE t SET qty = qty + 2; SELECT maniac_merge_rule('t.qty', 'sum')", T, &[("abort", "1,a,12 2,b,22")]),
-        (both, "UPDATE t SET name = char(96 + id), qty = qty + 1", T, &[("ours, t.qty=sum", "!made such changes already")]),
+        // Only the log's mark proves an earlier undo, and equal increments do not.
+        (both, "UPDATE t SET name = char(96 + id), qty = qty + 1", T, &[("ours, t.qty=sum", "1,a,11 2,b,21")]),
+        ("UPDATE t SET qty = qty - 1", "SELECT maniac_revert(maniac_head())", T, &[
+            ("t.qty=sum", "!has undone this already"), ("t.qty=sum, force", "1,a,11 2,b,21"),
+        ]),
+        ("UPDATE t SET qty = qty - 1", "SELECT maniac_revert(maniac_head()); SELECT maniac_revert(maniac_head())", T, &[
+            ("t.qty=sum", "1,a,10 2,b,20"),
+        ]),
         ("UPDATE t SET qty = 0", "UPDATE t SET name = id, qty = 1", T, &[("theirs", "1,1,10 2,2,20"), ("ours", "!restore nothing")]),
         (both, replace, T, &[("theirs", "!its key was used again"), ("ours", "1,a,10 2,x,0")]),
         ("DELETE FROM c", replace, OWNERS, &[("theirs", "!its parent's id"), ("ours", "!restore nothing")]),
@@ -200,10 +267,9 @@ let later = &sale("c", "saw");
     let close_gap = "DELETE FROM t WHERE id = 1; DELETE FROM c; UPDATE t SET id = 1";
 let ids = "SELECT * FROM p";
     check(Operation::Undo, "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('a'), ('b'); CREATE TABLE k AS SELECT v FROM p", &[
-        ("DELETE FROM p", "INSERT INTO p(v) VALUES ('c'), ('d'), ('a')", ids, &[
-            ("renumber", "!made such changes"), ("renumber, force", "1,c 2,d 3,a 4,a 5,b"),
-        ]),
-        ("DELETE FROM k", "INSERT INTO k VALUES ('c'), ('a'), ('b')", "", &[("ours", "!made such changes")]),
+        ("DELETE FROM p", "INSERT INTO p(v) VALUES ('c'), ('d'), ('a')", ids, &[("renumber", "1,c 2,d 3,a 4,a 5,b")]),
+        ("DELETE FROM k", "INSERT INTO k VALUES ('c'), ('a'), ('b')", "SELECT * FROM k", &[("ours", "c a b a b")]),
+        ("DELETE FROM k", "SELECT maniac_revert(maniac_head()); UPDATE k SET v = v || v", "", &[("ours", "!has undone this already")]),
         ("DROP TABLE p", "CREATE TABLE p(id INTEGER PRIMARY KEY, v); INSERT INTO p(v) VALUES ('c')", ids, &[("renumber", "1,c 2,b 3,a")]),
         (close_gap, "INSERT INTO c VALUES ('saw', 1)", "", &[("ours", "!has moved to another id")]),
     ]);

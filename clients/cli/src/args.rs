@@ -465,7 +465,7 @@ pub(crate) struct Undo {
     pub renumber: bool,
     #[command(flatten)]
     pub renames: Renames,
-    /// Undo even if that seems to have been done before, or if rows have exchanged their ids
+    /// Undo even if that has been done before, or if rows have exchanged their ids
     #[arg(long)]
     pub force: bool,
     /// Accept rows that violate a foreign key, as an application does that does not enforce them

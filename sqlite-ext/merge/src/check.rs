@@ -5,8 +5,9 @@
 //! commit. The *ledger* is the table `maniac_changed_ids`, which records the rows that have got
 //! other ids.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
+use maniac_base::Value;
 use maniac_sqlite_host::Atomic;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
@@ -20,8 +21,9 @@ use crate::apply::virtual_tables;
 use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
-use crate::identity::ledger::{self, RecordKey, undo_event};
+use crate::identity::ledger::{self, REPLACED, RESTORED, RecordKey, commit_event, undo_event};
 use crate::identity::relocation::relocate;
+use crate::identity::restoration::{Restoration, needs_records};
 use crate::matching::Matching;
 use crate::outcome::{Applied, Merged};
 use crate::planner::MergePlan;
@@ -173,6 +175,10 @@ impl Check<'_> {
             applied.conflicts.extend(mixed_rows);
             if !applied.rolled_back {
                 self.record_restored_ids()?;
+                // A record would make an undo that has restored nothing look like a change.
+                if applied.rows > 0 || !plan.is_undo {
+                    self.record_replaced_ids(&plan, &applied.conflicts)?;
+                }
                 // Report the values that triggers count, and that the merge may have left wrong.
                 let counters = plan
                     .counted
@@ -184,6 +190,7 @@ impl Check<'_> {
             if !applied.rolled_back {
                 // The values that have lost by a rule are listed too, although they need no policy.
                 applied.conflicts.append(&mut plan.superseded);
+                self.sides.add_stale_counters(&mut applied.conflicts)?;
             }
 
             // Record the changed ids, so that later merges can follow their rows.
@@ -214,10 +221,7 @@ impl Check<'_> {
         let moves = restored_ids.then(&reused.new_ids);
         // A followed file belongs to its application, and a single branch has nothing to merge, so
         // neither gets a record.
-        let is_of_file = options
-            .scope
-            .as_ref()
-            .is_some_and(|scope| scope.checks_each_version);
+        let is_of_file = options.scope.as_ref().is_some_and(|scope| scope.is_of_file);
         if moves.is_empty() || is_of_file || ours.store().refs().all_branches()?.len() == 1 {
             return Ok(());
         }
@@ -228,6 +232,53 @@ impl Check<'_> {
                 &RecordKey::new(&event, &row.table, row.old),
                 Some(row.new),
             )?;
+        }
+        Ok(())
+    }
+
+    /// Records the ids that may mean other rows from now on, and the rows that return after their
+    /// deletion. Only the log would show either.
+    fn record_replaced_ids(&self, plan: &MergePlan, resolved: &[Conflict]) -> Result<()> {
+        let Sides { source, ours, .. } = &self.sides;
+        // A virtual base is never committed.
+        if matches!(source, Incoming::Base) || !needs_records(ours.store())? {
+            return Ok(());
+        }
+
+        let mut records = BTreeSet::new();
+        if let Incoming::Revert { before, after } = *source {
+            let undo = Restoration {
+                head: ours,
+                restored: before,
+                undone: Some(after),
+            };
+            records = undo.records()?;
+        }
+        // The policy has given the id of each collision to one of its two rows.
+        let event = commit_event(REPLACED, ours);
+        for collision in plan
+            .collisions
+            .iter()
+            .filter(|collision| collision.is_automatic_id)
+        {
+            if let Some(id) = collision.key.first().and_then(Value::as_integer) {
+                records.insert(RecordKey::new(&event, &collision.our_table, id));
+            }
+        }
+        let event = commit_event(RESTORED, ours);
+        for conflict in resolved
+            .iter()
+            .filter(|conflict| conflict.overrules_deletion())
+        {
+            let table = plan.tables.table(&conflict.table);
+            if table.is_some_and(|table| table.rowid_alias.is_some())
+                && let Some(id) = conflict.id()
+            {
+                records.insert(RecordKey::new(&event, &conflict.table, id));
+            }
+        }
+        for key in &records {
+            ledger::record(self.db, key, None)?;
         }
         Ok(())
     }

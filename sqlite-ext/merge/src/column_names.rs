@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
 use crate::bookkeeping::is_bookkeeping;
+use crate::counters::Counters;
 
 /// Returns the table, the index among its stored columns and the parent table of each column that
 /// is named like a reference to an INTEGER PRIMARY KEY.
@@ -17,6 +18,8 @@ pub(crate) fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)>
             .filter(|table| is_application_table(table)),
     );
     let parents = Parents::new(&tables);
+    // A count of posts may be called `posts`, and renumbering it would falsify it.
+    let counters = Counters::of(schema);
     let mut references = Vec::new();
     for table in tables {
         for (field, (n, column)) in table.changeset_columns().enumerate() {
@@ -24,7 +27,7 @@ pub(crate) fn likely_references(schema: &Schema) -> Vec<(&Table, usize, &Table)>
                 && let Some(id) = parent.rowid_alias
             {
                 let is_the_id_itself = parent.name == table.name && id == n;
-                if !is_the_id_itself {
+                if !is_the_id_itself && !counters.has(&table.name, &column.name) {
                     references.push((table, field, parent));
                 }
             }

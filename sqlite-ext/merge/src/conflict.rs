@@ -206,6 +206,20 @@ impl Conflict {
         Some(id)
     }
 
+    /// Returns the lower-case columns that the change writes, if both sides have updated the row.
+    pub(crate) fn columns_of_two_updates(&self) -> Option<Vec<String>> {
+        if self.kind != Kind::Both || self.op != Some(Op::Update) || self.current.is_none() {
+            return None;
+        }
+        let values: serde_json::Map<_, _> = serde_json::from_str(self.new.as_ref()?).ok()?;
+        Some(
+            values
+                .keys()
+                .map(|name| name.to_ascii_lowercase())
+                .collect(),
+        )
+    }
+
     pub(crate) fn is_unresolved(&self) -> bool {
         self.resolution == Resolution::Aborted
     }
@@ -220,6 +234,16 @@ impl Conflict {
             &self.new
         };
         self.kind == Kind::ForeignKey && !self.is_unresolved() && lost.is_none()
+    }
+
+    /// Returns true if a policy has kept a row that one side has deleted.
+    pub(crate) fn overrules_deletion(&self) -> bool {
+        let is_kept = match self.resolution {
+            Resolution::Omitted => self.op == Some(Op::Delete),
+            Resolution::Replaced => self.op == Some(Op::Update) && self.current.is_none(),
+            Resolution::Aborted => false,
+        };
+        (self.kind == Kind::Both && is_kept) || self.restores_parent()
     }
 
     /// Returns an unresolved conflict about a change. `current` is the existing row as JSON.

@@ -41,7 +41,7 @@ pub enum MergeError {
     #[error("nothing changed, because the syntax of this index is not understood: {0}")]
     UnknownSyntax(String),
     /// This SQLite could harm a followed file.
-    #[error("{} was not changed, because {reason}. Run the undo's SQL with the application's own library", file.display())]
+    #[error("{} was not changed, because {reason}. Print the statements with --sql, and run them with the application's own library", file.display())]
     UnsafeFile {
         file: std::path::PathBuf,
         reason: String,

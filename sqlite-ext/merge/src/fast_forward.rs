@@ -84,7 +84,9 @@ pub(crate) fn can_fast_forward(
         return Ok(false);
     }
     // The source may have renumbered our rows, and only a row merge records or prevents that.
-    if Ledger::open(&[base])?.count()? != Ledger::open(&[theirs])?.count()? {
+    if Ledger::open(&[base])?.count_of_changed_ids()?
+        != Ledger::open(&[theirs])?.count_of_changed_ids()?
+    {
         return Ok(false);
     }
     // Only a row merge lists the rows that violate a foreign key, so there must be none.

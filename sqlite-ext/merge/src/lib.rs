@@ -37,6 +37,7 @@ mod constraints;
 mod counters;
 mod declare;
 mod error;
+mod expressions;
 mod fast_forward;
 mod identity;
 mod key_filter;

@@ -258,7 +258,7 @@ impl Matching {
         }
 
         reuse::explain(&mut plan.conflicts, &replaced);
-        pruned::add_conflicts(&self.base.node, &self.sides, sides, &mut plan)?;
+        pruned::add_conflicts(&self.base.node, &self.sides, sides, policy, &mut plan)?;
         // Only a conflict about a row has the kind `Both`.
         let (of_rows, of_tables): (Vec<_>, _) = conflicts
             .into_iter()

@@ -205,7 +205,7 @@ fn on_draft<'m>(
 
 /// Returns false if a table needs a function, collation or module that a draft's connection lacks,
 /// and that `db` may have.
-fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
+pub(crate) fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
     let _guard = SettingsGuard::new(db)?;
     for snapshot in sides {
         let draft = to_snapshot(snapshot)?;

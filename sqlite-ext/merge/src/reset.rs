@@ -6,12 +6,13 @@
 use maniac_base::{PageSource, Version};
 use maniac_connection::{check_is_plain, has_same_pages};
 use maniac_history::relations::Point;
-use maniac_sqlite_host::Branch;
-use maniac_store::{RESERVED_PREFIX, Snapshot, StoreError, VersionRef};
+use maniac_sqlite_host::{Branch, edit_draft};
+use maniac_store::{RESERVED_PREFIX, Snapshot, VersionRef};
 use rusqlite::Connection;
 
 use crate::error::{MergeError, Result};
-use crate::identity::ledger::Ledger;
+use crate::identity::ledger::{self, Ledger};
+use crate::identity::restoration::Restoration;
 
 /// Resets the branch that `db` has open, and returns its new version. A reset to another branch
 /// shares that branch's pages, and is recorded as a merge of it.
@@ -26,22 +27,50 @@ pub fn reset(db: &Connection, branch: &Branch, to: &Point) -> Result<Version> {
     }
     let writer = branch.lock(db, &|| !branch.vfs.is_interrupted(db))?;
     let head = writer.head();
-    if target.branch() == branch.id {
-        // A reset must also recover a branch with an unreadable schema. If the records cannot be
-        // read, it therefore only copies pages.
-        let content = with_later_records(&target, head).unwrap_or_else(|error| {
-            tracing::warn!(kind = ?error.kind(), "the reset cannot keep the records of changed ids");
-            target.clone()
-        });
-        return Ok(writer.restore(&content)?);
+    let is_own_past = target.branch() == branch.id;
+    if !is_own_past {
+        // Fail early if the target's header cannot be parsed.
+        check_is_plain(&target)?;
+        // The branch has the target's history and content already, so no version is needed.
+        if head.includes(&target) && has_same_pages(head, &target)? {
+            return Ok(head.version());
+        }
     }
-    // Fail early if the target's header cannot be parsed.
-    check_is_plain(&target)?;
-    // The branch has the target's history and content already, so no version is needed.
-    if head.includes(&target) && has_same_pages(head, &target)? {
-        return Ok(head.version());
+
+    // A reset must also recover a branch with an unreadable schema. If the records cannot be read,
+    // it therefore only copies pages.
+    let content = with_records(&target, head).unwrap_or_else(|error| {
+        tracing::warn!(kind = ?error.kind(), "the reset cannot keep the records of changed ids");
+        target.clone()
+    });
+    if is_own_past {
+        Ok(writer.restore(&content)?)
+    } else {
+        Ok(writer.fast_forward(&content)?)
     }
-    Ok(writer.fast_forward(&target)?)
+}
+
+/// Returns `target` with the records that merges need after `head` has been reset to it.
+fn with_records(target: &Snapshot, head: &Snapshot) -> Result<Snapshot> {
+    let mut content = target.clone();
+    if target.branch() == head.branch() {
+        content = with_later_records(target, head)?;
+    }
+    let reset = Restoration {
+        head,
+        restored: target,
+        undone: None,
+    };
+    let records = reset.records()?;
+    if records.is_empty() {
+        return Ok(content);
+    }
+    edit_draft(&content, |db| {
+        for key in &records {
+            ledger::record(db, key, None)?;
+        }
+        Ok(())
+    })
 }
 
 /// Returns `target` with the records of changed ids that `head` has, if other branches need them.
@@ -66,16 +95,12 @@ fn resolve(branch: &Branch, to: &Point) -> Result<Snapshot> {
     if text.starts_with(RESERVED_PREFIX) {
         return refuse(format!("\"{text}\" is reserved for migrations and clones"));
     }
-    match branch.store.refs().branch(text) {
-        Err(StoreError::NoSuchBranch { .. }) => resolve_version(branch, text),
-        Ok(_) if resolve_version(branch, text).is_ok() => refuse(format!(
-            "\"{text}\" names a branch, and also a tag, version or time; rename the branch first"
-        )),
-        Ok(source) => {
-            let (_, snapshot) = branch.store.newest_snapshot(source.id)?;
+    match Point::named_branch(&branch.store, text)? {
+        Some(source) => {
+            let (_, snapshot) = branch.store.newest_snapshot(source)?;
             Ok(snapshot)
         }
-        Err(error) => Err(error.into()),
+        None => resolve_version(branch, text),
     }
 }
 

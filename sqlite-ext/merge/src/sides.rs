@@ -21,8 +21,10 @@ use crate::conflict::{Conflict, Policy};
 use crate::conflict::{OURS, THEIRS};
 use crate::constraints;
 use crate::constraints::Constraints;
+use crate::counters::Counters;
 use crate::error::Result;
 use crate::identity::ids::NewIds;
+use crate::identity::pruned;
 use crate::identity::relocation::relocated;
 use crate::identity::trace::Node;
 use crate::matching::{Identities, Matching};
@@ -35,6 +37,7 @@ use crate::remedy;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::undo::moved_rows;
+use crate::undo::repetition::{self, AppliedRange};
 use crate::undo::reused_ids::ReusedIds;
 use crate::upgrade::{UpgradeOptions, UpgradeOutcome};
 use crate::virtual_base::{self, Base};
@@ -378,6 +381,57 @@ impl<'m> Sides<'m> {
         moved_rows::replaced_rows([before, after], &ids, &self.restored_ids)
     }
 
+    /// Returns the changes that an undo takes back, or that a merge brings into a followed file.
+    pub(crate) fn applied_ranges(&self) -> Result<Vec<AppliedRange>> {
+        let Some(scope) = &self.options.scope else {
+            return Ok(Vec::new());
+        };
+        if let Incoming::Revert { before, after } = self.source {
+            return Ok(vec![AppliedRange::new(before, after, scope)?]);
+        }
+        let base = &self.bases.newest;
+        let mut ranges = AppliedRange::undone_on_branch(base, &self.theirs)?;
+        ranges.push(AppliedRange::new(base, &self.theirs, scope)?);
+        Ok(ranges)
+    }
+
+    /// Returns true if a second run of an undo's plan would not conflict with the first.
+    pub(crate) fn is_repeatable(&self, plan: &MergePlan) -> bool {
+        plan.increments.rows() > 0 || plan.appended.rows() > 0 || !self.reused.new_ids.is_empty()
+    }
+
+    /// Returns a refusal if an undo would make changes that an earlier run has made.
+    fn repetition(&self, plan: &MergePlan) -> Result<Option<Conflict>> {
+        let Some(scope) = &self.options.scope else {
+            return Ok(None);
+        };
+        if scope.is_forced || !self.is_repeatable(plan) {
+            return Ok(None);
+        }
+        if let Incoming::Revert { before, after } = self.source
+            && !scope.is_of_file
+            && let Some(refusal) = repetition::refusal_for_branch(
+                [before, after, &self.ours],
+                plan,
+                &self.reused.new_ids,
+            )?
+        {
+            return Ok(Some(refusal));
+        }
+        // A branch of a followed file either has the file's undos, or meets them when it is merged.
+        repetition::refusal_for_file(self.ours.store(), &self.applied_ranges()?)
+    }
+
+    /// Adds to the resolved conflicts of an undo the counters that those may leave stale. The plan
+    /// of a merge has its own.
+    pub(crate) fn add_stale_counters(&self, resolved: &mut Vec<Conflict>) -> Result<()> {
+        if let Some(scope) = &self.options.scope {
+            let counters = Counters::of(&*schema_of(&self.ours)?);
+            resolved.extend(counters.stale_after_undo(resolved, scope.table.as_deref()));
+        }
+        Ok(())
+    }
+
     /// Says which branch to migrate first, in the conflicts that come from different schemas.
     pub(crate) fn add_remedies(&self, conflicts: &mut [Conflict]) -> Result<()> {
         match self.source {
@@ -441,6 +495,20 @@ impl<'m> Sides<'m> {
         };
         // Add the outcome for the ids of an undo that later rows have taken.
         self.reused.add_to(&mut plan);
+        let repetition = self.repetition(&plan)?;
+        plan.refusals.extend(repetition);
+        if self.options.scope.is_some() {
+            let undone = match self.source {
+                Incoming::Revert { before, .. } => Some(before),
+                _ => None,
+            };
+            pruned::add_conflicts_of_undo(
+                [&self.bases.newest, &self.ours, &self.theirs],
+                undone,
+                policy,
+                &mut plan,
+            )?;
+        }
 
         // This is the side whose rows would get new ids.
         let mover = if self.keeper == THEIRS && self.matching.is_some() {

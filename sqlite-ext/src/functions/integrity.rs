@@ -1,5 +1,6 @@
 //! Checks a restored store, and distinguishes corruption from what this SQLite cannot check.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use maniac_base::{Kind, PageNo};
@@ -10,6 +11,9 @@ use maniac_store::{Snapshot, Store};
 use rusqlite::{Connection, ffi};
 
 use crate::errors::{VfsError, VfsResult, print_warning};
+
+/// The argument with which the check does not stop early, where it could hide a later problem.
+const ALL_PROBLEMS: &str = "2147483647";
 
 /// Runs `PRAGMA integrity_check` on each branch of a store.
 pub(crate) fn check_restored(path: &str) -> VfsResult<()> {
@@ -35,9 +39,10 @@ pub(crate) fn check_restored(path: &str) -> VfsResult<()> {
 /// Returns a message for each table that needs a collation, function or module of the application.
 fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     let db = to_snapshot(snapshot)?;
-    // The argument 1 stops at the first problem. `None` means that the check has passed.
-    if integrity_check(&db, "1")?.is_none() {
-        return Ok(Vec::new());
+    let mut computed = ComputedIndexes::read(&db);
+    // `None` means that the check has passed.
+    if integrity_check(&db, ALL_PROBLEMS, &mut computed)?.is_none() {
+        return Ok(computed.warnings());
     }
 
     // SQLite cannot compile a check of the whole database, so check each table on its own.
@@ -50,7 +55,7 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     let mut omissions = Vec::new();
     for table in tables.query_map([], |row| row.get::<_, String>(0))? {
         let table = table?;
-        let Some(reason) = integrity_check(&db, &quote_literal(&table))? else {
+        let Some(reason) = integrity_check(&db, &quote_literal(&table), &mut computed)? else {
             continue;
         };
         // This table cannot be checked either. At least read its b-trees and those of its indexes.
@@ -62,17 +67,86 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
             "table \"{table}\" is readable, but its indexes and constraints cannot be checked: {reason}"
         ));
     }
+    omissions.extend(computed.warnings());
     Ok(omissions)
+}
+
+/// The indexes with expressions or conditions, whose entries depend on the release of SQLite.
+struct ComputedIndexes {
+    names: Vec<String>,
+    /// Those whose entries differ from the ones that this SQLite computes.
+    differing: BTreeSet<String>,
+}
+
+impl ComputedIndexes {
+    /// Lists the partial indexes, and those with an expression (-2) or a virtual generated column
+    /// (2).
+    const QUERY: &str = "SELECT i.name FROM sqlite_schema t, pragma_index_list(t.name) i \
+        WHERE t.type = 'table' AND t.rootpage > 0 AND (i.partial OR EXISTS (SELECT 1 FROM pragma_index_xinfo(i.name) x \
+        WHERE x.cid = -2 OR x.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2)))";
+
+    fn read(db: &Connection) -> ComputedIndexes {
+        let list = || {
+            db.prepare(Self::QUERY)?
+                .query_map([], |row| row.get(0))?
+                .collect()
+        };
+        let names: rusqlite::Result<Vec<String>> = list();
+        ComputedIndexes {
+            // If the schema cannot be read, the check itself says why.
+            names: names.unwrap_or_default(),
+            differing: BTreeSet::new(),
+        }
+    }
+
+    /// Returns true if a problem of `PRAGMA integrity_check` is only about the entries of such an
+    /// index, and notes that index.
+    fn explains(&mut self, problem: &str) -> bool {
+        let is_about = |name: &&String| {
+            problem.ends_with(&format!(" missing from index {name}"))
+                || problem == format!("wrong # of entries in index {name}")
+                || problem.starts_with(&format!("index {name} stores an imprecise "))
+        };
+        let Some(name) = self.names.iter().find(is_about) else {
+            return false;
+        };
+        self.differing.insert(name.clone());
+        true
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let warning = |name| {
+            format!(
+                "index \"{name}\" has other entries than SQLite {} computes. The application's SQLite probably computes \
+                 its expression differently, so run PRAGMA integrity_check with that one",
+                rusqlite::version()
+            )
+        };
+        self.differing.iter().map(warning).collect()
+    }
 }
 
 /// Returns the reason if SQLite cannot compile the check.
 /// `argument` is the largest number of problems to report, or a table's name. Returns `None` if the
 /// check passes, and fails with `Corrupt` if it finds a problem.
-fn integrity_check(db: &Connection, argument: &str) -> VfsResult<Option<String>> {
-    let sql = format!("PRAGMA integrity_check({argument})");
-    let error = match db.query_row(&sql, [], |row| row.get::<_, String>(0)) {
-        Ok(verdict) if verdict == "ok" => return Ok(None),
-        Ok(problem) => return Err(VfsError::new(Kind::Corrupt, problem)),
+fn integrity_check(
+    db: &Connection,
+    argument: &str,
+    computed: &mut ComputedIndexes,
+) -> VfsResult<Option<String>> {
+    let mut first_problem = || -> rusqlite::Result<Option<String>> {
+        let mut check = db.prepare(&format!("PRAGMA integrity_check({argument})"))?;
+        for problem in check.query_map([], |row| row.get::<_, String>(0))? {
+            let problem = problem?;
+            if problem != "ok" && !computed.explains(&problem) {
+                return Ok(Some(problem));
+            }
+        }
+        Ok(None)
+    };
+    let error = match first_problem() {
+        Ok(None) => return Ok(None),
+        Ok(Some(problem)) => return Err(VfsError::new(Kind::Corrupt, problem)),
         Err(error) => error,
     };
     let primary_code = error.sqlite_error().map(|error| error.extended_code & 0xff);

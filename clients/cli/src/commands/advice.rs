@@ -1,10 +1,10 @@
 //! Finds options that resolve the conflicts of a refused command, by trying them in previews.
 //!
-//! People run the command that we suggest. For a merge it therefore only declares rules, and a
-//! policy is left to the user. For an undo it may keep the later values, and lists what that omits.
+//! People run the command that we suggest. It therefore only declares rules, and a policy, which
+//! picks a side, is left to the user.
 //!
 //! A `Policy` has the value of `--on-conflict`, and rules that each say how to merge one table or
-//! column. An undo is a revert of earlier transactions. A resolved conflict is `replaced` if our
+//! column. A resolved conflict is `replaced` if our
 //! value has lost, and `omitted` if theirs has. It is `aborted` if it has refused the command.
 
 use std::collections::BTreeSet;
@@ -13,11 +13,14 @@ use std::io::{Write, stdout};
 use crate::args::Policy;
 use crate::context::Session;
 use crate::failure::Result;
-use crate::output::conflicts::{ConflictState, Conflicts};
+use crate::output::conflicts::{ConflictState, Conflicts, MAX_LISTED};
 use crate::output::terminal::{Style, Terminal, width_of};
 
 /// The search for rules ends after this many previews.
 const MAX_PREVIEWS: usize = 8;
+
+const CHOICE_BY_COLUMN: &str = "- Decide a column with --rule TABLE.COLUMN=ours, =theirs, or for a counter =sum. No \
+    choice is right for values that depend on other rows, such as the bounds of a tree.";
 
 /// The first word of each advised rule, and what it assumes.
 const MEANINGS: [(&str, &str); 8] = [
@@ -108,11 +111,15 @@ impl Attempt {
     }
 }
 
-/// Prints the running merge or pull with the rules under which it succeeds, or else the choices.
-pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
+/// Prints the running merge, pull or undo with the rules under which it succeeds, or else the
+/// choices.
+pub(crate) fn print(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
     let attempt = Attempt::with_rules(session, given.clone(), preview)?;
     if attempt.succeeds {
         return print_command(given, &attempt);
+    }
+    if attempt.conflicts.concern_database() {
+        return Ok(());
     }
     // There is a remedy if a conflict comes from different schemas: to migrate a branch first.
     if let Some(remedy) = attempt.conflicts.remedy() {
@@ -134,10 +141,13 @@ pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Previe
         Style::Plain,
         "- Make the conflicting rows agree on one side, and try again.",
     )?;
-    let rules = added_options(given, &attempt.policy);
+    if attempt.conflicts.has_two_values() {
+        terminal.paragraph(4, Style::Plain, CHOICE_BY_COLUMN)?;
+    }
     for on_conflict in ["ours", "theirs"] {
-        let choice = Attempt::run(session, attempt.policy_with(on_conflict), preview)?;
+        let choice = Attempt::with_rules(session, attempt.policy_with(on_conflict), preview)?;
         if choice.succeeds {
+            let rules = added_options(given, &choice.policy);
             let our_losses = choice.conflicts.count("replaced");
             let their_losses = choice.conflicts.count("omitted");
             let text = format!(
@@ -148,42 +158,6 @@ pub(crate) fn print_for_merge(session: &Session, given: &Policy, preview: Previe
         }
     }
     terminal.flush()
-}
-
-/// Prints the running undo with the options under which it succeeds, or else the conflicts that
-/// remain.
-pub(crate) fn print_for_undo(session: &Session, given: &Policy, preview: Preview<'_>) -> Result {
-    let mut attempt = Attempt::with_rules(session, given.clone(), preview)?;
-    // An undo overwrites later values only if the user thinks of that, so 'theirs' is not tried.
-    if !attempt.succeeds && given.on_conflict == "abort" {
-        attempt = Attempt::with_rules(session, attempt.policy_with("ours"), preview)?;
-    }
-    if attempt.succeeds {
-        return print_command(given, &attempt);
-    }
-
-    // `ours` has settled the values that both sides have changed, so those are not listed, unless
-    // the conflict has refused the undo as a whole.
-    let overwriting = attempt.policy_with("theirs");
-    let mut remaining = attempt.conflicts;
-    remaining.0.retain(|conflict| {
-        let is_of_whole_undo =
-            conflict["resolution"] == "aborted" && conflict["table_name"] == "sqlite_schema";
-        is_of_whole_undo || conflict["kind"] != "both changed"
-    });
-    remaining.print(
-        Some("No options were found that resolve the conflicts. These would remain:"),
-        ConflictState::Unresolved,
-    )?;
-    let choice = Attempt::run(session, overwriting, preview)?;
-    if choice.succeeds {
-        print_paragraph(&format!(
-            "{}--on-conflict theirs succeeds, but discards {} later changes. Read its preview first.",
-            added_options(given, &choice.policy),
-            choice.conflicts.count("replaced")
-        ))?;
-    }
-    Ok(())
 }
 
 fn print_paragraph(text: &str) -> Result {
@@ -224,17 +198,12 @@ fn added_options(given: &Policy, advised: &Policy) -> String {
         .collect()
 }
 
-/// Prints what the added options mean and lose, and then the running command with them.
+/// Prints what the added options mean and lose, and then the running command with them. It prints
+/// no command if the losses are too many to list.
 fn print_command(given: &Policy, working: &Attempt) -> Result {
     let mut added = added_rules(given, &working.policy);
     // Options with the same meaning become adjacent, and share one paragraph below.
     added.sort_by_key(|option| option.meaning);
-    if working.policy.on_conflict != given.on_conflict {
-        added.push(AdvisedOption {
-text: format!("--on-conflict {}", working.policy.on_conflict),
-meaning: "keeps the later values, and undoes the rest. A counter needs --rule TABLE.COLUMN=sum.",
-});
-    }
 
     let mut terminal = Terminal::new();
     terminal.line(0, [])?;
@@ -243,9 +212,17 @@ meaning: "keeps the later values, and undoes the rest. A counter needs --rule TA
         terminal.paragraph(4, Style::Plain, &format!("{options} {}", group[0].meaning))?;
     }
     terminal.flush()?;
-    working
-        .conflicts
-        .print_losses("These options would lose the following values:")?;
+    let losses = &working.conflicts;
+    if losses.0.len() > MAX_LISTED {
+        return print_paragraph(&format!(
+            "These options would lose or change {} rows. Read them with --dry-run first.",
+            losses.0.len()
+        ));
+    }
+    losses.print(
+        Some("These options would lose the following values:"),
+        ConflictState::Resolved,
+    )?;
     terminal.paragraph(0, Style::Plain, "If that is right, run:")?;
     terminal.flush()?;
 

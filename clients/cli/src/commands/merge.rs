@@ -110,7 +110,7 @@ fn refuse_merge<T>(
         Ok(())
     };
     refuse(context, session, failure, &|| {
-        advice::print_for_merge(session, policy, &preview)
+        advice::print(session, policy, &preview)
     })
 }
 
@@ -284,12 +284,7 @@ impl UndoCommand<'_> {
             Ok(())
         };
         refuse(self.context, client, failure, &|| {
-            // Without the field `revert`, the request is a merge.
-            if self.request["revert"].is_null() {
-                advice::print_for_merge(self.session, policy, &preview)
-            } else {
-                advice::print_for_undo(self.session, policy, &preview)
-            }
+            advice::print(self.session, policy, &preview)
         })
     }
 }

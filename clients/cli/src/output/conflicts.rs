@@ -17,7 +17,7 @@ use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
 
 /// A refusal prints this many conflicts. Resolved ones are all printed, because they lose values.
-const MAX_UNRESOLVED: usize = 12;
+pub(crate) const MAX_LISTED: usize = 12;
 const VALUE_WIDTH: usize = 40;
 
 /// Says whether conflicts have refused a merge, or were resolved by it.
@@ -56,6 +56,23 @@ impl Conflicts {
             .find_map(|conflict| conflict["remedy"].as_str())
     }
 
+    /// Returns true if all conflicts concern the whole database, as a repeated undo does. The
+    /// reason then names the only way out.
+    pub(crate) fn concern_database(&self) -> bool {
+        let is_database =
+            |conflict: &JsonObject| conflict["key"] == r#"{"type":"database","name":"main"}"#;
+        self.0.iter().all(is_database)
+    }
+
+    /// Returns true if both sides have updated a value, so that a rule for its column could decide.
+    pub(crate) fn has_two_values(&self) -> bool {
+        self.0.iter().any(|conflict| {
+            conflict["kind"] == "both changed"
+                && conflict["op"] == "UPDATE"
+                && !conflict["current"].is_null()
+        })
+    }
+
     /// Returns the number of conflicts that have this resolution.
     pub(crate) fn count(&self, resolution: &str) -> usize {
         self.0
@@ -67,17 +84,8 @@ impl Conflicts {
     pub(crate) fn print(&self, heading: Option<&str>, state: ConflictState) -> Result {
         let max = match state {
             ConflictState::Resolved => usize::MAX,
-            ConflictState::Unresolved => MAX_UNRESOLVED,
+            ConflictState::Unresolved => MAX_LISTED,
         };
-        self.print_first(max, heading, state)
-    }
-
-    /// Prints the first of the conflicts that a preview has resolved.
-    pub(crate) fn print_losses(&self, heading: &str) -> Result {
-        self.print_first(MAX_UNRESOLVED, Some(heading), ConflictState::Resolved)
-    }
-
-    fn print_first(&self, max: usize, heading: Option<&str>, state: ConflictState) -> Result {
         let mut terminal = Terminal::new();
         if let Some(heading) = heading
             && !self.0.is_empty()

@@ -72,13 +72,23 @@ impl BranchWriter {
     }
 
     /// Gives the branch the content of `source`, which must not be empty, and records a merge of
-    /// it. The log entry has one page, whatever the size of the difference.
+    /// it. The log entry has one page, whatever the size of the difference, and those that a draft
+    /// has edited.
     ///
     /// # Errors
     /// Fails as [`Store::commit`] does, or if the source has been dropped or pruned.
     pub fn fast_forward(self, source: &Snapshot) -> Result<Version, ConnectionError> {
         let mut transaction = Transaction::new(self.head.clone());
+        let mut written = vec![FIRST];
         transaction.write(FIRST, &self.first_page(source)?)?;
+        if source.is_draft() {
+            for no in source.original().differing_pages(source)? {
+                if no != FIRST {
+                    transaction.write(no, &source.page(no)?)?;
+                    written.push(no);
+                }
+            }
+        }
         transaction.truncate(source.page_count());
         let merged = Some((source.branch(), source.version()));
         let payload = Payload {
@@ -87,7 +97,7 @@ impl BranchWriter {
             fast_forward: true,
             ..Payload::default()
         };
-        self.append(&transaction, &[FIRST], &payload, Durability::Full)
+        self.append(&transaction, &written, &payload, Durability::Full)
     }
 
     /// Gives the branch the content of `source`, an earlier version of it that must not be empty,

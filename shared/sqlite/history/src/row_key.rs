@@ -1,11 +1,14 @@
 //! Parses the key by which a user names one row.
 
+use std::fmt;
+
 use maniac_base::Value;
 use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target};
 use maniac_sqlite_format::{Affinity, KeyForm, Table};
 use serde_json::Value as Json;
 
 use crate::HistoryError;
+use crate::sql_literal;
 
 /// The key of a row. It compares exactly, whatever the collation of its columns.
 #[derive(Clone, Debug)]
@@ -14,6 +17,14 @@ pub struct RowKey {
     pub(crate) values: Vec<Value<'static>>,
     /// True if the rowid stands in for a declared key that contains NULL.
     pub(crate) null_key: bool,
+}
+
+/// Prints the values as SQL literals with commas between them, so that equal keys print alike.
+impl fmt::Display for RowKey {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let literals = Vec::from_iter(self.values.iter().map(sql_literal));
+        formatter.write_str(&literals.join(", "))
+    }
 }
 
 impl RowKey {

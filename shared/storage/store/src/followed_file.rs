@@ -16,6 +16,8 @@ use crate::index::Index;
 
 pub(crate) const NAME: &str = "SOURCE";
 const MAX_PATH_BYTES: u64 = 1 << 16;
+const UNDONE: &str = "UNDONE";
+const MAX_UNDONE_BYTES: u64 = 1 << 30;
 
 /// Reads and sets the followed file. While a store has one, only its capture writes to `main`.
 pub struct FollowedFile<'a> {
@@ -60,6 +62,35 @@ impl<'a> FollowedFile<'a> {
         changed.map_err(StoreError::io(&setting, "write"))?;
         disk.sync_directory(self.log.path())
             .map_err(StoreError::io(&setting, "write"))
+    }
+
+    /// Returns the lines that list the undos and merges which were applied to the file.
+    ///
+    /// # Errors
+    /// `Log` if the list cannot be read.
+    pub fn undone(&self) -> Result<String, StoreError> {
+        let list = self.log.path().join(UNDONE);
+        match read_whole(&**self.log.disk(), &list, MAX_UNDONE_BYTES) {
+            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(error) if error.kind() == NotFound => Ok(String::new()),
+            Err(error) => Err(StoreError::io(&list, "read")(error)),
+        }
+    }
+
+    /// Durably replaces the lines of [`FollowedFile::undone`].
+    ///
+    /// # Errors
+    /// `Log` if the list cannot be written.
+    pub fn set_undone(&self, lines: &str) -> Result<(), StoreError> {
+        let disk = &**self.log.disk();
+        let list = self.log.path().join(UNDONE);
+        let replaced = replace_whole(disk, &list, |file| {
+            file.write_all_at(lines.as_bytes(), 0)?;
+            file.sync_data()
+        });
+        replaced.map_err(StoreError::io(&list, "write"))?;
+        disk.sync_directory(self.log.path())
+            .map_err(StoreError::io(&list, "write"))
     }
 }
 

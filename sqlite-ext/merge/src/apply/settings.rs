@@ -1,5 +1,6 @@
 //! Merges the database header's fields and the AUTOINCREMENT counters.
 
+use maniac_sqlite_format::quote_identifier;
 use rusqlite::Connection;
 
 use crate::conflict::Policy;
@@ -22,6 +23,9 @@ pub(crate) fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusql
             db.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [table])?;
             continue;
         };
+        // One side may have lowered the counter below a row that the other side brings.
+        let counter = largest_id(db, plan, table)?.map_or(*counter, |id| id.max(*counter));
+
         // `sqlite_sequence` has no unique key, so an upsert is not possible.
         let update = "UPDATE main.sqlite_sequence SET seq = ?2 WHERE name = ?1 AND seq IS NOT ?2";
         db.execute(update, (table, counter))?;
@@ -30,4 +34,18 @@ pub(crate) fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusql
         db.execute(insert, (table, counter))?;
     }
     Ok(())
+}
+
+/// Returns the largest INTEGER PRIMARY KEY of a merged table, or `None` if it has no rows.
+fn largest_id(db: &Connection, plan: &MergePlan, name: &str) -> rusqlite::Result<Option<i64>> {
+    let Some((table, id)) = plan
+        .tables
+        .table(name)
+        .and_then(|table| Some((table, table.rowid_alias?)))
+    else {
+        return Ok(None);
+    };
+    let column = quote_identifier(&table.columns[id].name);
+    let sql = format!("SELECT max({column}) FROM main.{}", quote_identifier(name));
+    db.query_row(&sql, [], |row| row.get(0))
 }

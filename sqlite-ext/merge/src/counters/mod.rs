@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use maniac_sqlite_format::{Schema, TableKind};
 
 use self::assignments::{counted_columns, names, writes_own_row};
-use crate::conflict::{Conflict, Kind, Policy, object_key};
+use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::rules::{Rule, Rules};
 use crate::trigger::Trigger;
 
@@ -33,6 +33,18 @@ struct Counter {
 }
 
 impl Counter {
+    /// Returns true if the outcome of a conflict can change what this counter of `table` should be.
+    fn depends_on(&self, table: &str, conflict: &Conflict) -> bool {
+        let conflict_table = conflict.table.to_ascii_lowercase();
+        if conflict_table != table && !self.sources.contains(&conflict_table) {
+            return false;
+        }
+        match conflict.columns_of_two_updates() {
+            Some(columns) => columns.iter().any(|column| self.names.contains(column)),
+            None => true,
+        }
+    }
+
     /// Returns each column in which a trigger of the schema counts.
     fn all(schema: &Schema) -> BTreeMap<ColumnName, Counter> {
         let mut counters = BTreeMap::<ColumnName, Counter>::new();
@@ -148,6 +160,42 @@ impl Counters {
                 *counter_table == table && !counter.sources.is_empty() && may_survive;
             *overlaps |= affects_input || affects_counter_row;
         }
+    }
+
+    /// Lists each counter that an undo may leave stale, because it has `resolved` a conflict about
+    /// a counted row or the counter itself, or because it is limited to the `selected` table.
+    pub(crate) fn stale_after_undo(
+        &self,
+        resolved: &[Conflict],
+        selected: Option<&str>,
+    ) -> Vec<Conflict> {
+        let selected = selected.map(str::to_ascii_lowercase);
+        let mut stale = Vec::new();
+        for ((table, column), (counter, _)) in &self.0 {
+            let is_left_out = selected
+                .as_ref()
+                .is_some_and(|selected| counter.sources.contains(selected) && selected != table);
+            let is_affected = resolved
+                .iter()
+                .any(|conflict| counter.depends_on(table, conflict));
+            if counter.sources.is_empty() || !(is_left_out || is_affected) {
+                continue;
+            }
+            let reason = format!(
+                "the counter {table}.{column} may be stale, because the undo runs no triggers and takes back only a \
+                 part of its changes; recompute it afterwards"
+            );
+            stale.push(Conflict {
+                resolution: Resolution::Omitted,
+                ..Conflict::new(
+                    Kind::Counter,
+                    table,
+                    object_key("column", column),
+                    Some(reason),
+                )
+            });
+        }
+        stale
     }
 
     /// Returns a conflict for each counter that may be wrong after the `resolved` conflicts.

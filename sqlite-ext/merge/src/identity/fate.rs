@@ -46,6 +46,18 @@ pub(crate) fn ids_of(fates: &[Fate]) -> Ids {
     fates.iter().map(|fate| fate.id()).collect()
 }
 
+/// Marks the rows as gone whose ids a version lacks.
+pub(crate) fn clear_missing(rows: &RowsById, fates: &mut [Fate]) -> Result<()> {
+    for fate in fates {
+        if let Fate::At(id) = *fate
+            && !rows.has(id)?
+        {
+            *fate = Fate::Gone;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the indexes of the rows that have each id, or had it when they were deleted.
 pub(crate) fn by_last_id(fates: &[Fate]) -> BTreeMap<i64, Vec<usize>> {
     let mut indexes = BTreeMap::<_, Vec<_>>::new();

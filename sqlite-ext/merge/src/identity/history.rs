@@ -48,6 +48,28 @@ pub(crate) fn read_log(
     Ok(())
 }
 
+/// Returns true if the log no longer has a branch's transactions after one version up to another.
+pub(crate) fn is_pruned(
+    any_snapshot: &Snapshot,
+    after: Version,
+    (until, branch): Point,
+) -> Result<bool> {
+    let store = any_snapshot.store();
+    // The log is pruned from its beginning, so it suffices to read the first transaction.
+    let first = match store.entries(branch, after) {
+        Ok(entries) => entries.local().up_to(until).transactions().next(),
+        Err(error) => Some(Err(error)),
+    };
+    match first {
+        Some(Err(StoreError::HistoryPruned { .. })) => Ok(true),
+        Some(Err(StoreError::BranchDropped { .. })) => {
+            Ok(after < store.replication_source().log_start()?)
+        }
+        Some(Err(error)) => Err(error.into()),
+        Some(Ok(_)) | None => Ok(false),
+    }
+}
+
 /// The way in which a merge has taken its source.
 #[derive(PartialEq)]
 pub(crate) enum MergeKind {

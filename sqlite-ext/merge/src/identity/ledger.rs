@@ -27,6 +27,9 @@ pub(crate) const PUSH: &str = "push/";
 pub(crate) const KEEP: &str = "keep/";
 pub(crate) const PRUNED: &str = "pruned/";
 pub(crate) const RETURN: &str = "return/";
+/// The prefixes of the events of [`commit_event`], which matter only once the log is pruned.
+pub(crate) const REPLACED: &str = "replaced/";
+pub(crate) const RESTORED: &str = "restored/";
 
 /// Names the store in an event. Versions are those of one store, but the records also reach its
 /// clones, so every event says whose versions it means.
@@ -47,6 +50,16 @@ pub(crate) fn merge_event(store: &Store, branch: BranchId, source: Version, side
 /// Names the undo that a branch commits on top of the version `head`.
 pub(crate) fn undo_event(store: &Store, branch: BranchId, head: Version) -> String {
     format!("undo/{}/{}/{head}", name_of(store), branch.0)
+}
+
+/// Names the commit on top of `head`, with the prefix [`REPLACED`] or [`RESTORED`].
+pub(crate) fn commit_event(prefix: &str, head: &Snapshot) -> String {
+    format!(
+        "{prefix}{}/{}/{}",
+        name_of(head.store()),
+        head.branch().0,
+        head.version()
+    )
 }
 
 /// Names the push that creates the origin's commit with this number.
@@ -150,6 +163,18 @@ impl Ledger {
     /// Returns the number of records.
     pub(crate) fn count(&self) -> Result<i64> {
         let sql = format!("SELECT count(*) FROM {TABLE}");
+        let mut count = 0;
+        for db in &self.0 {
+            count += db.query_row(&sql, [], |row| row.get::<_, i64>(0))?;
+        }
+        Ok(count)
+    }
+
+    /// Returns the number of records, without those that matter only once the log is pruned.
+    pub(crate) fn count_of_changed_ids(&self) -> Result<i64> {
+        let sql = format!(
+            "SELECT count(*) FROM {TABLE} WHERE event NOT GLOB '{REPLACED}*' AND event NOT GLOB '{RESTORED}*'"
+        );
         let mut count = 0;
         for db in &self.0 {
             count += db.query_row(&sql, [], |row| row.get::<_, i64>(0))?;

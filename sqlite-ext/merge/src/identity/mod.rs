@@ -8,6 +8,7 @@
 //!   same_rows: one id for two inserts that are one row
 //!   returns: the deleted rows that a push brings back
 //!   reuse: conflicts in the tables whose ids must not change
+//!   restoration: the records of an undo or a reset that outlive the log
 //!   pruned: conflicts where the log no longer shows whether an id was reused
 //! ```
 //!
@@ -20,6 +21,7 @@ pub(crate) mod ids;
 pub(crate) mod ledger;
 pub(crate) mod pruned;
 pub(crate) mod relocation;
+pub(crate) mod restoration;
 pub(crate) mod returns;
 pub(crate) mod reuse;
 pub(crate) mod same_rows;

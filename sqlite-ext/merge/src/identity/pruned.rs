@@ -1,6 +1,7 @@
 //! Finds the ids that may have been reused in a part of the log that is no longer retained.
 //!
 //! SQLite gives a new row the largest id plus one, so it has reused no id below an unchanged row.
+//! With AUTOINCREMENT it reuses none. Undos, resets and policies record their exceptions to both.
 //!
 //! If a side of a merge deletes a row and gives its id to a new one, its net changes show an
 //! update. Only the log reveals the difference. An id is *doubtful* if that part of the log is
@@ -8,42 +9,40 @@
 
 use std::collections::BTreeSet;
 
-use maniac_base::{JsonObject, Value};
+use maniac_base::{JsonObject, Value, Version};
 use maniac_changeset::Op;
 use maniac_sqlite_format::{has_keyword, quote_identifier};
 use maniac_sqlite_host::base_value;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_store::{Parents, Snapshot, StoreError};
+use maniac_store::{Parents, Snapshot};
 use rusqlite::{Connection, OptionalExtension};
 use serde_json::Map;
 
-use super::history::restored_versions;
+use super::history::{is_pruned, restored_versions};
 use super::ids::{RowsById, changed_ids, tables_with_ids};
-use super::ledger::{Ledger, PRUNED, RecordKey, pruned_event};
+use super::ledger::{self, Ledger, PRUNED, REPLACED, RESTORED, RecordKey, pruned_event};
 use super::trace::Node;
 use crate::bookkeeping::is_bookkeeping;
-use crate::conflict::{Conflict, Kind};
+use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::planner::{MergePlan, changes};
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
+use crate::spool::Spool;
 
 /// Returns true if the log lacks a transaction between two stored versions.
-fn has_gap(base: &Snapshot, side: &Snapshot) -> bool {
-    for ((until, branch), parents) in side.paths_from(base) {
-        let Parents::Commits((after, _)) = parents else {
-            continue;
+fn has_gap(base: &Snapshot, side: &Snapshot) -> Result<bool> {
+    for (at, parents) in side.paths_from(base) {
+        let after = match parents {
+            Parents::None => continue,
+            Parents::Commits((after, _)) => after,
+            Parents::Merge(_) => Version(at.0.0 - 1),
         };
-        // The log is pruned from its beginning, so it suffices to read the first transaction.
-        let first = match side.store().entries(branch, after) {
-            Ok(entries) => entries.local().up_to(until).transactions().next(),
-            Err(error) => Some(Err(error)),
-        };
-        if matches!(first, Some(Err(StoreError::HistoryPruned { .. }))) {
-            return true;
+        if is_pruned(side, after, at)? {
+            return Ok(true);
         }
     }
-    false
+    Ok(false)
 }
 
 /// Returns true if the history lacks a transaction since the base, or a version that one of them
@@ -51,7 +50,7 @@ fn has_gap(base: &Snapshot, side: &Snapshot) -> bool {
 fn is_history_incomplete(base: &Node, side: &Snapshot) -> Result<bool> {
     // A base that was merged from several versions is checked for each of them.
     for part in base.stored_parts() {
-        if has_gap(part, side) || restored_versions(part, side)?.iter().any(Option::is_none) {
+        if has_gap(part, side)? || restored_versions(part, side)?.iter().any(Option::is_none) {
             return Ok(true);
         }
     }
@@ -70,16 +69,24 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
     let schema = schema_of(base)?;
     let db = to_snapshot(base)?;
     let (changes, _) = changes(base, side)?;
-    // The rows of local tables and of migration tools are not merged one by one, and AUTOINCREMENT
-    // never reuses an id.
+    let event = pruned_event(base.store(), base.version());
+    let older = Ledger::open(&[base])?;
+    let newer = Ledger::open(&[side])?;
+    // The rows of local tables and of migration tools are not merged one by one.
     let shared = tables_with_ids(&schema)
         .filter(|table| !rules.is_local(&table.name) && !is_bookkeeping(table));
-    for table in shared
-        .filter(|table| !has_keyword(&table.sql, "autoincrement"))
-        .map(|table| &table.name)
-    {
+    for definition in shared {
+        let table = &definition.name;
         let updated = BTreeSet::from_iter(changed_ids(&changes, table, Op::Update)?);
         if updated.is_empty() {
+            continue;
+        }
+        let replaced = newer.since(&older, REPLACED, table)?;
+        if let Some(id) = replaced.iter().map(|key| key.old_id).min() {
+            doubtful.insert(RecordKey::new(&event, table, id));
+        }
+        // Otherwise AUTOINCREMENT never reuses an id.
+        if has_keyword(&definition.sql, "autoincrement") {
             continue;
         }
         let deleted = BTreeSet::from_iter(changed_ids(&changes, table, Op::Delete)?);
@@ -98,7 +105,6 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
             }
         }
         if let Some(id) = lowest {
-            let event = pruned_event(base.store(), base.version());
             doubtful.insert(RecordKey::new(&event, table, id));
         }
     }
@@ -110,6 +116,7 @@ pub(crate) fn add_conflicts(
     base: &Node,
     sides: &[Node; 2],
     aligned: [&Snapshot; 2],
+    policy: Policy,
     plan: &mut MergePlan,
 ) -> Result<()> {
     // `shared_updates` has the ids that each side has updated, and that the other one uses.
@@ -133,21 +140,106 @@ pub(crate) fn add_conflicts(
             if let Some(lowest) = lowest
                 && plan.rules.may_reuse_ids(table)
             {
-                refuse_doubtful_rows(table, ids.range(lowest..), aligned, side_index, plan)?;
+                refuse_doubtful_rows(
+                    table,
+                    ids.range(lowest..),
+                    aligned,
+                    side_index,
+                    policy,
+                    plan,
+                )?;
             }
+        }
+    }
+    refuse_double_restorations(base, sides, plan)
+}
+
+/// Refuses the merge for each table to which both sides have restored rows that the base lacks.
+/// Only the log shows whether those are the same rows.
+fn refuse_double_restorations(base: &Node, sides: &[Node; 2], plan: &mut MergePlan) -> Result<()> {
+    let [ours, theirs] = sides.each_ref().map(|side| &side.snapshot);
+    // A merge of bases has no log, and only a side with the ledger can have restored such rows.
+    let has_records = ledger::exists(ours)? && ledger::exists(theirs)?;
+    if !has_records || sides.iter().any(|side| !side.sides.is_empty()) {
+        return Ok(());
+    }
+    let [older, our_records, their_records] =
+        [&base.snapshot, ours, theirs].map(|version| Ledger::open(&[version]));
+    let (older, our_records, their_records) = (older?, our_records?, their_records?);
+
+    for table in tables_with_ids(&*schema_of(&base.snapshot)?) {
+        let table = &table.name;
+        let has_restored =
+            |records: &Ledger| Result::Ok(!records.since(&older, RESTORED, table)?.is_empty());
+        if has_restored(&our_records)?
+            && has_restored(&their_records)?
+            && (is_history_incomplete(base, ours)? || is_history_incomplete(base, theirs)?)
+        {
+            refuse_possible_duplicates(table, plan);
         }
     }
     Ok(())
 }
 
-/// Refuses the merge for each of these ids that both sides have with different values. A policy
-/// cannot decide, because it would either mix two rows or tear one apart.
+fn refuse_possible_duplicates(table: &str, plan: &mut MergePlan) {
+    if !plan.rules.may_reuse_ids(table) {
+        return;
+    }
+    let reason = format!(
+        "both sides may have brought back the same deleted rows of \"{table}\", which the pruned log no longer shows \
+         (delete from one side the rows that the other has too, and then give the rule {table}={})",
+        Rule::IdsNotReused
+    );
+    plan.refusals.push(Conflict::of_undo(reason));
+}
+
+/// Lists the rows of an undo, or of a merge into a followed file, whose identity is unknown without
+/// the log. `undone` is the stored version that an undo restores.
+pub(crate) fn add_conflicts_of_undo(
+    [base, ours, theirs]: [&Snapshot; 3],
+    undone: Option<&Snapshot>,
+    policy: Policy,
+    plan: &mut MergePlan,
+) -> Result<()> {
+    let Some(before) = undone else {
+        let sides = [ours, theirs].map(Node::stored);
+        return add_conflicts(&Node::stored(base), &sides, [ours, theirs], policy, plan);
+    };
+    // An undo beyond the retention needs two tags, and is rare, so every id counts as doubtful.
+    if !has_gap(before, ours)? {
+        return Ok(());
+    }
+    for (side, updates) in plan.shared_updates.clone().iter().enumerate() {
+        for (table, ids) in updates {
+            if plan.rules.may_reuse_ids(table) {
+                refuse_doubtful_rows(table, ids.iter(), [ours, theirs], side, policy, plan)?;
+            }
+        }
+    }
+    let (restored, _) = changes(base, theirs)?;
+    let (later, _) = changes(base, ours)?;
+    for table in tables_with_ids(&*schema_of(theirs)?) {
+        let writes_rows = |changes: &Spool| {
+            let inserted = changed_ids(changes, &table.name, Op::Insert)?;
+            let updated = changed_ids(changes, &table.name, Op::Update)?;
+            Result::Ok(!inserted.is_empty() || !updated.is_empty())
+        };
+        if writes_rows(&restored)? && writes_rows(&later)? {
+            refuse_possible_duplicates(&table.name, plan);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses the merge for each of these ids whose rows differ between the sides. A policy cannot
+/// decide, because it would mix two rows, tear one apart, or delete a row that nobody has deleted.
 /// `side` is the index of the side that may have reused them.
 fn refuse_doubtful_rows<'i>(
     table: &str,
     ids: impl Iterator<Item = &'i i64>,
     sides: [&Snapshot; 2],
     side: usize,
+    policy: Policy,
     plan: &mut MergePlan,
 ) -> Result<()> {
     let (Some(ours), Some(_)) = (
@@ -161,20 +253,21 @@ fn refuse_doubtful_rows<'i>(
     };
     let dbs = [to_snapshot(sides[0])?, to_snapshot(sides[1])?];
     for &id in ids {
-        // The planner lists an update against a deletion, which mixes no values, so skip a row that
-        // one side lacks.
-        let (Some(current), Some(new)) =
-            (row_json(&dbs[0], table, id)?, row_json(&dbs[1], table, id)?)
-        else {
+        let current = row_json(&dbs[0], table, id)?;
+        let new = row_json(&dbs[1], table, id)?;
+        // Against a deletion no values mix, so the row is only in danger if its side loses.
+        if (current.is_none() || new.is_none()) && policy.loser() != Some(side) {
             continue;
-        };
+        }
         let mut key = JsonObject::default();
         key.add(id_column, &Value::Integer(id));
         let key = key.finish();
         let is_this_row = |row: &Conflict| row.table == table && row.key == key;
         let identity = plan.rules.identity(table);
-        let is_identified =
-            identity.is_some_and(|columns| has_equal_values(columns, [&current, &new]));
+        let is_identified = match (identity, &current, &new) {
+            (Some(columns), Some(current), Some(new)) => has_equal_values(columns, [current, new]),
+            _ => false,
+        };
         // Equal values, or those of the rule 'identified by', show that the two are one row.
         if current == new || is_identified || plan.refusals.iter().any(is_this_row) {
             continue;
@@ -184,13 +277,13 @@ fn refuse_doubtful_rows<'i>(
         plan.conflicts.retain(|row| !is_this_row(row));
         let reason = format!(
             "{} may have deleted row {id} of \"{table}\" and reused its id, which the pruned log no longer shows \
-             (if the two are one row, give the rule {table}={}; if not, first give this side's row another id)",
+             (if the two are one row, give the rule {table}={}; if not, first give one of them another id)",
             ["this side", "the other side"][side],
             Rule::IdsNotReused
         );
         plan.refusals.push(Conflict {
-            current: Some(current),
-            new: Some(new),
+            current,
+            new,
             ..Conflict::new(Kind::Both, table, key, Some(reason))
         });
     }

@@ -18,9 +18,9 @@ use maniac_base::{Version, checksum};
 use maniac_changeset::Op;
 use maniac_store::{Entry, Parents, Snapshot};
 
-use super::fate::{Fate, add_deletions, by_last_id, combine, ids_of};
+use super::fate::{Fate, add_deletions, by_last_id, clear_missing, combine, ids_of};
 use super::history::{
-    MergeKind, Point, is_origin, merge_kind, read_log, sources_of_rows, stored_bases,
+    MergeKind, Point, is_origin, is_pruned, merge_kind, read_log, sources_of_rows, stored_bases,
 };
 use super::ids::{Ids, NewIds, RowsById};
 use super::ledger::{
@@ -408,10 +408,17 @@ impl<'t> Tracer<'t> {
             states.retain(|point, _| last_uses.get(point) > Some(&&at));
             states.insert(at, fates);
         }
-        Ok(states
+
+        // A row that is missing from a version in the pruned past may have returned, so only the
+        // last version shows whether it is gone.
+        let mut fates = states
             .pop_last()
             .map(|(_, fates)| fates)
-            .unwrap_or_default())
+            .unwrap_or_default();
+        if let Some(rows) = RowsById::open(side, self.table)? {
+            clear_missing(&rows, &mut fates)?;
+        }
+        Ok(fates)
     }
 
     /// Returns the table's rows at a point, or `None` if that version is pruned or lacks the table.
@@ -464,20 +471,18 @@ impl<'t> Tracer<'t> {
             Ok(())
         })?;
 
-        // A pruned part of the log may have deleted or replaced further rows, so check the result
-        // against the last version, and against the records that no commit has accounted for.
+        // The log of a dropped branch cannot be read, so check the result against the last version.
+        if !is_pruned(any_snapshot, from.0, to)?
+            && let Some(rows) = self.rows_at(any_snapshot, to)?
+        {
+            clear_missing(&rows, &mut fates)?;
+        }
+        // Apply the records that no commit has accounted for, because its entry is pruned.
         let replaced = pushed.iter().filter(|key| key.event.starts_with(PUSH));
         let replaced = BTreeSet::from_iter(replaced.map(|key| key.old_id));
-        let last_rows = self.rows_at(any_snapshot, to)?;
         for fate in &mut fates {
-            if let Fate::At(id) = *fate {
-                let is_present = match &last_rows {
-                    Some(rows) => rows.has(id)?,
-                    None => true,
-                };
-                if !is_present || replaced.contains(&id) {
-                    *fate = Fate::Gone;
-                }
+            if fate.id().is_some_and(|id| replaced.contains(&id)) {
+                *fate = Fate::Gone;
             }
         }
         Ok(fates)
@@ -799,7 +804,9 @@ impl<'t> Tracer<'t> {
                 let points = [parents[side], parents[1 - side], at];
                 self.clear_replaced(any_snapshot, points, &|| parent_ids(1 - side), &mut ids)?;
             }
-            if let Some(rows) = &merged {
+            if let Some(rows) = &merged
+                && !is_pruned(any_snapshot, Version(at.0.0 - 1), at)?
+            {
                 rows.retain_present(&mut ids)?;
             }
             Result::Ok(Some(ids))
@@ -819,7 +826,8 @@ impl<'t> Tracer<'t> {
         match kind {
             // A fast-forward keeps none of our rows, so only their parent counts.
             Some(MergeKind::FastForward) if first == OURS => ids = through(THEIRS)?.unwrap_or(ids),
-            Some(MergeKind::ByRows) if has_lost_rows(&ids) => {
+            // A merge of an unknown kind may have kept any row that either parent has.
+            Some(MergeKind::ByRows) | None if has_lost_rows(&ids) => {
                 fill(&mut ids, through(1 - first)?.unwrap_or_default());
             }
             _ => {}

@@ -249,8 +249,8 @@ fn plan_undo(
 
     let mut decided = Decided::new(matched, &LocalTables::default(), options, &mut plan)?;
 
-    // With `may_repeat`, the merge of rows sums no values. Only the increments do, because they
-    // alone notice if the undo runs a second time.
+    // With `may_repeat`, the merge of rows sums no values. Only the increments do, so that a
+    // second run of the undo is known to repeat them.
     decided.merge_rows(
         &omitted,
         MergeOptions {

@@ -14,17 +14,21 @@ use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_connection::ConnectionError;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Atomic, Branch, HostError, is_refusal};
-use maniac_store::Store;
+use maniac_store::{Snapshot, Store};
 use rusqlite::Connection;
 
+use super::computed::{self, tables_with_formulas};
+use super::repetition::record_around;
 use super::request::Undo;
 use crate::apply::guard::SettingsGuard;
 use crate::check::{Check, planned};
 use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
+use crate::merge::can_use_draft;
 use crate::outcome::Merged;
+use crate::planner::MergePlan;
 use crate::schema_cache::schema_of;
-use crate::sides::Sides;
+use crate::sides::{Incoming, Sides};
 
 /// The offset in the database header of the number of reserved bytes in each page.
 const RESERVED_BYTES_OFFSET: usize = 20;
@@ -133,6 +137,17 @@ fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Returns true if a plan changes a table that has a stored generated column or a computed index.
+fn changes_formulas(ours: &Snapshot, plan: &MergePlan) -> Result<bool> {
+    let touched = plan.touched_tables();
+    let is_touched = |table: &String| {
+        touched
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(table))
+    };
+    Ok(tables_with_formulas(ours)?.iter().any(is_touched))
+}
+
 /// The numbers that show whether a file has changed.
 #[derive(Clone, Copy, PartialEq)]
 struct Cookies {
@@ -170,7 +185,9 @@ impl Undo {
         let plan_current_state = || {
             check_indexes(db, &file)?;
             catch_up()?;
-            Sides::of_undo(self.source(), &main.head()?, &self.options)
+            let sides = Sides::of_undo(self.source(), &main.head()?, &self.options)?;
+            self.check_computed_values(db, main, &sides, &file)?;
+            Result::Ok(sides)
         };
 
         // While this is true, a plan may be applied although the file has changed since. Only under
@@ -194,6 +211,9 @@ impl Undo {
                 let (merged, _) = check.run(policy)?;
                 return Ok((merged, locked));
             }
+
+            // The checks for an earlier run and of computed values hold only for the planned state.
+            is_optimistic &= !sides.is_repeatable(plan) && !changes_formulas(&sides.ours, plan)?;
 
             // Take the lock. If the file has changed since, plan again under the lock, unless the
             // plan compares every value that it overwrites.
@@ -219,7 +239,8 @@ impl Undo {
             if has_changes && !self.options.is_dry_run {
                 // Such an application may have opened the file in the meantime.
                 check_locking(&main.store, &file)?;
-                check.atomic.commit()?;
+                let ranges = check.sides.applied_ranges()?;
+                record_around(&main.store, &ranges, || Ok(check.atomic.commit()?))?;
             }
             locked += start.elapsed();
 
@@ -230,6 +251,37 @@ impl Undo {
                 return Ok((merged, locked));
             }
             is_optimistic = false;
+        }
+    }
+
+    /// Makes the changes on a draft, and fails if the application's SQLite may compute other
+    /// generated values or index entries for them.
+    fn check_computed_values(
+        &self,
+        db: &Connection,
+        main: &Branch,
+        sides: &Sides<'_>,
+        file: &Path,
+    ) -> Result<()> {
+        let Sides { ours, theirs, .. } = sides;
+        if tables_with_formulas(ours)?.is_empty() && tables_with_formulas(theirs)?.is_empty() {
+            return Ok(());
+        }
+        // A connection with functions or collations of its own is the application's.
+        if !can_use_draft(db, [ours, theirs])? {
+            return Ok(());
+        }
+        let (merged, draft) = self.draft(main, ours)?;
+        if merged.applied.rolled_back {
+            return Ok(());
+        }
+        let restored = match self.source() {
+            Incoming::Revert { before, .. } => Some(before),
+            _ => None,
+        };
+        match computed::doubt(ours, &draft, restored)? {
+            Some(reason) => refuse(file, &reason),
+            None => Ok(()),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! `main`. A *resync* is a version for which the store has compared the whole file, so it may stand
 //! for several transactions. A *draft* is a private copy of a snapshot, which is never committed.
 
-use maniac_base::{BranchId, PageSource, Version};
+use maniac_base::{BranchId, Kind, PageSource, Version};
 use maniac_history::relations::{self, Rows};
 use maniac_sqlite_host::Branch;
 use maniac_store::{Snapshot, VersionRef};
@@ -12,6 +12,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use serde_json::{Map, Value};
 
+use super::computed::tables_with_formulas;
 use crate::apply::guard::Settings;
 use crate::error::{MergeError, Result};
 use crate::merge::{merge_rows, preview};
@@ -103,8 +104,7 @@ impl Undo {
             );
         }
         options.scope = Some(Scope {
-            // In a followed file, a value that was changed and changed back is a conflict too.
-            checks_each_version: is_of_file,
+            is_of_file,
             is_revert: reverted.is_some(),
             is_forced: options.is_forced,
             ignores_foreign_keys: !checks_foreign_keys,
@@ -134,15 +134,34 @@ impl Undo {
     /// Fails as [`crate::merge()`] does. [`Merged::outcome`] reports conflicts.
     pub fn preview(&self, branch: &Branch) -> Result<(Merged, Rows)> {
         let ours = branch.head()?;
-        let (merged, draft) = preview(
+        let (merged, draft) = self.draft(branch, &ours)?;
+        // With `None`, all tables are compared.
+        Ok((merged, relations::diff(&ours, &draft, None)?))
+    }
+
+    /// Applies the undo to a private draft of `ours`, and also returns that draft.
+    pub(super) fn draft(&self, branch: &Branch, ours: &Snapshot) -> Result<(Merged, Snapshot)> {
+        let outcome = preview(
             branch.vfs,
-            &ours,
+            ours,
             self.source(),
             &self.options,
             self.checks_foreign_keys,
-        )?;
-        // With `None`, all tables are compared.
-        Ok((merged, relations::diff(&ours, &draft, None)?))
+        );
+        // SQLite reports corruption if it must remove an index entry that it computes differently.
+        if let Err(error) = &outcome
+            && error.kind() == Kind::Corrupt
+            && let Some(file) = branch.store.followed_file().path()?
+            && !tables_with_formulas(ours)?.is_empty()
+        {
+            let reason = format!(
+                "SQLite {}, which this program has, does not find an index entry ({error}). It probably computes an \
+                 indexed expression differently from the application's SQLite",
+                rusqlite::version()
+            );
+            return Err(MergeError::UnsafeFile { file, reason });
+        }
+        outcome
     }
 
     /// Turns the enforcement of foreign keys on or off as requested, until the result is dropped.

@@ -103,7 +103,6 @@ impl ReusedIds {
         }
 
         let scope = options.scope.get_or_insert_default();
-        scope.has_new_ids = !reused.new_ids.is_empty();
         // If one row is selected, it is the only one that can have moved.
         if let Some(key) = &mut scope.key
             && let Some(row) = reused.new_ids.rows().next()

@@ -65,6 +65,9 @@ impl Undo {
         // The plan is not executed, so only the conflicts that it lists itself are known.
         let mut applied = planned(&plan, policy);
         applied.conflicts.append(&mut plan.superseded);
+        if !applied.rolled_back {
+            sides.add_stale_counters(&mut applied.conflicts)?;
+        }
         // The numbers are header fields, such as `user_version`.
         if policy == Policy::Theirs {
             plan.numbers.append(&mut plan.conflicting_numbers);

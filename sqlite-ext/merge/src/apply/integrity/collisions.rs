@@ -62,8 +62,8 @@ impl<'m> Resolver<'m> {
             for key in self.model.keys_to(lost.relation) {
                 // `complete` returns the values of these columns, or `None` if one is NULL.
                 let values = survivor.as_ref().and_then(|row| row.complete(&key.to));
-                // The children already refer to the survivor, or the lost row can have none.
-                if values == lost.complete(&key.to) {
+                // The lost row can have no children.
+                if lost.complete(&key.to).is_none() {
                     continue;
                 }
                 for row in self.children_of_lost(key, &lost)? {
@@ -71,13 +71,18 @@ impl<'m> Resolver<'m> {
                     let is_writable = !key.from.iter().any(|&n| row.relation.is_generated(n));
                     // `redirect` returns false if changing the reference could go on forever.
                     let is_redirected = match &values {
+                        // The child already refers to the survivor.
+                        Some(values) if *values == lost.pick(&key.to) => true,
                         Some(values) if is_writable => {
                             self.redirect(&mut edits, key, &row, values.clone())
                         }
                         _ => false,
                     };
-                    if !is_redirected {
-                        strays.push(Orphan { key, row });
+                    match &survivor {
+                        Some(survivor) if is_redirected => {
+                            self.report_new_parent(key, &row, &lost, survivor)?;
+                        }
+                        _ => strays.push(Orphan { key, row }),
                     }
                 }
             }

@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maniac_sqlite_format::{Generated, Schema, Table, TableKind, Token, quote_identifier, tokens};
-use maniac_sqlite_host::syntax::ast::Stmt;
-use maniac_sqlite_host::syntax::{Bump, parse_statement};
 use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use rusqlite::Connection;
 
-use crate::error::{MergeError, Result};
+use crate::error::Result;
+use crate::expressions::{IndexExpressions, parenthesized};
 use crate::planner::rowid_name;
 use crate::rules::Rules;
 
@@ -238,8 +237,8 @@ impl Relation {
             let (sql, position, name, collation): (Option<String>, u16, Option<String>, String) =
                 term?;
             let parsed = match &sql {
-                Some(sql) => parse_index(sql)?,
-                None => UniqueKey::default(),
+                Some(sql) => IndexExpressions::parse(sql)?,
+                None => IndexExpressions::default(),
             };
             if position == 0 {
                 unique_keys.push(UniqueKey {
@@ -299,36 +298,4 @@ impl Relation {
         }
         groups
     }
-}
-
-/// Returns the tokens up to the parenthesis that closes the first token, if that opens one.
-fn parenthesized<'l, 't>(tokens: &'l [Token<'t>]) -> &'l [Token<'t>] {
-    let mut depth = 0;
-    let end = tokens.iter().position(|token| {
-        depth += i32::from(token.is_sign("(")) - i32::from(token.is_sign(")"));
-        depth <= 0
-    });
-    &tokens[..end.unwrap_or(0)]
-}
-
-/// Returns the terms and the condition of a CREATE INDEX statement.
-fn parse_index(sql: &str) -> Result<UniqueKey> {
-    let arena = Bump::new();
-    let Ok(Some(Stmt::CreateIndex {
-        columns,
-        where_clause,
-        ..
-    })) = parse_statement(&arena, sql)
-    else {
-        return Err(MergeError::UnknownSyntax(sql.to_owned()));
-    };
-    let terms = columns
-        .iter()
-        .map(|column| column.expr.to_string())
-        .collect();
-    Ok(UniqueKey {
-        terms,
-        filter: where_clause.map(|filter| filter.to_string()),
-        ..UniqueKey::default()
-    })
 }

@@ -200,14 +200,7 @@ impl<'m> Resolver<'m> {
         )?;
         self.discard(from);
         if survivor.is_none() {
-            let advice = self
-                .merged
-                .duplicates(rejected)?
-                .first()
-                .and_then(|other| likely_identity(rejected, other, self.plan.is_undo));
-            if let Some((conflict, rule)) = self.conflicts.last_mut().zip(advice) {
-                conflict.rules.push(format!("{}={rule}", conflict.table));
-            }
+            self.advise_identity(rejected)?;
             // A child that refers to the unique key itself would pass to the other row, so it is
             // detached.
             for key in self.model.keys_to(from.relation) {
@@ -222,6 +215,25 @@ impl<'m> Resolver<'m> {
             }
         }
         Ok(survivor)
+    }
+
+    /// Advises the rule 'identified by' in the last conflict, if `rejected` only repeats another
+    /// row.
+    fn advise_identity(&mut self, rejected: &Row<'m>) -> Result<()> {
+        for other in self.merged.duplicates(rejected)? {
+            match likely_identity(rejected, &other) {
+                Some(rule) => {
+                    if let Some(conflict) = self.conflicts.last_mut() {
+                        conflict.rules = vec![format!("{}={rule}", conflict.table)];
+                    }
+                }
+                None => {
+                    self.with_distinct_rows
+                        .insert(&rejected.relation.table.name);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Notes that a row must not be restored. Skips a row without a primary key, because its rowid
@@ -298,7 +310,9 @@ impl<'m> Resolver<'m> {
                         continue;
                     };
                     for child in self.children_of_lost(key, &from)? {
-                        self.redirect(&mut edits, key, &child, values.clone());
+                        if self.redirect(&mut edits, key, &child, values.clone()) {
+                            self.report_new_parent(key, &child, &from, &to)?;
+                        }
                     }
                 }
             }
@@ -307,6 +321,33 @@ impl<'m> Resolver<'m> {
             }
         }
         Ok(())
+    }
+
+    /// Lists a child that passes from the parent `lost` to the row that it is united with, unless
+    /// the two differ only in their primary keys.
+    pub(crate) fn report_new_parent(
+        &mut self,
+        key: &Reference,
+        child: &Row<'m>,
+        lost: &Row<'m>,
+        survivor: &Row<'m>,
+    ) -> Result<()> {
+        if is_repetition(lost, survivor) {
+            return Ok(());
+        }
+        let moved = child.with(&key.from, survivor.pick(&key.to));
+        let reason = format!(
+            "the row gets another parent, row {} of \"{}\"",
+            survivor.key_json(),
+            key.parent
+        );
+        self.report(
+            Kind::ForeignKey,
+            self.winner.other(),
+            Some(child),
+            Some(&moved),
+            reason,
+        )
     }
 
     /// Returns the children of a row that has lost its key, without those of the key's new owner.
@@ -352,12 +393,19 @@ impl<'m> Resolver<'m> {
     }
 }
 
+/// Returns true if two rows differ at most in their primary keys.
+fn is_repetition(one: &Row<'_>, other: &Row<'_>) -> bool {
+    let differences = one.differences(other);
+    differences
+        .iter()
+        .all(|n| one.relation.table.key_position(*n) > 0)
+}
+
 /// Returns advice for two rows that have one unique name.
 ///
-/// In a merge, they must be equal apart from their primary keys, because two branches can give one
-/// order number to different orders. After a deletion, a row with the same name is usually the
-/// deleted one that was created again, with another time.
-fn likely_identity(one: &Row<'_>, other: &Row<'_>, is_undo: bool) -> Option<Rule> {
+/// They must be equal apart from their primary keys, because an application can give one order
+/// number, or one path in a tree, to different rows.
+fn likely_identity(one: &Row<'_>, other: &Row<'_>) -> Option<Rule> {
     let table = &one.relation.table;
     let is_shared_name = |key: &&UniqueKey| {
         let has_text = key
@@ -367,8 +415,7 @@ fn likely_identity(one: &Row<'_>, other: &Row<'_>, is_undo: bool) -> Option<Rule
         !key.identifies && has_text && one.pick(&key.columns) == other.pick(&key.columns)
     };
     let key = one.relation.unique_keys.iter().find(is_shared_name)?;
-    let differences = one.differences(other);
-    if !is_undo && differences.iter().any(|n| table.key_position(*n) == 0) {
+    if !is_repetition(one, other) {
         return None;
     }
     let names = key

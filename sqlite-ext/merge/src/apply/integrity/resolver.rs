@@ -74,6 +74,8 @@ pub(crate) struct Resolver<'m> {
     /// The rows that have become what they are on the winning side for good.
     pub pinned: HashSet<RowKey<'m>>,
     pub conflicts: Vec<Conflict>,
+    /// The tables in which two different rows have one unique key.
+    pub with_distinct_rows: HashSet<&'m String>,
     /// The rowids under which both sides inserted different rows without a key.
     appended: HashSet<RowKey<'m>>,
     written: BTreeMap<RowKey<'m>, WrittenRow<'m>>,
@@ -117,6 +119,7 @@ impl<'m> Resolver<'m> {
             restored: HashSet::new(),
             pinned: HashSet::new(),
             conflicts: Vec::new(),
+            with_distinct_rows: HashSet::new(),
             written: BTreeMap::new(),
             visits: BTreeMap::new(),
         })
@@ -289,6 +292,12 @@ impl<'m> Resolver<'m> {
             };
             applied.rows += changes(self.merged.get(row)?.as_ref());
             applied.rows = applied.rows.saturating_sub(changes(existed.then_some(row)));
+        }
+        // The rule 'identified by' holds for a whole table, and would unite the different rows too.
+        for conflict in &mut self.conflicts {
+            if self.with_distinct_rows.contains(&conflict.table) {
+                conflict.rules.clear();
+            }
         }
         applied.rolled_back |= self.conflicts.iter().any(Conflict::is_unresolved);
         applied.conflicts.append(&mut self.conflicts);

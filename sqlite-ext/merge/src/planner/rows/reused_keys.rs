@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use maniac_base::{Value, Version, checksum};
 use maniac_changeset::{Change, Op, TableHeader, push_value};
-use maniac_sqlite_format::{Schema, Table, has_keyword};
+use maniac_sqlite_format::{Schema, has_keyword};
 use maniac_sqlite_host::ForeignKey;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
@@ -105,10 +105,6 @@ impl ReusedKeys {
         }
     }
 
-    pub(crate) fn has_references(&self, table: &str) -> bool {
-        self.references.contains_key(table)
-    }
-
     /// Returns the rows to which a change writes a reference.
     pub(crate) fn parents(
         &self,
@@ -131,32 +127,6 @@ impl ReusedKeys {
                 push_value(&mut key, &Value::Integer(id));
                 Some((reference.parent.clone(), key))
             })
-    }
-
-    /// Returns a checksum of an inserted row without its id and its references to ids. Only the
-    /// columns that `table` has count, and `names` are those of the change.
-    pub(crate) fn fingerprint(&self, table: &Table, names: &[String], change: &Change<'_>) -> u64 {
-        let references = self
-            .references
-            .get(&table.name)
-            .map_or(&[][..], Vec::as_slice);
-        let count = table.changeset_columns().count();
-        let mut bytes = Vec::new();
-        for (field, (n, column)) in table.changeset_columns().enumerate() {
-            let is_reference = references
-                .iter()
-                .any(|reference| field + reference.from_end == count);
-            if table.rowid_alias == Some(n) || is_reference {
-                continue;
-            }
-            if let Some(position) = names.iter().position(|name| *name == column.name)
-                && let Some(value) = change.keyed().fields().nth(position)
-            {
-                bytes.extend_from_slice(value.bytes());
-            }
-        }
-        bytes.extend_from_slice(table.name.as_bytes());
-        checksum(&bytes)
     }
 
     /// Records a change. A row that comes back with the same values, as by a revert, is the same

@@ -5,20 +5,18 @@
 //!
 //! An undo is planned as a merge. Its base is the version after the mistake, "theirs" is the
 //! version before it, and "ours" is the current one. The *increments* are its changes of columns
-//! with the rule 'sum'. A key is *reused* if it has passed to another row. A *forced* undo runs
-//! even if it seems to have run before.
+//! with the rule 'sum'. A key is *reused* if it has passed to another row.
 
 use std::collections::HashMap;
 
 use maniac_base::{Value, Version};
 use maniac_changeset::{Op, Target};
 use maniac_diff::match_tables;
-use maniac_history::{columns, difference_in_pieces, row, sql_literal};
+use maniac_history::{columns, difference_in_pieces, row};
 use maniac_sqlite_format::Schema;
 use maniac_store::{Snapshot, StoreError};
 
-use super::repetition::Repetition;
-use super::scope::{Scope, difference};
+use super::scope::Scope;
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::planner::diff::Diff;
@@ -45,8 +43,6 @@ pub(crate) struct Writes {
     pub updated: Vec<ColumnWrite>,
     /// The values of the last write, as JSON.
     pub newest: Option<String>,
-    /// The last version that has changed each field by an amount, which is spelled in SQL.
-    pub amounts: HashMap<(usize, String), Version>,
 }
 
 /// The later writes to the rows that an undo may change.
@@ -59,11 +55,6 @@ pub(crate) struct LaterWrites {
     aliases: HashMap<String, String>,
     /// False while changes are read only for their reused keys.
     records_writes: bool,
-    /// True if the undo changes counters, and a second run must be noticed.
-    records_amounts: bool,
-
-    /// `None` if the undo is forced.
-    repetition: Option<Repetition>,
 }
 
 impl LaterWrites {
@@ -89,21 +80,16 @@ impl LaterWrites {
         }
 
         let mut writes = LaterWrites {
-            repetition: None,
             // Each change also adds the rows that it refers to, so the filter gets twice the room.
             relevant: KeyFilter::with_capacity(2 * changes.rows() + increments.rows()),
             rows: HashMap::new(),
             reused: ReusedKeys::new(theirs, &schemas.theirs, rules)?,
             aliases: HashMap::new(),
             records_writes: false,
-            records_amounts: increments.rows() > 0 && !scope.is_forced,
         };
         if !scope.ignores_foreign_keys {
             // Also count the columns that have no foreign key, but are named like references.
             writes.reused.guess_references(&schemas.theirs);
-        }
-        if !scope.is_forced {
-            writes.repetition = Repetition::read(diff, &writes.reused, scope.has_new_ids)?;
         }
         for spool in [changes, increments] {
             spool.for_each(&mut |header, change| {
@@ -124,15 +110,15 @@ impl LaterWrites {
         }
 
         // The log is always read for the reused keys, which the net changes do not show. Its writes
-        // count too with `checks_each_version`, where a value that was changed back is a conflict.
-        writes.records_writes = scope.checks_each_version;
+        // count too in a followed file, where a value that was changed back is a conflict.
+        writes.records_writes = scope.is_of_file;
         let is_logged = writes.add_log(base, ours)?;
         if !is_logged {
             writes.follow_renames(&schemas.base, &schemas.ours);
         }
         // The net changes serve if the log is pruned, or if a value that was changed back is no
         // conflict.
-        if !is_logged || !scope.checks_each_version {
+        if !is_logged || !scope.is_of_file {
             writes.records_writes = true;
             writes.add_all(net, &schemas.ours, ours.version())?;
         }
@@ -200,9 +186,6 @@ impl LaterWrites {
     /// Records the changes of one version, as far as they concern the undo's rows.
     fn add(&mut self, changeset: &[u8], schema: &Schema, version: Version) -> Result<()> {
         each(changeset, |header, change| {
-            if let Some(repetition) = &mut self.repetition {
-                repetition.add(&self.reused, schema, &header, &change, version);
-            }
             let key = change.key(&header);
             // A table that is rebuilt in several transactions gets its old name by a rename, so a
             // change counts under both the alias and the current name.
@@ -218,17 +201,6 @@ impl LaterWrites {
                 }
                 let writes = self.rows.entry(id).or_default();
                 let names = columns(schema, &header);
-                if self.records_amounts
-                    && let (Some(old), Some(new)) = (change.old, change.new)
-                {
-                    let amounts = old
-                        .fields()
-                        .zip(new.fields())
-                        .map(|(old, new)| difference(old, new));
-                    writes
-                        .amounts
-                        .extend(spelled(amounts).map(|amount| (amount, version)));
-                }
                 // This is `None` after a deletion.
                 writes.newest = row(Target::of(&header).table, &names, &header, &change).new;
                 match change.op {
@@ -248,18 +220,4 @@ impl LaterWrites {
             }
         })
     }
-
-    /// Returns a version that seems to have restored the same rows, apart from their ids.
-    pub(crate) fn earlier_undo(&self) -> Option<Version> {
-        self.repetition.as_ref()?.earlier_undo()
-    }
-}
-
-/// Returns each amount with its field, spelled in SQL.
-pub(crate) fn spelled<'v>(
-    amounts: impl Iterator<Item = Option<Value<'v>>>,
-) -> impl Iterator<Item = (usize, String)> {
-    amounts
-        .enumerate()
-        .filter_map(|(field, amount)| Some((field, sql_literal(&amount?))))
 }

@@ -2,5 +2,4 @@
 
 pub(crate) mod later_writes;
 pub(crate) mod overlap;
-mod repetition;
 pub(crate) mod scope;

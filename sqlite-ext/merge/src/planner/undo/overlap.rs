@@ -12,7 +12,7 @@ use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{JsonObject, columns, row};
 use maniac_sqlite_format::{Collation, TableKind};
 
-use super::later_writes::{ColumnWrite, LaterWrites, Writes, spelled};
+use super::later_writes::{ColumnWrite, LaterWrites, Writes};
 use crate::column_names::is_named_as_counter;
 use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
@@ -52,52 +52,23 @@ impl Overlap<'_> {
     /// Removes the values that lose to later ones from `changes` and from the plan's increments.
     pub(crate) fn resolve(mut self, changes: &mut Spool) -> Result<()> {
         let later = self.later;
-        let mut restores_rows = false;
-        // For each increment that a later version has made too, that version.
-        let mut repeated = Vec::new();
-        let increments = self.plan.increments.rows();
-        if !later.rows.is_empty() || !later.reused.is_empty() {
-            *changes = changes.rewritten(&mut |out, header, change| {
-                restores_rows |= self.change(out, &header, &change)
-            })?;
-            let increments = std::mem::take(&mut self.plan.increments);
-            self.plan.increments = increments.rewritten(&mut |out, header, change| {
-                let id = (header.name.to_owned(), change.key(&header));
-                if let Some(writes) = later.rows.get(&id)
-                    && let Some(new) = change.new
-                    && let Some(version) =
-                        spelled(new.values()).find_map(|amount| writes.amounts.get(&amount))
-                {
-                    repeated.push(*version);
-                }
-                // An increment adds to any later value, so only a conflict of its whole row
-                // matters.
-                if !self.whole_row(out, &header, &change) {
-                    out.push(&header, &change);
-                }
-            })?;
+        if later.rows.is_empty() && later.reused.is_empty() {
+            return Ok(());
         }
-
-        // If no row is left to restore and most increments were made already, this is probably a
-        // second run of the same undo.
-        let is_repetition = !restores_rows && 2 * repeated.len() > increments;
-        let earlier_run = if is_repetition {
-            repeated.last().copied()
-        } else {
-            None
-        };
-        if let Some(version) = earlier_run.or(later.earlier_undo()) {
-            let reason = format!(
-                "version {version} has made such changes already. If that was no undo, add --force or 'force'"
-            );
-            self.plan.refusals.push(Conflict::of_undo(reason));
-        }
+        *changes =
+            changes.rewritten(&mut |out, header, change| self.change(out, &header, &change))?;
+        let increments = std::mem::take(&mut self.plan.increments);
+        self.plan.increments = increments.rewritten(&mut |out, header, change| {
+            // An increment adds to any later value, so only a conflict of its whole row matters.
+            if !self.whole_row(out, &header, &change) {
+                out.push(&header, &change);
+            }
+        })?;
         Ok(())
     }
 
-    /// Writes what remains of a change. Returns true if it is of an ordinary row, and has no
-    /// overlap.
-    fn change(&mut self, out: &mut Spool, header: &TableHeader<'_>, change: &Change<'_>) -> bool {
+    /// Writes what remains of a change.
+    fn change(&mut self, out: &mut Spool, header: &TableHeader<'_>, change: &Change<'_>) {
         // The rows of shadow tables are left to the merge of their virtual table.
         let is_ordinary = self
             .schemas
@@ -109,7 +80,6 @@ impl Overlap<'_> {
         if !overlaps {
             out.push(header, change);
         }
-        is_ordinary && !overlaps
     }
 
     /// Describes a change of the undo as a conflict, without the row's current values.

@@ -28,15 +28,13 @@ pub(crate) struct Scope {
     pub table: Option<String>,
     /// The key of the only row of that table to undo.
     pub key: Option<String>,
-    /// True if a value that was changed and changed back is a conflict too.
-    pub checks_each_version: bool,
+    /// True for a followed file, where a value that was changed and changed back is a conflict too.
+    pub is_of_file: bool,
     /// True for an undo of versions, and false for a merge of a branch into a followed file.
     pub is_revert: bool,
     /// True if the undo does not check foreign keys.
     pub ignores_foreign_keys: bool,
-    /// True if restored rows have got new ids, so that a second run would not conflict.
-    pub has_new_ids: bool,
-    /// True if the undo runs although it seems to be a repetition, or rows have exchanged ids.
+    /// True if the undo runs although it is a repetition, or rows have exchanged ids.
     pub is_forced: bool,
     /// True if the plan may run much later, so that it should rebuild indexes and not copy them.
     pub is_script: bool,
