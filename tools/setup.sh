@@ -20,6 +20,8 @@ cd "$(dirname "$0")/.."
 NEXTEST_VERSION=0.9.143
 MDBOOK_VERSION=0.5.4
 GITEA_VERSION=1.25.5
+# The oldest supported SQLite is 3.34.1, which conda-forge lacks.
+OLD_SQLITE_VERSION=3.34.0
 RUNTIME_VERSIONS="bun@1.5.0 deno@2.9.6"
 TRINO_VERSION=434
 RUFF_VERSION=0.17.8
@@ -61,6 +63,7 @@ pins() {
     nextest) echo "$NEXTEST_VERSION" ;;
     mdbook) echo "$MDBOOK_VERSION" ;;
     gitea) echo "$GITEA_VERSION" ;;
+    old_sqlite) echo "$OLD_SQLITE_VERSION" ;;
     runtimes) echo "$RUNTIME_VERSIONS" ;;
     trino) echo "$TRINO_VERSION" ;;
     ruff) echo "$RUFF_VERSION" ;;
@@ -181,6 +184,7 @@ install_arm() {
     rm -rf "$state"
 }
 
+install_old_sqlite() { conda_host old_sqlite "sqlite=$OLD_SQLITE_VERSION"; }
 install_gitea() { conda_host gitea --no-deps "gitea=$GITEA_VERSION"; }
 
 # The jar of Iceberg 1.10.2 in that package lacks the HTTP client, which the older one supplies.
@@ -294,6 +298,7 @@ if [ $level -ge 5 ]; then
     component orms "Django, SQLAlchemy and Alembic"
     component pocketbase "PocketBase, an application with SQLite built in"
     component gitea "Gitea, another such application; needs micromamba"
+    component old_sqlite "SQLite $OLD_SQLITE_VERSION, which computes differently; needs micromamba"
     component actionlint "actionlint, which checks the workflows; needs micromamba"
     component pytest "pytest and pytest-xdist"
     component dbt "dbt and dbt-duckdb"

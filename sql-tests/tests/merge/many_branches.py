@@ -174,6 +174,11 @@ def resets():
 
     call(main, "tag", "other")
     fails(lambda: call(preview, "reset", "other"), "names a branch, and also")
+    fails(lambda: rows(main, "SELECT * FROM maniac_diff('other')"), "is ambiguous")
+    fails(lambda: call(main, "branch_create", "3"), "would be parsed as a version")
+    fails(
+        lambda: call(main, "branch_rename", "other", "2026-01-31"), "would be parsed as a version"
+    )
     fails(lambda: call(preview, "reset", "unknown"), "no branch or tag")
 
     call(preview, "reset", "fifty")

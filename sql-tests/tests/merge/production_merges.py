@@ -1,11 +1,13 @@
 """People branch production and run the commands that Maniac suggests. Nothing of main is lost."""
 
 import collections
+import contextlib
 import dataclasses
 import os
 import random
 import re
 import shlex
+import shutil
 import sqlite3
 import subprocess
 
@@ -187,17 +189,20 @@ def undo_beside_new_users():
         )
 
         refusal = maniac("revert", f"{name}.maniac", mistake, code=CONFLICT)
-        maniac(*suggestion(refusal))
+        command = suggestion(refusal)
+        if name == "bo":
+            # Only the user can know that the two rows are one person.
+            assert not command
+            assert "identified" not in refusal
+            command = ["revert", "bo.maniac", mistake, "--renumber", "--on-conflict", "ours"]
+            command += ["--rule", "users=identified by (name)"]
+        done = words(maniac(*command))
 
         posts = "SELECT name, text FROM posts JOIN users ON users.id = user_id ORDER BY 2"
         assert rows(db, posts) == [(name, "new"), ("bo", "old"), ("bo", "older")]
-
-        if name == "bo":
-            assert "would lose" in refusal
-            assert "created: ours 9, theirs 2" in words(refusal)
-        else:
-            assert "--on-conflict" not in refusal
-        maniac(*suggestion(refusal), code=CONFLICT)
+        assert ("created: ours 9, theirs 2" in done) == (name == "bo")
+        assert ("the row gets another parent" in done) == (name == "bo")
+        maniac(*command, code=CONFLICT)
 
 
 # In the random histories, each row has a tag that never changes. Each value begins with the tag of
@@ -276,6 +281,16 @@ def three_way(base, ours, theirs):
         return None
     has_orphans = any(row.owner and row.owner not in merged for row in merged.values())
     return None if has_orphans else merged
+
+
+def pruned_copy(store, kept_versions=(), branch="main"):
+    """Copies a store, and prunes the whole log of the copy. Tags keep some versions of a branch."""
+    shutil.rmtree("pruned.maniac", ignore_errors=True)
+    shutil.copytree(store, "pruned.maniac")
+    tags = [f"SELECT maniac_tag('kept {version}', {version})" for version in kept_versions]
+    prune = "SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()"
+    maniac("sql", "pruned.maniac", "--branch", branch, ";".join([*tags, prune]))
+    return "pruned.maniac"
 
 
 class Side:
@@ -371,6 +386,25 @@ class History:
         assert done.returncode in (0, CONFLICT)
         return arguments, done.returncode == 0
 
+    def run_after_pruning(self, side, command, kept_versions=()):
+        """Runs a command on a pruned copy. Returns the resulting rows, or None if it is refused."""
+        copy = pruned_copy(side.store, kept_versions, side.branch)
+        done = run(*(copy if word == side.store else word for word in command))
+        self.log.append(f"      after pruning: {done.stdout}{done.stderr}")
+        if done.returncode == CONFLICT or "give the row an unused id" in done.stderr:
+            return None
+        assert done.returncode == 0, "the command fails after pruning"
+        with contextlib.closing(open_store("pruned", side.branch)) as db:
+            return Commit.read(db).rows
+
+    def compare_with_pruned(self, rows_after_pruning, rows):
+        """Checks that pruning has at most turned a result into a refusal. None is a refusal."""
+        if rows_after_pruning is None:
+            self.seen["refused after pruning"] += rows is not None
+        else:
+            self.seen["equal after pruning"] += 1
+            assert rows_after_pruning == rows, f"pruning gives {rows_after_pruning}, not {rows}"
+
     def merge(self, side, step):
         """Merges another branch and sometimes undoes that, or pulls and pushes."""
         if self.has_devices:
@@ -397,8 +431,10 @@ class History:
         before = side.head
         bases = before.bases(source)
         expected = three_way(bases[0], before, source)
+        after_pruning = self.run_after_pruning(side, [*command, "--renumber"])
         arguments, is_merged = self.follow_advice(side, *command)
         assert "--on-conflict" not in arguments
+        self.compare_with_pruned(after_pruning, Commit.read(side.db).rows if is_merged else None)
 
         if len(bases) == 1:
             assert is_merged == (expected is not None), f"expected {expected}"
@@ -439,13 +475,17 @@ class History:
             return
 
         undone_range = f"{versions[index - 1]}..{versions[index]}"
-        arguments, is_undone = self.follow_advice(
-            side, "revert", side.store, undone_range, "--branch", side.branch
+        command = ["revert", side.store, undone_range, "--branch", side.branch]
+        after_pruning = self.run_after_pruning(
+            side, [*command, "--renumber", "--yes"], versions[index - 1 : index + 1]
         )
+        arguments, is_undone = self.follow_advice(side, *command)
+        assert "--on-conflict" not in arguments
         side.record()
+        self.compare_with_pruned(after_pruning, side.head.rows if is_undone else None)
 
         assert is_undone or undone is not latest, "the newest version cannot be undone"
-        if is_undone and "--on-conflict" not in arguments:
+        if is_undone:
             self.seen["undos"] += 1
             expected = three_way(undone, latest, earlier)
             assert side.head.rows == expected, f"{side.head.rows} instead of {expected}"
@@ -476,7 +516,8 @@ def random_histories(has_devices):
         except (AssertionError, sqlite3.Error) as error:
             raise AssertionError("\n".join([*history.log, f"seed {seed}: {error}"])) from error
     print(dict(seen))
-    assert all(seen[name] for name in ("merges", "suggestions", "conflicts", "undos", "resets"))
+    kinds = "merges", "suggestions", "conflicts", "undos", "resets", "equal after pruning"
+    assert all(seen[name] for name in kinds)
 
 
 def random_branches():

@@ -11,6 +11,7 @@ import threading
 
 from following import (
     MANIAC,
+    ROOT,
     STORE,
     Service,
     assert_equal_to_file,
@@ -300,6 +301,42 @@ def counters_change_once():
         assert value(db, "SELECT v FROM t") == 113
 
 
+def counters_change_once_across_branches():
+    """An undo is not repeated by way of a branch, or with another spelling of its key."""
+    db = create()
+    db.execute("INSERT INTO t VALUES (1, 100)")
+    rule = "--rule", "t.v=sum"
+
+    def subtract():
+        return commit(db, "UPDATE t SET v = v - 10")
+
+    def undo_on(branch, version, code=0):
+        maniac("branch", "app.db", branch)
+        revert(version, "--branch", branch, *rule, code=code)
+
+    def merge(branch, code=0):
+        maniac("merge", "app.db", branch, *rule, "--apply", code=code)
+
+    with Service():
+        bad = subtract()
+        undo_on("first", bad)
+        undo_on("second", bad)
+        merge("first")
+        merge("second", code=CONFLICT)
+        revert(bad, *rule, "--apply", code=CONFLICT)
+
+        bad = subtract()
+        undo_on("before", bad)
+        revert(bad, *rule, "--apply")
+        merge("before", code=CONFLICT)
+        undo_on("after", bad, code=CONFLICT)
+
+        bad = subtract()
+        for key, code in ("1", 0), ("[1]", CONFLICT):
+            revert(bad, "--table", "t", "--key", key, *rule, "--apply", code=code)
+        assert value(db, "SELECT v FROM t") == 100
+
+
 def rowids_come_back():
     """A restored row gets its hidden rowid back, unless another row has taken it."""
     db = create()
@@ -487,6 +524,83 @@ def loaded_extension():
         assert maniac(
             "sql", "app.db", "--load", "length.so", "SELECT v FROM t ORDER BY v COLLATE by_length"
         ).split() == ["v", "b", "cc", "aaa"]
+
+
+def oldest_sqlite():
+    """The application's SQLite rounds 484.5 * 1.19 up, and the command's own rounds it down."""
+
+    def application(script):
+        command = [ROOT / ".venv/hosts/old_sqlite/bin/sqlite3", "-bail", "app.db"]
+        return subprocess.run(
+            command, input=script, text=True, capture_output=True, check=True
+        ).stdout
+
+    def capture(script):
+        application(script)
+        maniac("follow", "app.db", "--once")
+        return catch_up()
+
+    gross = "round(net * 1.19, 2)"
+    items = "SELECT * FROM items ORDER BY id; PRAGMA integrity_check;"
+    maniac("sql", "own.maniac", "--create", "CREATE TABLE t(x)")
+    assert "576.55" in maniac("sql", "own.maniac", "SELECT round(484.5 * 1.19, 2)")
+    for columns, index in [
+        (f", gross AS ({gross}) STORED", ""),
+        (f", gross AS ({gross})", "CREATE INDEX by_gross ON items(net) WHERE gross > 576.555;"),
+        ("", f"CREATE INDEX by_gross ON items({gross});"),
+    ]:
+        shutil.rmtree(STORE, ignore_errors=True)
+        pathlib.Path("app.db").unlink(missing_ok=True)
+        capture(f"""PRAGMA journal_mode = WAL; CREATE TABLE items(id INTEGER PRIMARY KEY, net REAL{columns});
+            {index} INSERT INTO items(net) VALUES (484.5), (10);""")
+        expected = application(items)
+
+        # A row on which both releases agree comes back at once.
+        revert(capture("DELETE FROM items WHERE id = 2;"), "--apply", "--yes")
+        assert application(items) == expected
+        for mistake in (
+            "DELETE FROM items;",
+            "UPDATE items SET net = 1;",
+            "INSERT INTO items(net) VALUES (484.5);",
+            "DROP TABLE items;",
+        ):
+            catch_up()
+            bad = capture(mistake)
+            assert "--sql" in revert(bad, "--apply", "--yes", code=1), (columns, index, mistake)
+            assert catch_up() == bad
+
+            application(revert(bad, "--sql", "--yes"))
+            assert application(items) == expected, (columns, index, mistake)
+
+        # The application has never computed the values of a branch's new row.
+        maniac("branch", "app.db", "fix")
+        maniac("sql", "app.db", "--branch", "fix", "INSERT INTO items(net) VALUES (484.5)")
+        assert "needs a new value" in maniac("merge", "app.db", "fix", "--apply", code=1)
+
+    # The releases also disagree on a day that its month does not have.
+    capture(
+        "CREATE TABLE days(id INTEGER PRIMARY KEY, day); INSERT INTO days VALUES (1, '2023-02-31');"
+    )
+    bad = capture("DELETE FROM days;")
+    capture("CREATE INDEX by_day ON days(date(day));")
+    assert "needs a new value" in revert(bad, "--apply", "--yes", code=1)
+    application(revert(bad, "--sql", "--yes"))
+    assert application("SELECT day FROM days; PRAGMA integrity_check;") == "2023-02-31\nok\n"
+
+    # A check of the backup names the index, and does not call it corrupt.
+    backup = pathlib.Path("backup").absolute().as_uri()
+    maniac("follow", "app.db", "--once", "--remote", backup)
+    restore = [
+        MANIAC,
+        "restore",
+        backup,
+        "restored.maniac",
+        "--options",
+        '{"integrity_check": true}',
+    ]
+    done = subprocess.run(restore, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    assert "probably computes its expression differently" in done.stderr, done.stderr
 
 
 def commit_after_the_plan():

@@ -26,6 +26,7 @@ fn smoke_later_writes_are_conflicts() {
             "commit_after_the_plan",
             "reused_keys",
             "counters_change_once",
+            "counters_change_once_across_branches",
         ],
     );
 }
@@ -45,6 +46,21 @@ fn random_histories_equal_a_replay() {
             "random_histories_without_a_capture",
         ],
     );
+}
+
+#[test]
+fn random_mistakes_change_no_unlisted_row() {
+    run_cases("merge/undo_advice.py", &["random_mistakes"]);
+}
+
+#[test]
+fn the_oldest_sqlite_keeps_its_computed_values() {
+    run_cases("merge/undo.py", &["oldest_sqlite"]);
+}
+
+#[test]
+fn mistakes_in_trees_are_undone_or_refused() {
+    run_cases("merge/undo_programs.py", &["trees"]);
 }
 
 #[test]

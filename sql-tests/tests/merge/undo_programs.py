@@ -2,6 +2,7 @@
 
 A case names a program, such as `trac` for mistakes/in_trac.py. `trac.batch_edit` runs one mistake.
 The test runs `maniac revert --apply`, and after a conflict the command that the output suggests.
+If there is none, a scenario may state the options that its user would choose.
 """
 
 import collections
@@ -27,9 +28,10 @@ ENVIRONMENT = {
 SUGGESTION = re.compile(r"^  (maniac revert(?:.*\\\n)*.*)\s*\Z", re.MULTILINE)
 AT_ONCE = "at once"
 SUGGESTED = "by the suggestion"
+CHOSEN = "by a choice"
 REFUSED = "refused"
 WRONG = "WRONG"
-OUTCOMES = AT_ONCE, SUGGESTED, REFUSED, WRONG
+OUTCOMES = AT_ONCE, SUGGESTED, CHOSEN, REFUSED, WRONG
 # The command's exit code for a conflict.
 CONFLICT = 3
 
@@ -82,7 +84,7 @@ class Undo:
             )
         return done
 
-    def run(self, defaults):
+    def run(self, defaults, choice):
         """Returns the outcome that the exit codes claim."""
         with contextlib.closing(connect(self.file)) as db:
             locks = "" if value(db, "PRAGMA journal_mode") == "wal" else " --assume-locks"
@@ -91,6 +93,9 @@ class Undo:
         if done.returncode == 0:
             return AT_ONCE
         suggestion = SUGGESTION.search(done.stdout)
+        if done.returncode == CONFLICT and not suggestion and choice:
+            self.options = choice
+            return REFUSED if self.preview_and_apply(f"{first} {choice}").returncode else CHOSEN
         if done.returncode != CONFLICT or not suggestion:
             return REFUSED
 
@@ -133,7 +138,7 @@ def judge(program, scenario):
         app.play(scenario, undo.record)
         assert app.content() != expected, f"the oracle does not see {scenario.__name__}"
 
-        outcome = undo.run(app.defaults)
+        outcome = undo.run(app.defaults, app.choice)
         differences = difference(app.content(), expected)
         if outcome != REFUSED and not differences:
             try:
@@ -149,7 +154,8 @@ def judge(program, scenario):
         details += undo.transcript.splitlines() + differences
     for line in details:
         report(f"    {line}")
-    return outcome, not undo.faults and outcome not in (REFUSED, WRONG)
+    is_expected = outcome == app.failure if app.failure else outcome not in (REFUSED, WRONG)
+    return outcome, not undo.faults and is_expected
 
 
 def report(line):

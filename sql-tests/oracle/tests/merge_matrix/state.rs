@@ -38,7 +38,7 @@ pub fn column(db: &Connection, sql: &str) -> Vec<String> {
 pub fn tables(db: &Connection) -> Vec<(String, Option<String>)> {
     let sql = "SELECT l.name, l.type, s.sql FROM pragma_table_list l JOIN sqlite_schema s ON s.name = l.name \
                WHERE l.schema = 'main' AND l.type IN ('table', 'virtual') AND l.name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
-               ORDER BY l.type, l.name";
+               AND l.name <> 'maniac_changed_ids' ORDER BY l.type, l.name";
     let module = |sql: &str| {
         let words: Vec<String> = sql
             .split(|c: char| !c.is_alphanumeric() && c != '_')

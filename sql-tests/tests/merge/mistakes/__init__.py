@@ -33,6 +33,10 @@ class Program:
     ignored = ()
     #: Set by a scenario: the literal that the user gives if the suggestion has a "table.column=default".
     defaults = {}
+    #: Set by a scenario: the options that the user chooses if no command is suggested.
+    choice = ""
+    #: Set by a scenario whose undo is known to be "refused" or "WRONG".
+    failure = ""
     #: The functions from which the program gets the current datetime.
     clocks = ()
     #: The clock advances only between the phases of a scenario, so the replay has the same times.

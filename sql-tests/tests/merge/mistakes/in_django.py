@@ -100,11 +100,13 @@ def deleted_newest_customer(app, mistake):
 
 
 def bulk_update(app, mistake):
+    app.choice = "--rule shop_product.updated_at=ours"
     mistake(lambda: app.objects("Product").update(price=0, updated_at=timezone.now()))
     app.edit("Product", "tea", name="green tea")
 
 
 def duplicate_order(app, mistake):
+    app.choice = "--rule shop_product.updated_at=ours --rule shop_product.stock=sum"
     mistake(lambda: app.order("bob", "tea", 2))
     app.order("cy", "tea", 3)
 

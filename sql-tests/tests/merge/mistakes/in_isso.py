@@ -71,6 +71,7 @@ def approved_all(app, mistake):
 
 
 def stuffed_votes(app, mistake):
+    app.choice = "--rule comments.likes=sum --on-conflict ours"
     # No undo can remove an address from this Bloom filter and keep a later one.
     app.ignored += ("comments.voters",)
 

@@ -83,6 +83,8 @@ def destroyed_newest_issue(app, mistake):
 
 
 def resolved_all(app, mistake):
+    app.choice = "--on-conflict ours"
+
     @mistake
     def resolve_all():
         for key in app.issues:
@@ -97,6 +99,8 @@ def overwrote_a_title(app, mistake):
 
 
 def imported_spam(app, mistake):
+    app.choice = "--on-conflict ours"
+
     @mistake
     def import_spam():
         for n in range(2):

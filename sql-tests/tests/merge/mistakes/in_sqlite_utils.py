@@ -49,6 +49,8 @@ def deleted_newest_note(app, mistake):
 
 
 def bulk_edit(app, mistake):
+    app.choice = "--on-conflict ours"
+
     @mistake
     def clear_bodies():
         for note in list(app.notes.rows):

@@ -84,6 +84,8 @@ def deleted_older_ticket(app, mistake):
 
 
 def batch_edit(app, mistake):
+    app.choice = "--on-conflict ours"
+
     @mistake
     def close_all():
         with app.env.db_transaction:
@@ -95,11 +97,14 @@ def batch_edit(app, mistake):
 
 def deleted_wiki_page(app, mistake):
     """Both the deletion and the new page increment the generation of the cached page names."""
+    app.choice = "--on-conflict ours"
     mistake(WikiPage(app.env, "Install").delete)
     app.write("Upgrade", "Make a backup first")
 
 
 def deleted_milestone(app, mistake):
+    app.choice = "--on-conflict ours"
+
     @mistake
     def retarget_and_delete():
         milestone = Milestone(app.env, "milestone1")
