@@ -190,7 +190,7 @@ pub(crate) struct Follow {
     pub enable_wal: bool,
     /// Check the store, and rebuild a corrupt or lost one even if the file may be stale. Rows that
     /// only the bucket has then remain only in its history
-    #[arg(long, requires = "remote")]
+    #[arg(long)]
     pub rebuild_store: bool,
     /// Record the file's current state, and exit
     #[arg(long)]
@@ -233,7 +233,7 @@ pub(crate) struct Run {
 pub(crate) struct Histories {
     /// The URL of a bucket
     pub url: String,
-    /// Keep the diverged histories, but no longer report them as a problem
+    /// No longer report the diverged histories and the unfinished owners as a problem
     #[arg(long)]
     pub acknowledge: bool,
     /// The bucket's options, as for maniac_remote

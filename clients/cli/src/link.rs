@@ -56,8 +56,8 @@ pub(crate) enum ToWorker {
     },
     /// Fails if a successor would miss commits.
     CheckHandover,
-    /// Makes the worker upload the last commits and exit.
-    Stop,
+    /// Makes the worker upload the last commits and exit. After a signal, it outwaits an outage.
+    Stop { is_signalled: bool },
 }
 
 #[derive(Deserialize, Serialize)]

@@ -21,6 +21,7 @@ const REPEAT_DELAY: Duration = Duration::from_millis(500);
 
 type Handler = Arc<dyn Fn(i32) + Send + Sync>;
 
+static FIRST_TERMINATION: OnceLock<Instant> = OnceLock::new();
 static RECEIVER: OnceLock<Handle> = OnceLock::new();
 static HANDLERS: Mutex<BTreeMap<i32, Handler>> = Mutex::new(BTreeMap::new());
 
@@ -48,13 +49,22 @@ pub(crate) fn install() -> Result {
 
 #[allow(clippy::disallowed_methods, reason = "the command owns its process")]
 fn stop_process() {
-    static FIRST_SIGNAL: OnceLock<Instant> = OnceLock::new();
-    let is_second_signal = FIRST_SIGNAL.get_or_init(Instant::now).elapsed() > REPEAT_DELAY;
+    let is_second_signal = record_termination();
     // Before any connection was opened, there is nothing to close in order.
     if is_second_signal || !stop::has_watched() {
         std::process::exit(INTERRUPTED.into());
     }
     Stop::current().request();
+}
+
+/// Records a signal that asks this process to end. Returns true if an earlier one has done so too.
+pub(crate) fn record_termination() -> bool {
+    FIRST_TERMINATION.get_or_init(Instant::now).elapsed() > REPEAT_DELAY
+}
+
+/// Returns true if a signal has asked this process to end. Its sender can follow it with a kill.
+pub(crate) fn is_terminating() -> bool {
+    FIRST_TERMINATION.get().is_some()
 }
 
 /// Replaces the action of these signals. All handlers run on one ordinary thread.

@@ -221,6 +221,15 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     /// Returns the store beside a plain file, or NULL. With 'new', the store need not exist.
     _maniac_store_of(path, [new]): DirectOnly => follow::store_of;
 
+    /// Returns the newest version that a file at rest equals, or NULL. The file is not recorded.
+    _maniac_equal_version(path): DirectOnly => follow::equal_version;
+
+    /// Lets the stores of this process use the disk space that min_free reserves. Returns 1.
+    _maniac_waive_min_free(): WriteExternal => follow::waive_min_free;
+
+    /// Returns the bucket that a store's directory remembers as JSON, without opening the store.
+    _maniac_remote_of(store): DirectOnly => remote::remembered;
+
     /// Returns the path of the followed file, and fails if a stock SQLite must not open it.
     _maniac_writable_file(): DirectOnly => undo::writable_file;
 
@@ -233,7 +242,7 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     /// Uploads the store in place of one root's history, which is kept as replaced or diverged.
     _maniac_remote_replace(url, root_checksum, kind, [options]): Write => remote::replace_history;
 
-    /// Acknowledges the diverged histories of a prefix, and returns how many were new.
+    /// Acknowledges a prefix's diverged histories and unfinished owners. Returns how many were new.
     _maniac_remote_acknowledge(url, [options]): WriteExternal => remote::acknowledge;
 
     /// Checks the URL and the options of a bucket without a request, and returns the URL.

@@ -35,6 +35,17 @@ pub(crate) fn store_of(call: &Call<'_>) -> VfsResult<Value> {
     }
 }
 
+pub(crate) fn equal_version(call: &Call<'_>) -> VfsResult<Option<i64>> {
+    let file: String = call.get(0)?;
+    let version = maniac_follow::equal_version(&call.store()?, Path::new(&file))?;
+    Ok(version.map(|version| version.0 as i64))
+}
+
+pub(crate) fn waive_min_free(_: &Call<'_>) -> VfsResult<bool> {
+    maniac_store::waive_min_free();
+    Ok(true)
+}
+
 /// Returns a closure that shows a bar for each phase, and returns false after an interrupt.
 fn phase_progress(call: &Call<'_>) -> impl FnMut(Phase, (u64, u64)) -> bool {
     let should_continue = call.should_continue();

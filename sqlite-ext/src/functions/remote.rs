@@ -9,10 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use maniac_disk::os::Os;
 use maniac_remote::{
-    Bucket, Comparison, Depth, History, HistoryKind, Lease, LeaseState, LeaseStatus, RootState,
+    Bucket, Comparison, Depth, History, HistoryKind, Lease, LeaseState, LeaseStatus, Milestone,
+    RootState,
 };
-use maniac_store::{Store, time_text};
+use maniac_store::{Remote, Store, time_text};
 use rusqlite::types::ValueRef;
 use serde_json::json;
 
@@ -54,11 +56,15 @@ pub(crate) fn lease(call: &Call<'_>) -> VfsResult<String> {
         ("confirm", Some(lease)) => lease.confirm_claim(&should_continue)?,
         // Compare the root with what the store has uploaded.
         ("check", Some(lease)) => lease.check_root(&should_continue)?,
+        ("started", Some(lease)) => lease.reach(Milestone::Started),
+        ("finished", Some(lease)) => lease.reach(Milestone::Finished),
+        ("crashed", Some(lease)) => lease.reach(Milestone::Crashed),
         // Without a lease, there is only the status to report.
-        ("release" | "confirm" | "check" | "status", _) => (),
+        ("release" | "confirm" | "check" | "status" | "started" | "finished" | "crashed", _) => (),
         _ => {
             return Err(VfsError::input(
-                "the action must be 'acquire', 'request', 'confirm', 'check', 'status' or 'release'",
+                "the action must be 'acquire', 'request', 'confirm', 'check', 'status', 'started', \
+                 'finished', 'crashed' or 'release'",
             ));
         }
     }
@@ -89,6 +95,7 @@ pub(crate) fn lease(call: &Call<'_>) -> VfsResult<String> {
         "root": root,
         "root_checksum": status.root_checksum.map(checksum_text),
         "has_lost_writes": status.has_lost_writes,
+        "unfinished_ms": status.unfinished_ms,
     });
     Ok(status.to_string())
 }
@@ -123,7 +130,13 @@ pub(crate) fn replace_history(call: &Call<'_>) -> VfsResult<String> {
 
 pub(crate) fn acknowledge(call: &Call<'_>) -> VfsResult<i64> {
     let (url, options) = bucket(call)?;
-    Ok(maniac_remote::acknowledge_diverged(&url, &options, &call.should_continue())? as i64)
+    Ok(maniac_remote::acknowledge(&url, &options, &call.should_continue())? as i64)
+}
+
+pub(crate) fn remembered(call: &Call<'_>) -> VfsResult<Option<String>> {
+    let store: String = call.get(0)?;
+    let remote = Remote::read(&Os, Path::new(&store));
+    Ok(remote.map(|remote| json!({"url": remote.url, "options": remote.options}).to_string()))
 }
 
 pub(crate) fn check(call: &Call<'_>) -> VfsResult<String> {

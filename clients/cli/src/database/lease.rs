@@ -20,6 +20,13 @@ pub(crate) enum LeaseAction {
     Check,
     /// Makes no request.
     Status,
+    /// Records that this instance may have commits that the bucket lacks.
+    Started,
+    /// Records that the bucket has all commits of this instance.
+    Finished,
+    /// Records that the application has failed soon after its start.
+    Crashed,
+    /// Leaves the lease to expire instead, if this instance has started and not finished.
     Release,
 }
 
@@ -32,6 +39,9 @@ impl LeaseAction {
             LeaseAction::Confirm => "confirm",
             LeaseAction::Check => "check",
             LeaseAction::Status => "status",
+            LeaseAction::Started => "started",
+            LeaseAction::Finished => "finished",
+            LeaseAction::Crashed => "crashed",
             LeaseAction::Release => "release",
         }
     }
@@ -46,6 +56,8 @@ pub(crate) struct LeaseStatus {
     pub root_checksum: Option<String>,
     /// True if the bucket has lost a renewal of the lease, and so perhaps other objects.
     pub has_lost_writes: bool,
+    /// The Unix times in milliseconds between which the newest unfinished owner has ended.
+    pub unfinished_ms: Option<(i64, i64)>,
 }
 
 /// Who has the lease.

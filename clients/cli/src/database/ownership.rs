@@ -169,6 +169,11 @@ impl Ownership {
         if !has_bucket {
             return Ok(self.store.join("REMOTE").exists());
         }
+        self.is_writer(session)
+    }
+
+    /// Returns true if the store's directory has written the prefix's root.
+    pub(crate) fn is_writer(&self, session: &Session) -> Result<bool> {
         let parameters = (&self.url, &self.options);
         Ok(session.value("SELECT _maniac_remote_is_writer(?, ?)", parameters)? == 1)
     }
@@ -183,6 +188,13 @@ impl Ownership {
             }
         }
         Ok(false)
+    }
+
+    /// Records with the lease that this instance has started, finished or crashed.
+    pub(crate) fn record(&self, milestone: LeaseAction) -> Result {
+        // Use a new stop, because a signal must not keep the lease from learning this.
+        Stop::default().enter(|| self.lease(&Session::without_key()?, milestone))?;
+        Ok(())
     }
 
     /// Releases the lease, and logs a failure.
@@ -368,7 +380,7 @@ impl Ownership {
                     self.url
                 ),
             )),
-            _ => Ok(()),
+            _ => self.record(LeaseAction::Started),
         }
     }
 

@@ -195,10 +195,13 @@ impl Bucket<'_> {
         let staging = Staging::open(store).map_err(not_empty)?;
         let staged = staging.path(STORE);
         if staged.exists() {
-            // An earlier download is reused if it is still current. It is kept through an outage,
-            // and removed in all other cases.
+            // An earlier download is reused if it is current, and completed if it is older. It is
+            // kept through an outage, and removed in all other cases.
             match self.compare(&staged) {
                 Ok(comparison) if comparison == "equal" && !self.is_drill() => return Ok(staging),
+                Ok(comparison) if comparison == "behind" && !self.is_drill() => {
+                    staging.reopen_store()?
+                }
                 Err(failure) if failure.is(Kind::Unavailable) || failure.is(Kind::Interrupted) => {
                     return Err(failure);
                 }

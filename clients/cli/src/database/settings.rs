@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use maniac_base::Kind;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use sqlite_maniac::default_store;
 
 use super::file_pattern::FilePattern;
@@ -21,6 +21,8 @@ use crate::args::{JsonObject, Restore};
 use crate::context::options_text;
 use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result, at_path};
+use crate::monitoring::is_node;
+use crate::stop::Stop;
 
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
@@ -84,6 +86,24 @@ impl DatabaseSettings {
             (None, Some(file)) => Ok(default_store(file)?),
             (store, _) => Ok(store.clone().unwrap_or_default()),
         }
+    }
+
+    /// Takes the bucket that the store remembers, unless one is named. All later decisions then
+    /// need only these settings. The nodes of a cluster share their bucket through the log instead.
+    pub(crate) fn with_remembered_bucket(mut self) -> Result<DatabaseSettings> {
+        let store = self.directory()?;
+        if self.remote.is_some() || is_node(&store) || !store.join("REMOTE").exists() {
+            return Ok(self);
+        }
+        let read = || Session::without_key()?.value("SELECT _maniac_remote_of(?)", [utf8(&store)?]);
+        // The last upload after a signal needs the bucket too.
+        let remembered = Stop::default().enter(read)?;
+        let parse = |json: &Value| serde_json::from_str::<JsonObject>(json.as_str()?).ok();
+        if let Some(bucket) = parse(&remembered) {
+            self.remote = bucket["url"].as_str().map(str::to_owned);
+            self.remote_options = parse(&bucket["options"]);
+        }
+        Ok(self)
     }
 
     /// Returns the settings for one file of the pattern.

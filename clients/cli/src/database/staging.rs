@@ -122,6 +122,24 @@ impl Staging {
         }
     }
 
+    /// Turns a complete download into an unfinished one, whose objects the next restore reuses.
+    pub(crate) fn reopen_store(&self) -> Result {
+        let outdated = self.path("outdated");
+        let reopen = || {
+            fs::rename(self.path(STORE), &outdated)?;
+            for entry in outdated.read_dir()? {
+                let entry = entry?;
+                // The objects of the bucket are all in subdirectories.
+                if !entry.file_type()?.is_dir() {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+            fs::rename(&outdated, self.path(UNFINISHED))
+        };
+        self.retain(&[STORE])?;
+        reopen().map_err(at_path(&self.directory))
+    }
+
     /// Removes all entries but the named ones and the lock.
     fn retain(&self, names: &[&str]) -> Result {
         for entry in self

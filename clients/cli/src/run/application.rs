@@ -20,6 +20,7 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SI
 use crate::executable::own_program;
 use crate::failure::{Failure, Result, at_path};
 use crate::signals;
+use crate::stop::Stop;
 
 /// The signals that this process handles. All but SIGCHLD are forwarded to the application.
 const SIGNALS: [i32; 8] = [
@@ -29,9 +30,8 @@ const SIGNALS: [i32; 8] = [
 const SIGNAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval at which the processes that the application has left are looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between SIGTERM and SIGKILL for the application, and for the processes that it leaves.
+/// The time between SIGTERM and SIGKILL for the application and the processes that it leaves.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A child that receives this process's signals, and is killed if the thread that started it ends.
 pub(crate) struct Application {
@@ -109,10 +109,14 @@ impl Application {
     /// Starts a command without the `hidden` variables of the environment.
     pub(crate) fn start(words: &[OsString], hidden: &[&str]) -> Result<Application> {
         let (sender, signals) = mpsc::channel();
-        // The send fails after the application's end. Signals are then ignored, so that the last
-        // upload completes.
         signals::handle(&SIGNALS, move |number| {
-            let _ = sender.send(number);
+            let is_second_signal =
+                [SIGINT, SIGTERM].contains(&number) && signals::record_termination();
+            // The send fails after the application's end. Only a second signal then has an effect,
+            // which is to give up the last upload.
+            if sender.send(number).is_err() && is_second_signal {
+                Stop::current().request();
+            }
         })?;
         // A signal that has arrived before the handler was replaced cancels the start.
         signals::check()?;
@@ -176,11 +180,11 @@ impl Application {
         self.child.kill()?;
         let status = self.child.wait()?;
 
-        // End the processes that the application has left in its group.
-        let start = Instant::now();
+        // End the processes that the application has left in its group. A shell exits at once, and
+        // leaves the server that it has started, so they get the rest of the same timeout.
         if kill_process_group(id, Signal::TERM).is_ok() {
             // The test sends no signal, and succeeds while the group has a member.
-            while test_kill_process_group(id).is_ok() && start.elapsed() < LEFTOVER_TIMEOUT {
+            while test_kill_process_group(id).is_ok() && start.elapsed() < STOP_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);
             }
             // This fails if the group has ended.

@@ -83,6 +83,14 @@ impl Leases {
         Ok(request)
     }
 
+    /// Records with all leases that this instance has started or crashed.
+    pub(crate) fn record(&self, milestone: LeaseAction) -> Result {
+        for ownership in self.all().iter() {
+            ownership.record(milestone)?;
+        }
+        Ok(())
+    }
+
     /// Releases all leases. The last worker must have ended.
     pub(crate) fn release(&self) {
         for ownership in self.all().drain(..) {

@@ -18,6 +18,7 @@ use super::worker_process::{WorkerEvent, WorkerProcess};
 use crate::args::Run;
 use crate::config::Config;
 use crate::context::{Context, Session};
+use crate::database::lease::LeaseAction;
 use crate::failure::{Failure, Result};
 use crate::link::ToWorker;
 use crate::output::service_log::{ProblemLog, log};
@@ -31,6 +32,8 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 const MAX_DEATHS: u32 = 3;
 /// Signals are not forwarded while the worker checks whether a handover is safe.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// An application that fails within this time has crashed at its start.
+const STARTUP_TIME: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(context: &Context, args: &Run) -> Result<u8> {
     let assignment = Assignment::first(args)?;
@@ -56,7 +59,16 @@ enum Goal {
     /// The databases are ready for the application.
     Prepared,
     /// The worker has uploaded the last commits, and exits.
-    Stopped,
+    Stopped {
+        /// True if a signal has ended the application, and so no successor or restart is waiting.
+        is_signalled: bool,
+    },
+}
+
+/// The reason for which the application ends.
+enum Ending {
+    Exit,
+    Handover,
 }
 
 struct Parent<'a> {
@@ -94,9 +106,18 @@ impl Parent<'_> {
 
         // Stop the application and then the worker, even after a failure. The worker's failure is
         // reported first.
+        let started_at = Instant::now();
         let watched = self.watch(&session, &mut application);
+        let has_exited = matches!(watched, Ok(Ending::Exit));
+        let is_signalled = has_exited && signals::is_terminating();
+        let is_early_exit = has_exited && !is_signalled && started_at.elapsed() < STARTUP_TIME;
         let code = application.stop();
-        self.drive(Goal::Stopped)?;
+        if is_early_exit && code != Ok(0) {
+            self.leases.record(LeaseAction::Crashed)?;
+        }
+        // Only the worker can say that a database has finished, and only from now on.
+        self.leases.record(LeaseAction::Started)?;
+        self.drive(Goal::Stopped { is_signalled })?;
         watched?;
         code
     }
@@ -108,10 +129,16 @@ impl Parent<'_> {
         let mut is_stopping = false;
         loop {
             let worker = self.worker()?;
+            let is_interrupted = signals::check().is_err();
+            if goal != Goal::Prepared && is_interrupted {
+                let message = "a second signal has ended the last upload, so keep this disk";
+                return Err(Failure::new(Kind::Interrupted, message));
+            }
             // Each worker is asked to stop once: at the end, or if a signal arrives before the
             // start.
-            if !is_stopping && (goal == Goal::Stopped || signals::check().is_err()) {
-                worker.link.notify(ToWorker::Stop);
+            if !is_stopping && (goal != Goal::Prepared || is_interrupted) {
+                let is_signalled = goal == Goal::Stopped { is_signalled: true };
+                worker.link.notify(ToWorker::Stop { is_signalled });
                 is_stopping = true;
             }
             match worker.event(STOP_INTERVAL) {
@@ -142,7 +169,7 @@ impl Parent<'_> {
 
     /// Returns when the application has exited, or shall stop for a handover. Fails if another
     /// instance has taken over.
-    fn watch(&mut self, session: &Session, application: &mut Application) -> Result {
+    fn watch(&mut self, session: &Session, application: &mut Application) -> Result<Ending> {
         let mut refusals = ProblemLog::new(self.context, "handover".into());
         let mut start_at = Instant::now();
         let mut backoff = BACKOFF;
@@ -167,7 +194,7 @@ impl Parent<'_> {
                 Ok(()) => {
                     let message = format!("stopping the application for a handover to {by}");
                     log(self.context, "info", &url, &message);
-                    break;
+                    return Ok(Ending::Handover);
                 }
                 Err(Failure { message, .. }) => {
                     refusals.set(vec![format!(
@@ -176,7 +203,7 @@ impl Parent<'_> {
                 }
             }
         }
-        Ok(())
+        Ok(Ending::Exit)
     }
 
     /// Returns false if the worker has ended, or cannot be started.

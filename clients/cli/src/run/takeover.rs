@@ -16,6 +16,7 @@
 //! prefix belongs to another store.
 
 use std::cell::{Cell, RefCell};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs, io};
@@ -25,7 +26,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::args::Restore;
-use crate::context::{Context, Session, read_key};
+use crate::context::{Context, Session, read_key, utf8};
 use crate::database::histories::History;
 use crate::database::kept::{FILE_SUFFIXES, keep_file, with_suffix};
 use crate::database::lease::{Lease, LeaseAction};
@@ -76,6 +77,7 @@ impl Takeover {
             );
             return Err(Failure::new(Kind::Input, message));
         }
+        let service = service.clone().with_remembered_bucket()?;
         let context = context.with_key(service.keyfile.as_ref());
         let file = service
             .file
@@ -436,6 +438,7 @@ impl Takeover {
 
     /// Replaces the local store with the bucket's, unless it continues the prefix's history.
     fn update_store(&self, session: &Session) -> Result {
+        self.discard_truncated_file(session)?;
         let local_copy = if self.has_store() {
             self.judge_local_copy()?
         } else {
@@ -484,16 +487,50 @@ impl Takeover {
                 );
                 self.log("warning", &message);
             }
-            // The file goes first, because without its WAL it would look like a change.
-            for suffix in FILE_SUFFIXES {
-                remove_durably(&with_suffix(file, suffix))?;
-            }
+            remove_database(file)?;
         }
         if self.has_store() {
             // The old store moves into the staging directory, whose cleanup deletes it.
             rename(store, &staging.path("replaced"))?;
         }
         rename(&new, store)
+    }
+
+    /// Moves the file aside if a power loss has taken commits from it that the store has. The file
+    /// is then written again from the store.
+    fn discard_truncated_file(&self, session: &Session) -> Result {
+        let Some(file) = self.existing_file().filter(|_| self.has_store()) else {
+            return Ok(());
+        };
+        let status = self.ownership.lease(session, LeaseAction::Status)?;
+        let Some((renewed_ms, expired_ms)) = status.unfinished_ms else {
+            return Ok(());
+        };
+        // A file that was created or changed after its owner's end is an operator's, or is in use.
+        let is_followed_file = created_ms(file).is_some_and(|time_ms| time_ms <= renewed_ms);
+        if !is_followed_file || !is_unchanged_since(file, expired_ms) {
+            return Ok(());
+        }
+        let store = self.open()?;
+        let is_last_writer = self.ownership.is_writer(&store)?;
+        if !is_last_writer || !self.ownership.compare(&store)?.continues() {
+            return Ok(());
+        }
+        let newest = store.head()?;
+        let equal = store.value("SELECT _maniac_equal_version(?)", [utf8(file)?])?;
+        let Some(version) = equal.as_i64().filter(|version| *version < newest) else {
+            return Ok(());
+        };
+
+        let kept = keep_file(file)?;
+        let message = format!(
+            "{} has lost its commits after version {version}, as in a power loss. It is kept as {}, and version \
+             {newest} is restored",
+            file.display(),
+            kept.display()
+        );
+        self.log("warning", &message);
+        remove_database(file)
     }
 
     /// Records the file, and compares the store with the prefix. Fails unless the store continues
@@ -519,8 +556,9 @@ impl Takeover {
             && before != 0
         {
             let message = format!(
-                "the file differs from version {before}, and continues as version {version}. That is expected after a \
-                 crash or a restore. If the file is stale, restore with `--at {before}`"
+                "the file differs from version {before}, and continues as version {version}. If the application \
+                 has not changed it since, uploaded commits may be missing, as after a power loss. To get them \
+                 back, restore with `--at {before}`"
             );
             self.log("warning", &message);
         }
@@ -656,8 +694,8 @@ impl Takeover {
             failure.message += ". If the store is corrupt, move it away to continue from the bucket, which may lack \
                                 its last commits";
         }
-        failure.message += ". If the bucket is corrupt, run `maniac verify` on the disk that wrote last. If that \
-                            disk is lost, run `maniac restore`, and continue in another prefix";
+        failure.message += ". If the bucket is corrupt, repair it from the disk that wrote last: `maniac sql STORE \
+                            'SELECT maniac_remote_verify()'`. If that disk is lost, run `maniac restore`, and continue in another prefix";
         failure
     }
 
@@ -696,6 +734,45 @@ fn may_pass(failure: &Failure) -> bool {
     [Kind::Unavailable, Kind::NotFound, Kind::Busy, Kind::Full]
         .iter()
         .any(|kind| failure.is(*kind))
+}
+
+/// Returns true if nothing has written, replaced or opened a database in WAL mode after a time, in
+/// milliseconds since the Unix epoch. Unlike the time of modification, `ctime` cannot be set.
+fn is_unchanged_since(file: &Path, time_ms: i64) -> bool {
+    FILE_SUFFIXES
+        .iter()
+        .all(|suffix| match with_suffix(file, suffix).metadata() {
+            Ok(metadata) => metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000 <= time_ms,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        })
+}
+
+/// Returns the Unix time in milliseconds at which a file was created, if its file system keeps
+/// that.
+#[cfg(target_os = "linux")]
+fn created_ms(file: &Path) -> Option<i64> {
+    // With musl, the standard library does not ask for this time.
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    let stat = statx(CWD, file, AtFlags::empty(), StatxFlags::BTIME).ok()?;
+    let is_known = stat.stx_mask & StatxFlags::BTIME.bits() != 0;
+    is_known.then(|| stat.stx_btime.tv_sec * 1000 + i64::from(stat.stx_btime.tv_nsec / 1_000_000))
+}
+
+/// Returns the Unix time in milliseconds at which a file was created, if its file system keeps
+/// that.
+#[cfg(not(target_os = "linux"))]
+fn created_ms(file: &Path) -> Option<i64> {
+    let created = file.metadata().ok()?.created().ok()?;
+    let since_epoch = created.duration_since(std::time::UNIX_EPOCH).ok()?;
+    since_epoch.as_millis().try_into().ok()
+}
+
+fn remove_database(file: &Path) -> Result {
+    // The file goes first, because without its WAL it would look like a change.
+    for suffix in FILE_SUFFIXES {
+        remove_durably(&with_suffix(file, suffix))?;
+    }
+    Ok(())
 }
 
 fn remove_durably(path: &Path) -> Result {

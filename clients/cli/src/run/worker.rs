@@ -178,9 +178,15 @@ impl Worker {
     fn answer(&self, call: ToWorker) -> Result<Value> {
         let starting = || Failure::new(Kind::Busy, "the services are starting");
         match call {
-            ToWorker::Stop => {
+            ToWorker::Stop { is_signalled } => {
+                if is_signalled {
+                    signals::record_termination();
+                }
+                // The application has ended, so it needs no reserve of disk space any more.
+                let waived = Stop::default()
+                    .enter(|| Session::without_key()?.value("SELECT _maniac_waive_min_free()", []));
                 self.stop.request();
-                Ok(Value::Null)
+                waived
             }
             ToWorker::CheckHandover => {
                 let serving = self.serving.get().ok_or_else(starting)?;

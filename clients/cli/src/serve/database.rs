@@ -22,6 +22,7 @@ use serde_json::Value;
 use super::supervisor::Supervised;
 use crate::context::{Context, Session};
 use crate::database::bucket_note;
+use crate::database::lease::LeaseAction;
 use crate::database::ownership::{Comparison, ConnectOutcome, Ownership};
 use crate::database::rebuild::{MAX_REBUILDS, Rebuilder};
 use crate::database::settings::DatabaseSettings;
@@ -29,15 +30,17 @@ use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::{ServedPart, ServedStore, is_node, location};
 use crate::monitoring::{describe, problems};
 use crate::output::service_log::{ProblemLog, log};
+use crate::signals;
 
 /// The interval of the messages while a store takes long to close.
 const CLOSING_INTERVAL: Duration = Duration::from_secs(10);
+const FINISH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const NO_ANSWER: &str = "the bucket has not answered";
 
 /// Records and uploads the file's current state, and returns its version.
 pub(crate) fn run_once(service: &DatabaseSettings, context: &Context) -> Result<i64> {
     DatabaseService::new(context, service.clone())?
-        .with_rebuild(|started| upload_once(service, context, &mut started.rebuilder))
+        .with_rebuild(|started| upload_once(&started.service, context, &mut started.rebuilder))
 }
 
 /// Does the work of `run_once` on the store as it is.
@@ -65,6 +68,9 @@ fn upload_once(
     let status = describe(&session, &directory)?;
     if uploads && status.remote.is_some() {
         session.wait_for_upload()?;
+    }
+    if let Some(ownership) = &ownership {
+        ownership.record(LeaseAction::Finished)?;
     }
     if let Some(corruption) = status.capture.and_then(|capture| capture.corruption) {
         return Err(Failure::new(FailureKind::Problem, corruption));
@@ -126,6 +132,7 @@ pub(crate) struct DatabaseService {
 
 impl DatabaseService {
     pub(crate) fn new(context: &Context, service: DatabaseSettings) -> Result<DatabaseService> {
+        let service = service.with_remembered_bucket()?;
         let context = context.with_key(service.keyfile.as_ref());
         let directory = service.directory()?;
         Ok(DatabaseService {
@@ -479,6 +486,21 @@ impl DatabaseService {
         recorded
     }
 
+    /// Returns true if commits are missing from the bucket, and waiting may correct the failure.
+    /// The other nodes of a cluster have its commits.
+    fn may_still_upload(&self, failure: &Failure) -> bool {
+        if self.service.remote.is_none() || self.service.cluster.is_some() {
+            return false;
+        }
+        let is_uploaded = || {
+            let store = self.context.read_store(&self.service.directory()?)?;
+            Result::Ok(store.value("SELECT max(lag_versions) FROM maniac_remote", [])? == 0)
+        };
+        // A full disk or a lock has kept the last commits out of the store.
+        let is_unrecorded = failure.is(Kind::Full) || failure.is(Kind::Busy);
+        is_unrecorded || (failure.is(Kind::Unavailable) && !is_uploaded().unwrap_or(false))
+    }
+
     /// Transfers the leadership, and stops the node. Local commits then wait for its restart.
     fn stop_node(&self, session: &Session) -> Result {
         if self.service.cluster.is_some() {
@@ -528,7 +550,7 @@ impl DatabaseService {
         let uploaded_version = Value::from(remote.as_ref().map(|remote| remote.version));
         let last_error = remote.and_then(|remote| remote.last_error);
         let message = format!(
-            "the versions after {} are only in {}: {}. Keep that directory, and run the command again",
+            "the versions after {} are only in {}: {}. Keep that directory, from which the next start uploads them",
             uploaded_version,
             directory.display(),
             last_error
@@ -617,7 +639,24 @@ impl Supervised for DatabaseService {
     }
 
     fn finish(mut self: Box<Self>) -> Result {
-        self.with_rebuild(Self::try_finish)
+        while let Err(failure) = self.with_rebuild(Self::try_finish) {
+            if !signals::is_terminating() || !self.may_still_upload(&failure) {
+                return Err(failure);
+            }
+            self.log.set(vec![format!(
+                "waiting to upload the last commits, until a second signal: {}",
+                failure.message
+            )]);
+            signals::sleep(FINISH_RETRY_DELAY)?;
+        }
+        // The parent of a worker holds the lease even if this service has never connected.
+        if self.ownership.is_none() {
+            self.ownership = self.service.ownership(&self.context)?;
+        }
+        match &self.ownership {
+            Some(ownership) => ownership.record(LeaseAction::Finished),
+            None => Ok(()),
+        }
     }
 }
 

@@ -33,7 +33,7 @@ use crate::config::Config;
 use crate::context::{Context, Session};
 use crate::database::rebuild::RebuildOptions;
 use crate::database::settings::DatabaseSettings;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::{DashboardConfig, Observers, ServedPart, ServedStore, location};
 use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
@@ -74,6 +74,11 @@ pub(crate) fn follow(context: &Context, args: Follow) -> Result {
         },
         ..DatabaseSettings::default()
     };
+    let service = service.with_remembered_bucket()?;
+    if rebuild_store && service.remote.is_none() {
+        let message = "--rebuild-store needs a bucket, and the store remembers none: add --remote";
+        return Err(Failure::new(FailureKind::Usage, message));
+    }
     if !once {
         return run(context, Config::of(service));
     }

@@ -134,6 +134,8 @@ pub struct RemoteRow {
     pub warning: Option<String>,
     /// The number of diverged histories that no operator has acknowledged.
     pub diverged_histories: i64,
+    /// The earlier owners whose last commits may be missing, until an operator acknowledges them.
+    pub unfinished_owners: Option<String>,
 }
 
 /// A row of `maniac_cluster`: one node, as the local node sees it.

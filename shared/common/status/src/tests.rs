@@ -60,6 +60,7 @@ fn the_rows_of_a_store_keep_their_form() {
         "lag_ms": 20, "requests": 1, "sent_bytes": 0, "failures": 0, "last_error": null,
         "upload_interval_ms": null, "store_corruption": null, "warning": null,
         "diverged_histories": 0,
+        "unfinished_owners": null,
     }));
     round_trip::<BranchRow>(json!({
         "name": "main", "parent": null, "fork_version": 0, "head_version": 5, "created_at": null,

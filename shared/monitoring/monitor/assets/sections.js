@@ -213,6 +213,7 @@ export function migrations(rows) {
 function backupBadge(remote, error) {
   if (error != null || remote.last_error != null) return badge("Failing", "bad");
   if (remote.diverged_histories > 0) return badge("Diverged", "bad");
+  if (remote.unfinished_owners != null) return badge("Possible loss", "bad");
   return badge("No errors", "good");
 }
 

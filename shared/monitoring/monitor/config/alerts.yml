@@ -115,6 +115,12 @@ groups:
             The bucket of {{ $labels.store }} has acknowledged commits that the database lacks.
             Rescue them from the diverged history that `maniac histories` lists.
 
+      - alert: ManiacPossibleLoss
+        expr: maniac_backup_possible_loss > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "An earlier owner of {{ $labels.store }} did not finish, so commits may be missing. Run maniac status."
+
       - alert: ManiacWriteLockHeld
         expr: maniac_write_lock_held_seconds > 60
         labels: { severity: warning }

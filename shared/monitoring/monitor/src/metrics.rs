@@ -252,6 +252,15 @@ const STORE: &[Definition<StoreStatus>] = &[
         value: |status| number(status.remote.as_ref()?.diverged_histories),
     },
     Definition {
+        name: "maniac_backup_possible_loss",
+        description: "1 if an earlier owner did not finish, and no operator has acknowledged that.",
+        value: |status| {
+            number(i64::from(
+                status.remote.as_ref()?.unfinished_owners.is_some(),
+            ))
+        },
+    },
+    Definition {
         name: "maniac_backup_version",
         description: "The newest version in the bucket.",
         value: |status| number(status.remote.as_ref()?.version),

@@ -232,6 +232,23 @@ fn check_bucket(status: &StoreStatus, add: AddProblem<'_>) {
         );
     }
 
+    if let Some(remote) = remote
+        && let Some(owners) = &remote.unfinished_owners
+    {
+        let url = &remote.url;
+        add(
+            "history",
+            &format!(
+                "an earlier owner did not finish, so its last commits may be missing: {owners}"
+            ),
+            &format!(
+                "If it had another disk, rescue the rows from its file. If this disk has lost power, even uploaded \
+                 commits may be missing, which `maniac restore --at` recovers. Then run `maniac histories {url} \
+                 --acknowledge`."
+            ),
+        );
+    }
+
     // Only one cause is reported: the failed connection, the failed upload, or else the delay.
     if let Some(failure) = &status.backup_failure {
         add("backup", &failure.message, &advice_for(&failure.kind));

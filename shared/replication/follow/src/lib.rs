@@ -35,6 +35,7 @@
 mod audit;
 mod capture;
 mod corruption;
+mod earlier_version;
 mod error;
 mod files;
 mod fingerprint;
@@ -58,6 +59,7 @@ mod worker;
 
 pub use audit::first_difference;
 pub use capture::{FileCapture, default_store, is_plain_file, open_store, unfollow};
+pub use earlier_version::equal_version;
 pub use error::FollowError;
 pub use fingerprint::FileFingerprint;
 pub use proof::prove_current;

@@ -73,8 +73,8 @@ pub use upload::background::{
 };
 pub use upload::divergence::{Comparison, compare, is_last_writer, is_writer, upload_diverged};
 pub use upload::garbage::BucketGarbage;
-pub use upload::histories::{History, HistoryKind, acknowledge_diverged, histories};
+pub use upload::histories::{History, HistoryKind, acknowledge, histories};
 pub use upload::lease::{Lease, LeaseStatus};
-pub use upload::ownership::{LeaseState, RootState};
+pub use upload::ownership::{LeaseState, Milestone, RootState};
 pub use upload::verify::{Depth, Verification};
 pub use upload::worker::resume;

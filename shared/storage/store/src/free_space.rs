@@ -1,10 +1,20 @@
 //! Compares the free space of a store's file system with its `min_free` setting.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use maniac_log::Log;
 
 use crate::error::StoreError;
 use crate::followed_file::FollowedFile;
 use crate::size_limits::SizeLimits;
+
+static IS_WAIVED: AtomicBool = AtomicBool::new(false);
+
+/// Lets all stores of this process use the space that `min_free` reserves. This is for a process
+/// that outlives the application for which the space was kept.
+pub fn waive_min_free() {
+    IS_WAIVED.store(true, Ordering::Relaxed);
+}
 
 /// One measurement, in bytes.
 #[derive(Clone, Copy)]
@@ -25,10 +35,12 @@ impl FreeSpace {
         } else {
             space.free
         };
-        Ok(FreeSpace {
-            free,
-            min_free: limits.min_free_bytes_of(space),
-        })
+        let min_free = if IS_WAIVED.load(Ordering::Relaxed) {
+            0
+        } else {
+            limits.min_free_bytes_of(space)
+        };
+        Ok(FreeSpace { free, min_free })
     }
 
     /// Returns the bytes that must be freed so that `min_free` remains after writing `bytes`.

@@ -111,6 +111,7 @@ pub use entries::{Entries, Entry, Unreadable};
 pub use epoch_set::SnapshotHolder;
 pub use error::StoreError;
 pub use followed_file::FollowedFile;
+pub use free_space::waive_min_free;
 pub use fsck::{Fsck, FsckIssue, fsck};
 pub use index::MergedBranch;
 pub use index::{MAX_BASE_DEPTH, Parents};
@@ -144,6 +145,6 @@ pub use status::{HistoryStatus, Status};
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
 pub use time_search::TimeSearch;
 pub use upload_state::{
-    DivergedCount, Remote, RemoteSetting, UploadProgress, UploadRecord, UploadState,
+    DivergedCount, PossibleLoss, Remote, RemoteSetting, UploadProgress, UploadRecord, UploadState,
 };
 pub use version_ref::{VersionRef, time_text};

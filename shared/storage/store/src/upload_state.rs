@@ -1,5 +1,5 @@
-//! The text files `REMOTE`, `SHIPPED` and `DIVERGED`, which hold the upload destination, the
-//! progress, and the number of the bucket's diverged histories.
+//! The text files `REMOTE`, `SHIPPED`, `DIVERGED` and `UNFINISHED`, which hold the upload
+//! destination, the progress, and the bucket's diverged histories and unfinished owners.
 //!
 //! They belong to the directory and are not in the log, because a backup or a restored store must
 //! not start writing to the same bucket.
@@ -23,6 +23,7 @@ use crate::reserve::with_reserve;
 const REMOTE: &str = "REMOTE";
 const SHIPPED: &str = "SHIPPED";
 const DIVERGED: &str = "DIVERGED";
+const UNFINISHED: &str = "UNFINISHED";
 /// The maximum size of each file.
 const MAX_BYTES: u64 = 1 << 20;
 
@@ -35,6 +36,23 @@ pub struct Remote {
     pub options: String,
     /// The id that distinguishes this directory from its copies in the bucket.
     pub writer: u128,
+}
+
+impl Remote {
+    /// Returns the destination of the directory `store`, even if the store is corrupt. Returns
+    /// `None` if uploads are off, the directory is a copy, or the file is unreadable.
+    pub fn read(disk: &dyn Disk, store: &Path) -> Option<Remote> {
+        let writer = UploadRecord::read(disk, store)?.writer;
+        let (mut lines, _) = read(disk, &store.join(REMOTE)).ok()??;
+        if lines.contains_key("over") {
+            return None;
+        }
+        Some(Remote {
+            url: lines.remove("url")?,
+            options: lines.remove("options").unwrap_or_default(),
+            writer,
+        })
+    }
 }
 
 /// The part of `REMOTE` that the nodes of a cluster share. Of two settings, the greater is newer.
@@ -163,6 +181,41 @@ impl DivergedCount {
             write(disk, &path, Fsync::No, &|_| {
                 vec![("histories", self.0.to_string())]
             })
+        }
+    }
+}
+
+/// The earlier owners of a store's bucket that did not finish, as a text, unless an operator has
+/// acknowledged them. The holder of the lease records it without opening the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PossibleLoss(pub Option<String>);
+
+impl PossibleLoss {
+    /// Returns what was last recorded for the directory `store`.
+    pub fn read(disk: &dyn Disk, store: &Path) -> PossibleLoss {
+        let owners = match read(disk, &store.join(UNFINISHED)) {
+            Ok(None) => return PossibleLoss(None),
+            Ok(Some((mut lines, _))) => lines.remove("owners"),
+            Err(_) => None,
+        };
+        // The file exists only while there is such an owner, so an unreadable one counts too.
+        PossibleLoss(Some(owners.unwrap_or_else(|| "unknown".to_owned())))
+    }
+
+    /// Records the owners for the directory `store`.
+    ///
+    /// # Errors
+    /// `Log` if the file cannot be written or removed.
+    pub fn write(&self, disk: &dyn Disk, store: &Path) -> Result<(), StoreError> {
+        if *self == PossibleLoss::read(disk, store) {
+            return Ok(());
+        }
+        let path = store.join(UNFINISHED);
+        match &self.0 {
+            Some(owners) => write(disk, &path, Fsync::No, &|_| {
+                vec![("owners", owners.clone())]
+            }),
+            None => remove_file(disk, &path),
         }
     }
 }

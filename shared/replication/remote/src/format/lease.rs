@@ -19,6 +19,24 @@ pub(crate) struct LeaseRecord {
     pub timeout_ms: u32,
     /// The host and store of an instance that asks for a handover.
     pub successor: Option<String>,
+    /// The earlier holders that did not finish, until an operator acknowledges them. The newest is
+    /// last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfinished: Vec<UnfinishedOwner>,
+    /// True if the holder has released the lease because its application failed at its start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_crashed: bool,
+}
+
+/// A holder whose lease has expired, so that it may have commits which the bucket lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UnfinishedOwner {
+    pub token: String,
+    pub holder: String,
+    /// The holder's time at its last renewal, in milliseconds since the Unix epoch.
+    pub renewed_ms: i64,
+    /// The time at which that renewal ran out.
+    pub expired_ms: i64,
 }
 
 impl LeaseRecord {

@@ -14,7 +14,7 @@ mod tests;
 pub use codec::DecodeError;
 pub(crate) use codec::own_checksum;
 pub(crate) use index::Index;
-pub(crate) use lease::{LEASE_NAME, LeaseRecord};
+pub(crate) use lease::{LEASE_NAME, LeaseRecord, UnfinishedOwner};
 pub(crate) use objects::{
     Archive, DIVERGED_FOLDER, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece,
     index_name, is_collectable, is_diverged_history, is_index,

@@ -17,7 +17,9 @@ use crate::client::bucket::{Bucket, ListedObject, ShouldContinue};
 use crate::client::state::{BucketState, intact_root};
 use crate::error::RemoteError;
 use crate::format::key_file::master_key_id;
-use crate::format::{DIVERGED_FOLDER, LEASE_NAME, ROOT_NAME, is_collectable, own_checksum};
+use crate::format::{
+    DIVERGED_FOLDER, LEASE_NAME, LeaseRecord, ROOT_NAME, is_collectable, own_checksum,
+};
 
 /// The object that marks a diverged history as acknowledged. It has no content.
 const ACKNOWLEDGED: &str = "acknowledged";
@@ -155,24 +157,49 @@ pub fn histories(
     Ok(histories)
 }
 
-/// Marks the prefix's diverged histories as acknowledged, so that they are no longer reported as a
-/// problem. They stay restorable. Returns the number of those that had no such mark.
+/// Acknowledges the prefix's diverged histories and its owners that did not finish, so that they
+/// are no longer reported as a problem. The histories stay restorable. Returns the number of both
+/// that had not been acknowledged.
 ///
 /// # Errors
 /// `BadUrl`, `BadOptions` or `Storage` if the bucket is unusable. Some may have been marked then.
-pub fn acknowledge_diverged(
+pub fn acknowledge(
     url: &str,
     options: &str,
     should_continue: ShouldContinue<'_>,
 ) -> Result<usize, RemoteError> {
-    let mut folders = list(&Bucket::open(url, options)?, should_continue)?;
+    let bucket = Bucket::open(url, options)?;
+    let mut folders = list(&bucket, should_continue)?;
     folders.retain(HistoryFolder::is_unresolved);
     for folder in &folders {
         folder
             .bucket
             .put(ACKNOWLEDGED, Vec::new(), should_continue)?;
     }
-    Ok(folders.len())
+    Ok(folders.len() + acknowledge_unfinished(&bucket, should_continue)?)
+}
+
+/// Removes the unfinished owners from the lease, and returns their number. The holder's next
+/// renewal continues from that lease.
+fn acknowledge_unfinished(
+    bucket: &Bucket,
+    should_continue: ShouldContinue<'_>,
+) -> Result<usize, RemoteError> {
+    loop {
+        let Some((bytes, version)) = bucket.get(LEASE_NAME, should_continue)? else {
+            return Ok(0);
+        };
+        let mut record: LeaseRecord = serde_json::from_slice(&bytes).unwrap_or_default();
+        let owners = std::mem::take(&mut record.unfinished);
+        if owners.is_empty() {
+            return Ok(0);
+        }
+        // The write fails if the holder has renewed the lease since it was read.
+        let written = bucket.swap(LEASE_NAME, &version, record.encode(), should_continue)?;
+        if written.is_some() {
+            return Ok(owners.len());
+        }
+    }
 }
 
 /// Counts the diverged histories that are not acknowledged, for the status of the directory

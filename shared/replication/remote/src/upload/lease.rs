@@ -15,17 +15,18 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
 use maniac_disk::os::{ProcessLocal, host_id};
-use maniac_store::{DivergedCount, Store, UploadRecord};
+use maniac_store::{DivergedCount, PossibleLoss, Store, UploadRecord, time_text};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::error::{RemoteError, io};
-use crate::format::{LEASE_NAME, LeaseRecord, ROOT_NAME, Root};
+use crate::format::{LEASE_NAME, LeaseRecord, ROOT_NAME, Root, UnfinishedOwner};
 use crate::lock::lock;
 use crate::upload::histories::record_diverged;
 use crate::upload::lease_file::{self, LeaseFile};
 use crate::upload::ownership::{
-    Goal, LeaseState, Now, Ownership, RENEWALS_PER_TIMEOUT, Reply, Request, RootState, RootSummary,
+    Goal, LeaseState, Milestone, Now, Ownership, RENEWALS_PER_TIMEOUT, Reply, Request, RootState,
+    RootSummary,
 };
 use crate::upload::watcher::{self, POLL_INTERVAL, Watched};
 
@@ -52,6 +53,9 @@ pub struct LeaseStatus {
     pub root_checksum: Option<u64>,
     /// True if the bucket has lost a renewal since the last claim, and must therefore be verified.
     pub has_lost_writes: bool,
+    /// The times between which the newest unfinished owner has ended, by its own clock, in
+    /// milliseconds since the Unix epoch.
+    pub unfinished_ms: Option<(i64, i64)>,
 }
 
 impl Default for LeaseStatus {
@@ -61,6 +65,7 @@ impl Default for LeaseStatus {
             root: RootState::Unclaimed,
             root_checksum: None,
             has_lost_writes: false,
+            unfinished_ms: None,
         }
     }
 }
@@ -255,7 +260,13 @@ impl Lease {
         }
     }
 
-    /// Releases the lease if this process holds it, and forgets it.
+    /// Records how far the service has come. This makes no request, but may wait for a renewal.
+    pub fn reach(&self, milestone: Milestone) {
+        self.protocol.lock().ownership.reach(milestone);
+    }
+
+    /// Releases the lease if this process holds it, and forgets it. A service that has started and
+    /// not finished leaves it to expire instead.
     ///
     /// # Errors
     /// `Storage` or `Interrupted` if the bucket fails or is silent. The lease then expires.
@@ -312,7 +323,9 @@ impl Lease {
             // This process is not the owner, so unlock the store's lease file.
             protocol.file = None;
         }
+        let unfinished = protocol.ownership.unfinished_owners().last();
         *self.status.lock() = LeaseStatus {
+            unfinished_ms: unfinished.map(|owner| (owner.renewed_ms, owner.expired_ms)),
             lease: protocol.ownership.state().clone(),
             root: protocol.ownership.root_state(),
             root_checksum: protocol.root.checksum,
@@ -387,6 +400,10 @@ impl Lease {
             Ok(file) => protocol.file = Some(file),
             Err(error) => tracing::warn!(%error, "cannot save the renewal of the lease"),
         }
+        let loss = possible_loss(protocol.ownership.unfinished_owners());
+        if let Err(error) = loss.write(disk, &self.store) {
+            tracing::warn!(%error, "cannot record the owners that did not finish");
+        }
     }
 
     /// Renews the lease if that is due. Returns false once this process is no longer the owner.
@@ -452,6 +469,13 @@ impl Watched for Lease {
             self.bucket.disk().sleep(POLL_INTERVAL);
         }
     }
+}
+
+fn possible_loss(owners: &[UnfinishedOwner]) -> PossibleLoss {
+    let describe =
+        |owner: &UnfinishedOwner| format!("{} at {}", owner.holder, time_text(owner.renewed_ms));
+    let owners = Vec::from_iter(owners.iter().map(describe));
+    PossibleLoss((!owners.is_empty()).then(|| owners.join(", ")))
 }
 
 /// Reads the lease. One that is missing or malformed is free.

@@ -24,7 +24,7 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_store::UploadRecord;
 
-use crate::format::LeaseRecord;
+use crate::format::{LeaseRecord, UnfinishedOwner};
 use crate::upload::writer::WriterId;
 
 pub(crate) const RENEWALS_PER_TIMEOUT: u32 = 3;
@@ -35,6 +35,21 @@ const TOLERATED_READ_TIME: Duration = Duration::from_secs(2);
 /// For this many timeouts, the instance that has handed over cannot ask for the lease back. Its
 /// supervisor may restart it before the deployment removes it.
 const HAND_BACK_TIMEOUTS: u32 = 4;
+/// The same holds for this many timeouts for an instance whose application has failed at its start.
+const CRASH_TIMEOUTS: u32 = 120;
+/// A lease names at most this many unfinished owners, so that a crash loop does not inflate it.
+const MAX_UNFINISHED: usize = 8;
+
+/// What a service has learned about its own work. It decides how the lease ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Milestone {
+    /// From now on, this instance may have commits that the bucket lacks.
+    Started,
+    /// The bucket has all commits of this instance.
+    Finished,
+    /// The application has failed soon after its start.
+    Crashed,
+}
 
 /// The relation of this process to a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +109,7 @@ pub(crate) enum Goal {
     AskForHandover(LocalLease),
     /// Renews the lease, or tries to take a contested one back. It then checks the root.
     Renew,
+    /// Ends the renewals. The lease is left to expire if this process has not finished.
     Release,
     /// Reads the lease and the root, and writes nothing.
     CheckRoot,
@@ -163,6 +179,9 @@ pub(crate) struct Ownership {
     written_number: u64,
     /// True if the bucket has lost such a lease since the last claim.
     has_lost_writes: bool,
+    /// True if the store may have commits that the bucket lacks.
+    is_unfinished: bool,
+    has_crashed: bool,
     handover: Handover,
     goal: Goal,
     /// The request whose reply is due, and the time at which it was made.
@@ -180,6 +199,8 @@ struct Handover {
     was_requested: bool,
     /// The instance that this one has asked for a handover, and when.
     predecessor: Option<(String, Duration)>,
+    /// The previous holder if its application has crashed, and when this one took its lease.
+    crashed: Option<(String, Duration)>,
 }
 
 impl Ownership {
@@ -197,6 +218,8 @@ impl Ownership {
             root_state: RootState::Unclaimed,
             written_number: 0,
             has_lost_writes: false,
+            is_unfinished: false,
+            has_crashed: false,
             handover: Handover::default(),
             goal: Goal::Renew,
             pending: None,
@@ -216,6 +239,19 @@ impl Ownership {
     /// then lack other objects too, although a later upload has left a root that looks right.
     pub(crate) fn has_lost_writes(&self) -> bool {
         self.has_lost_writes
+    }
+
+    pub(crate) fn reach(&mut self, milestone: Milestone) {
+        match milestone {
+            Milestone::Started => self.is_unfinished = true,
+            Milestone::Finished => self.is_unfinished = false,
+            Milestone::Crashed => self.has_crashed = true,
+        }
+    }
+
+    /// Returns the earlier holders whose last commits may be missing, as the lease names them.
+    pub(crate) fn unfinished_owners(&self) -> &[UnfinishedOwner] {
+        &self.lease.record.unfinished
     }
 
     /// Returns the number of this process's renewal, while the lease is known to have one.
@@ -302,21 +338,55 @@ impl Ownership {
 
     /// Returns the write that makes this process the holder. A timeout of zero releases the lease.
     fn write_own(&mut self, timeout: Duration, now: Now) -> Request {
+        Request::WriteLease(self.own_record(timeout, now))
+    }
+
+    fn own_record(&mut self, timeout: Duration, now: Now) -> LeaseRecord {
         self.highest_number = self.highest_number.wrapping_add(1);
         self.lease.may_be_own = true;
-        Request::WriteLease(LeaseRecord {
+        let mut unfinished = self.lease.record.unfinished.clone();
+        // Another instance has taken this one for dead, and this one takes the lease back.
+        unfinished.retain(|owner| owner.token != self.token);
+        LeaseRecord {
             token: self.token.clone(),
             holder: self.name.clone(),
             number: self.highest_number,
             renewed_ms: now.unix_ms,
             timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX),
             successor: None,
-        })
+            unfinished,
+            has_crashed: self.has_crashed,
+        }
+    }
+
+    /// Returns the write that takes the lease from another store directory. It names that holder as
+    /// unfinished, unless the lease was released.
+    fn succeed(&mut self, now: Now) -> Request {
+        let previous = &self.lease.record;
+        if previous.has_crashed && previous.holder != self.name {
+            self.handover.crashed = Some((previous.holder.clone(), now.monotonic));
+        }
+        let expired = (previous.timeout_ms > 0).then(|| UnfinishedOwner {
+            token: previous.token.clone(),
+            holder: previous.holder.clone(),
+            renewed_ms: previous.renewed_ms,
+            expired_ms: previous
+                .renewed_ms
+                .saturating_add(previous.timeout_ms.into()),
+        });
+        let mut record = self.own_record(self.timeout, now);
+        record.unfinished.extend(expired);
+        let excess = record.unfinished.len().saturating_sub(MAX_UNFINISHED);
+        record.unfinished.drain(..excess);
+        Request::WriteLease(record)
     }
 
     fn begin_release(&mut self, now: Now) -> Option<Request> {
         self.resign(LeaseState::Released);
-        if self.lease.record.token == self.token {
+        if self.is_unfinished {
+            // A restart on this disk resumes the lease, and any other successor reports its expiry.
+            None
+        } else if self.lease.record.token == self.token {
             Some(self.write_own(Duration::ZERO, now))
         } else if self.lease.may_be_own {
             // A write whose reply was lost may have made this process the holder.
@@ -361,27 +431,29 @@ impl Ownership {
     /// Returns the write that takes the lease, or else records who has it and returns `None`.
     fn take_if_free(&mut self, local: &LocalLease, now: Now) -> Option<Request> {
         let record = &self.lease.record;
-        let is_free = match local {
+        match local {
             LocalLease::Locked => {
                 self.state = LeaseState::Shared;
                 return None;
             }
             // The reply to an earlier write was lost, so the lease is already this process's own.
-            _ if record.token == self.token => true,
+            _ if record.token == self.token => return Some(self.write_own(self.timeout, now)),
             // This directory's previous process held the lease. The numbers must match too, because
             // a later renewal shows that the process which saved this one runs on another disk.
             LocalLease::Saved { token, number }
                 if *token == record.token && *number == record.number =>
             {
-                true
+                // The commits that it has left are now this process's to upload.
+                self.is_unfinished = true;
+                return Some(self.write_own(self.timeout, now));
             }
-            // If the bucket went back, the instance that held the lease gets time to repair it:
-            // `displaced_timeout` is the timeout of the lost record. A released or missing lease
-            // has a timeout of zero.
-            _ => self.lease.unchanged_for >= self.lease.timeout() + self.lease.displaced_timeout,
-        };
-        if is_free {
-            return Some(self.write_own(self.timeout, now));
+            _ => {}
+        }
+        // If the bucket went back, the instance that held the lease gets time to repair it:
+        // `displaced_timeout` is the timeout of the lost record. A released or missing lease has a
+        // timeout of zero.
+        if self.lease.unchanged_for >= self.lease.timeout() + self.lease.displaced_timeout {
+            return Some(self.succeed(now));
         }
         let holder = self.lease.holder();
         self.state = if self.lease.is_renewed {
@@ -436,7 +508,7 @@ impl Ownership {
         // A renewal erases a request for a handover. Only a repeated request counts, so that an
         // instance which has died since its request stops no application.
         let requester = self.handover.requester.take();
-        let requester = requester.filter(|name| !self.has_just_succeeded(name, now));
+        let requester = requester.filter(|name| !self.refuses_handover(name, now));
         let was_requested = self.handover.was_requested;
         self.handover.was_requested = requester.is_some();
         match requester {
@@ -450,12 +522,16 @@ impl Ownership {
         self.own_root.is_some().then_some(Request::ReadRoot)
     }
 
-    /// Returns true if the named instance has recently handed the lease over to this one.
-    fn has_just_succeeded(&self, name: &str, now: Now) -> bool {
-        let Some((predecessor, asked_at)) = &self.handover.predecessor else {
-            return false;
+    /// Returns true if the named instance has recently handed the lease over to this one, or has
+    /// left it after a crash of its application.
+    fn refuses_handover(&self, name: &str, now: Now) -> bool {
+        let is_within = |event: &Option<(String, Duration)>, timeouts: u32| {
+            event.as_ref().is_some_and(|(instance, at)| {
+                instance == name && (now.monotonic - *at) / timeouts < self.timeout
+            })
         };
-        predecessor == name && (now.monotonic - *asked_at) / HAND_BACK_TIMEOUTS < self.timeout
+        is_within(&self.handover.predecessor, HAND_BACK_TIMEOUTS)
+            || is_within(&self.handover.crashed, CRASH_TIMEOUTS)
     }
 
     fn on_root_read(

@@ -12,7 +12,7 @@ use maniac_disk::sim::each_seed;
 use maniac_store::UploadRecord;
 
 use super::ownership::{
-    Goal, LeaseState, LocalLease, Now, Ownership, Reply, Request, RootState, RootSummary,
+    Goal, LeaseState, LocalLease, Milestone, Now, Ownership, Reply, Request, RootState, RootSummary,
 };
 use crate::format::LeaseRecord;
 
@@ -111,6 +111,10 @@ struct Simulation {
     /// The commits of which the bucket had the only copy when it went back.
     lost_by_bucket: BTreeSet<Commit>,
     forced_stops: u32,
+    /// The missing commits whose report an operator has acknowledged.
+    excused: BTreeSet<Commit>,
+    /// The number of starts that lacked a commit, and reported that.
+    reported_starts: u32,
 }
 
 impl Simulation {
@@ -126,6 +130,8 @@ impl Simulation {
             acknowledged: Vec::new(),
             lost_by_bucket: BTreeSet::new(),
             forced_stops: 0,
+            excused: BTreeSet::new(),
+            reported_starts: 0,
         };
         for _ in 0..2 {
             let instance = simulation.new_instance(Disk::default());
@@ -356,7 +362,9 @@ impl Simulation {
                 }
             }
             Phase::Stopping => {
-                if !self.upload(index) {
+                if self.upload(index) {
+                    self.instances[index].ownership.reach(Milestone::Finished);
+                } else {
                     self.keep_local_commits(index);
                 }
                 self.instances[index].phase = Phase::Releasing;
@@ -435,6 +443,73 @@ impl Simulation {
         self.claim(index);
         self.instances[index].phase = Phase::Running;
         self.instances[index].has_rival = false;
+        self.instances[index].ownership.reach(Milestone::Started);
+        self.check_start(index);
+    }
+
+    /// Returns the acknowledged commits that an instance lacks, and that no operator knows about.
+    fn missing_commits(&self, index: usize) -> BTreeSet<Commit> {
+        let mut missing = BTreeSet::from_iter(0..self.acknowledged.len() as Commit);
+        for commit in self.instances[index]
+            .disk
+            .commits
+            .iter()
+            .chain(&self.excused)
+        {
+            missing.remove(commit);
+        }
+        missing
+    }
+
+    /// Fails if an instance starts without a commit, and does not report the possible loss.
+    fn check_start(&mut self, index: usize) {
+        // A bucket that goes back loses the report too.
+        if self.went_back_at.is_none() && !self.missing_commits(index).is_empty() {
+            let owners = self.instances[index].ownership.unfinished_owners();
+            assert!(!owners.is_empty(), "a loss was not reported");
+            self.reported_starts += 1;
+        }
+    }
+
+    /// Ends the running instance in one of the ways in which a deployment does, and starts another.
+    fn end_owner(&mut self) {
+        let index = usize::from(self.phases()[1] == Phase::Running);
+        assert_eq!(self.phases()[index], Phase::Running);
+        if self.draw(2) == 0 {
+            self.excused.extend(self.missing_commits(index));
+            self.bucket.lease.unfinished.clear();
+        }
+        // An outage, or a full disk that pauses the capture, leaves commits out of the bucket.
+        let is_cut_off = self.draw(2) == 0;
+        self.instances[index].is_online = !is_cut_off;
+        self.run(TIMEOUT / 4);
+
+        let mut disk = self.instances[index].disk.clone();
+        match self.draw(4) {
+            // After a signal, the service waits for the end of the outage.
+            0 => {
+                self.instances[index].phase = Phase::Stopping;
+                self.instances[index].is_online = true;
+                self.run(TIMEOUT / 4);
+                disk = self.instances[index].disk.clone();
+            }
+            // The service gives up its last upload, although it can reach the lease.
+            1 => {
+                self.instances[index].is_online = true;
+                self.run_round(index, Goal::Release);
+            }
+            // A power loss takes the commits that were not uploaded, and ends the boot.
+            2 => {
+                disk = self.clone_of(index);
+                disk.commits.truncate(self.bucket.history().len());
+            }
+            // The process is killed.
+            _ => {}
+        }
+        let keeps_disk = self.draw(2) == 0;
+        self.restart(index, if keeps_disk { disk } else { Disk::default() });
+        self.instances[index].is_online = true;
+        self.run(3 * TIMEOUT);
     }
 
     fn reconnect(&mut self, index: usize) {
@@ -578,6 +653,32 @@ fn random_faults_stop_no_instance_without_proof_and_lose_no_commit() {
     });
     let is_replay = forced_stops.len() < 200;
     assert!(is_replay || forced_stops.iter().any(|stops| *stops > 0));
+}
+
+#[test]
+fn the_next_instance_has_every_commit_or_reports_the_loss() {
+    let reported_starts = each_seed("endings", 100, |seed| {
+        let mut simulation = Simulation::new(seed);
+        simulation.run(3 * TIMEOUT);
+        for _ in 0..20 {
+            simulation.end_owner();
+        }
+        simulation.reported_starts.into()
+    });
+    let is_replay = reported_starts.len() < 100;
+    assert!(is_replay || reported_starts.iter().any(|starts| *starts > 0));
+}
+
+#[test]
+fn an_orderly_stop_and_a_restart_on_the_same_disk_report_nothing() {
+    let mut simulation = Simulation::with_owner_and_standby();
+    simulation.restart(0, simulation.instances[0].disk.clone());
+    simulation.run(TIMEOUT);
+    simulation.instances[0].phase = Phase::Stopping;
+    simulation.run(TIMEOUT / 2);
+
+    assert_eq!(simulation.phases(), [Phase::Ended, Phase::Running]);
+    assert!(simulation.bucket.lease.unfinished.is_empty());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_status::{RemoteRow, Time};
-use maniac_store::{DivergedCount, LogPosition, Store, StoreError, Task, TaskLock};
+use maniac_store::{DivergedCount, LogPosition, PossibleLoss, Store, StoreError, Task, TaskLock};
 
 use super::{Relation, Rows, Type};
 use crate::HistoryError;
@@ -32,6 +32,7 @@ pub const REMOTE: Relation = Relation {
         ("store_corruption", Type::Text),
         ("warning", Type::Text),
         ("diverged_histories", Type::Integer),
+        ("unfinished_owners", Type::Text),
     ],
 };
 
@@ -118,6 +119,7 @@ pub fn remote(store: &Arc<Store>) -> Result<Rows, HistoryError> {
         warning,
         // These are the bucket's diverged histories that no operator has acknowledged yet.
         diverged_histories: DivergedCount::read(&**store.disk(), store.path()).0 as i64,
+        unfinished_owners: PossibleLoss::read(&**store.disk(), store.path()).0,
     };
     Ok(Box::new(std::iter::once(Ok(REMOTE.row(&row)))))
 }
