@@ -201,7 +201,7 @@ SUITES = {
     "damaged_backups": sql("damaged_backups::each_"),
     "fuse": sql("capture_health::a_fuse_", "", ["tools/setup.sh fuse"]),
     "deployments": sql(
-        "deployments::(random|abandoned)_|remote::ownership::",
+        "deployments::(random|abandoned)_|remote::(ownership|endings)::",
         f"MANIAC_MINIO='{MINIO}/bin/minio'",
         [INSTALL_MINIO],
         4,

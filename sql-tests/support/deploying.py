@@ -16,6 +16,7 @@ import sys
 import tempfile
 import threading
 import urllib.request
+from signal import SIGTERM
 
 from following import MANIAC, connect, maniac, maniac_json
 from polling import eventually
@@ -189,6 +190,13 @@ class Instance:
             self.errors.read_text(),
         )
         return self
+
+    def give_up(self):
+        """Stops the instance during an outage, which takes a second signal."""
+        self.signal(SIGTERM).logs("waiting to upload the last commits")
+        # A signal that follows the first at once counts as the same one.
+        eventually(lambda: self.signal(SIGTERM).process.poll(), interval=0.2)
+        return self.exits(130)
 
     def signal(self, number):
         self.process.send_signal(number)

@@ -102,8 +102,8 @@ def errors():
     assert maniac_json("diff", "s.maniac", "none", code=4)["error"], (
         "a failed query prints no part of an array"
     )
-    maniac("branch", "s.maniac", "1")
-    assert maniac_json("diff", "s.maniac", 1, 2), "a number is a version, and not a branch"
+    assert "cannot name a branch" in maniac("branch", "s.maniac", "1", code=1)
+    assert maniac_json("diff", "s.maniac", 1, 2), "a number is a version"
 
     # A failed import leaves no store.
     pathlib.Path("text").write_text("not a database")

@@ -44,8 +44,11 @@ def set_reachable(is_reachable):
 
 
 @contextlib.contextmanager
-def running(*arguments, code=0, prefix=()):
-    """Runs the command during a with block. It is then terminated, and must exit with `code`."""
+def running(*arguments, is_cut_off=False, prefix=()):
+    """Runs the command during a with block, and then terminates it.
+
+    If it `is_cut_off` from its bucket, it must wait for a second signal, and fail.
+    """
     with (
         LOG.open("w") as log,
         subprocess.Popen([*prefix, MANIAC, *arguments], stderr=log) as process,
@@ -53,6 +56,11 @@ def running(*arguments, code=0, prefix=()):
         try:
             yield process
             process.terminate()
+            if is_cut_off:
+                logged("waiting to upload the last commits")
+                # A signal that follows the first at once counts as the same one.
+                eventually(lambda: process.terminate() or process.poll(), interval=0.2)
+            code = 130 if is_cut_off else 0
             assert process.wait() == code, (process.returncode, LOG.read_text())
         finally:
             process.kill()
@@ -112,7 +120,7 @@ def a_late_file_and_a_late_bucket():
     set_reachable(False)
     insert(1)
     maniac("follow", "app.db", "--remote", BUCKET, "--once", code=1)
-    with running("follow", "app.db", "--remote", BUCKET, code=1):
+    with running("follow", "app.db", "--remote", BUCKET, is_cut_off=True):
         logged("retrying")
 
     # One that keeps running records commits during the outage, and uploads them afterwards.
@@ -131,7 +139,7 @@ def a_failed_last_upload():
     """A failed last upload fails the capture, and a restore then prefers the newer store."""
     set_reachable(True)
     insert(1)
-    with running("follow", "app.db", "--remote", BUCKET, code=1):
+    with running("follow", "app.db", "--remote", BUCKET, is_cut_off=True):
         logged("following")
         with contextlib.closing(store()) as db:
             value(db, "SELECT maniac_wait_remote()")

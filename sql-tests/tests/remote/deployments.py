@@ -100,7 +100,7 @@ class Deployment:
     def stop_in_an_outage(self):
         disk = self.owner.disk
         disk.set_online(False)
-        self.current |= self.owner.signal(SIGTERM).exits(1).commits()
+        self.current |= self.owner.give_up().commits()
         disk.set_online(True)
         self.owner = Instance(disk=disk).started()
 
@@ -276,7 +276,11 @@ def a_stale_disk_goes_back_in_time():
     first.disk.file.unlink()
     maniac("restore", URL, first.disk.file, "--at", version)
     again = (
-        Instance(disk=first.disk).started().logs("If the file is stale").signal(SIGTERM).exits(0)
+        Instance(disk=first.disk)
+        .started()
+        .logs("uploaded commits may be missing")
+        .signal(SIGTERM)
+        .exits(0)
     )
 
     assert restored() == first.commits() | again.commits()
@@ -325,7 +329,7 @@ def a_paused_owner_keeps_its_application():
 
     owner = Instance().started()
     set_min_free("900 TB")
-    commits = commit(commit(owner)).logs("paused").signal(SIGTERM).exits(1).commits()
+    commits = commit(commit(owner)).logs("paused").signal(SIGKILL).exits(-SIGKILL).commits()
     owner = Instance(disk=owner.disk)
     owner.until(owner.commits).logs("paused")
 

@@ -13,5 +13,6 @@ mod bucket_writers;
 mod buckets;
 mod damaged_backups;
 mod deployments;
+mod endings;
 mod ownership;
 mod partial_stores;
