@@ -144,9 +144,9 @@ impl Definition {
         existing
     }
 
-    /// Returns the columns that a copy of a history must lack, because the mapping that continues it
-    /// leaves them out. Each is listed by its name in the source, and by any that this definition
-    /// gives it.
+    /// Returns the columns that a copy of a history must lack, because the mapping that continues
+    /// it leaves them out. Each is listed by its name in the source, and by any that this
+    /// definition gives it.
     pub(crate) fn omitted_columns(&self, history: &str, mappings: &Mappings) -> Vec<String> {
         let Some((table, mapping)) = mappings.with_history(history) else {
             return Vec::new();

@@ -108,8 +108,8 @@ impl Predecessor {
         Ok(schemas)
     }
 
-    /// Returns the schema whose definition holds, among those of one mirror. `lake` is the lake that
-    /// a call makes a tier, if any.
+    /// Returns the schema whose definition holds, among those of one mirror. `lake` is the lake
+    /// that a call makes a tier, if any.
     pub(crate) fn newest<'a>(
         schemas: &'a [Predecessor],
         lake: Option<&Target>,

@@ -28,8 +28,8 @@ WAIT = "CALL maniac_wait('shop')"
 MAINTAIN = "CALL maniac_maintain('shop')"
 RELATIVE = "DATA_PATH 'files'"
 GROUPS = "SELECT k, count(*) AS n, max(v) AS top FROM t GROUP BY k"
-# DuckLake deletes the new files of a commit whose answer is lost. The mirror then reloads the tables
-# that the commit has written, but never a history.
+# DuckLake deletes the new files of a commit whose answer is lost. The mirror then reloads the
+# tables that the commit has written, but never a history.
 WRITTEN_TABLES = "lake.shop.t", "lake.shop.plain", "lake.shop._maniac_view_groups"
 HOT_TABLES = "hot.shop.t", "hot.shop.plain"
 

@@ -56,7 +56,8 @@ fn former_mapping(connection: &Connection, history: &str) -> Result<Option<Mappi
     if let Some((_, mapping)) = stored.mappings().with_history(history) {
         return Ok(Some(mapping.clone()));
     }
-    // The mapping of an ended history is not known any more, so assume that it has shown everything.
+    // The mapping of an ended history is not known any more, so assume that it has shown
+    // everything.
     let has_ended = stored
         .gaps()
         .iter()
@@ -428,8 +429,8 @@ impl<'a> HistoryColumns<'a> {
         Ok(alteration)
     }
 
-    /// Returns the columns whose old values the history must lose under `mapping`, because each later
-    /// write of their rows would put those values into new files.
+    /// Returns the columns whose old values the history must lose under `mapping`, because each
+    /// later write of their rows would put those values into new files.
     ///
     /// # Errors
     /// Fails if the mapping has just concealed a column, and the history has others that the table

@@ -90,7 +90,8 @@ impl Mapper {
         stored.evolutions = evolutions;
     }
 
-    /// Returns the mapper of a new lake tier, which leaves histories and evolutions to its hot tier.
+    /// Returns the mapper of a new lake tier, which leaves histories and evolutions to its hot
+    /// tier.
     pub(crate) fn for_lake_tier(&self) -> Mapper {
         Mapper(Arc::new(StoredMapper {
             mappings: self.mappings().without_histories(),

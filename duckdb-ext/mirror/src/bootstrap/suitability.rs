@@ -147,8 +147,8 @@ fn check_mappings(
     Ok(())
 }
 
-/// Fails if the copy of a history could take excluded values into a lake. A history loses those only
-/// when the mapping that continues it is changed.
+/// Fails if the copy of a history could take excluded values into a lake. A history loses those
+/// only when the mapping that continues it is changed.
 fn check_histories(session: &Session, options: &MirrorOptions, old: &Predecessor) -> Result<()> {
     let definition = &old.definition;
     let lineage = &definition.lineage;

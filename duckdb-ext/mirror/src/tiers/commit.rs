@@ -48,7 +48,8 @@ pub fn commit_definition(mirror: &Mirror) -> Result<()> {
             if !link.has_unstored_definition() {
                 return Ok(());
             }
-            // The lake has deferred the change, which a migration between the tiers' versions causes.
+            // The lake has deferred the change, which a migration between the tiers' versions
+            // causes.
             if attempt > 0 {
                 let version = mirror.applied().max(lake.applied());
                 lake.wait_while_advancing(version, TIMEOUT)?;
