@@ -54,8 +54,11 @@ class Consumer:
             block = block.replace(f"({alias}.id)", f"({columns})")
 
         [(database,)] = run("SELECT current_database()")
-        run(f"ATTACH '{self.path}' AS consumer; USE consumer")
+        # DuckDB 1.5 invalidates itself if one transaction, of any connection, meets two databases
+        # of one name. A real consumer attaches once, so each attach here gets a name of its own.
+        name = f"consumer_{next(NUMBERS)}"
+        run(f"ATTACH '{self.path}' AS {name}; USE {name}")
         try:
             return run(block)
         finally:
-            run(f"USE {database}; DETACH consumer")
+            run(f"USE {database}; DETACH {name}")
