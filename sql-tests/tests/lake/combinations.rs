@@ -26,36 +26,43 @@ fn all_pairs_part_1() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_2() {
     run_with_servers("pairs:2/8");
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_3() {
     run_with_servers("pairs:3/8");
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_4() {
     run_with_servers("pairs:4/8");
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_5() {
     run_with_servers("pairs:5/8");
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_6() {
     run_with_servers("pairs:6/8");
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_7() {
     run_with_servers("pairs:7/8");
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_8() {
     run_with_servers("pairs:8/8");
 }

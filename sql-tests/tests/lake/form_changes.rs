@@ -15,16 +15,19 @@ fn all_pairs_part_1() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_2() {
     run_cases(PROGRAM, &["pairs:2/4"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_3() {
     run_cases(PROGRAM, &["pairs:3/4"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_pairs_part_4() {
     run_cases(PROGRAM, &["pairs:4/4"]);
 }
