@@ -245,7 +245,7 @@ SUITES = {
     "tier_readers": sql("tier_readers::", ROUNDS=40),
     "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),
     "lake_snapshots": sql("lake_snapshots::.*random_", max_scale=4, STEPS=90),
-    "lake_pairs": sql("all_pairs_part_", max_scale=1),
+    "lake_pairs": sql("(combinations|form_changes)::all_pairs_"),
     "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
     "form_changes": sql("form_changes::random_", max_scale=16, CASES=12),
     "jobs_file": sql("jobs::random_nights_of_a_file", max_scale=4, NIGHTS=100),
