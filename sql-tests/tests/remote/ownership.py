@@ -450,6 +450,9 @@ def a_diverged_history_is_reported():
     await_backup(old, old.commits())
     old.disk.set_online(False)
     owner = start(Disk(), application=APPLICATION).started()
+    # The old instance has let its lease expire, which is a problem of its own.
+    assert "did not finish" in await_health(owner, 503)
+    maniac("histories", URL, "--acknowledge")
     await_health(owner)
 
     commit(old).disk.set_online(True)
