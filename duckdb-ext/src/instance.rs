@@ -272,10 +272,8 @@ impl Instance {
         drop(idle);
     }
 
-    /// Stops all mirrors. Then closes the pooled connections and returns true, unless a user has
-    /// connected meanwhile. That can happen since DuckDB 2.0, where reopening a database reuses the
-    /// instance without loading the extension again.
-    fn release(&self, is_alone: impl FnOnce() -> bool) -> bool {
+    /// Stops all mirrors and servers, and leaves the pool suspended.
+    fn suspend(&self) {
         tracing::info!("the database was closed; stopping all mirrors");
         self.servers.stop_all();
         // Close the store that was kept open for the next scan, however recently it was used.
@@ -297,14 +295,6 @@ impl Instance {
             mirror.interrupting(None, || mirror.stop());
             self.remove(&mirror);
         }
-
-        let alone = is_alone();
-        if alone {
-            self.sessions.close()
-        } else {
-            self.sessions.resume()
-        }
-        alone
     }
 }
 
@@ -358,15 +348,15 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
     let mut polls_alone = 0;
     let mut polls = 0u32;
     let mut count_query: Option<Prepared<'_>> = None;
-    let shutdown = loop {
+    let (sessions, shutdown) = loop {
         thread::sleep(REAPER_PERIOD);
         let Some(instance) = instance.upgrade() else {
             return;
         };
         // The host is exiting, and waits for the instance to close.
         if are_statements_forbidden() {
-            instance.release(|| true);
-            break instance.shutdown.clone();
+            instance.suspend();
+            break (instance.sessions.clone(), instance.shutdown.clone());
         }
         polls = polls.wrapping_add(1);
         instance.close_idle(KEEP_OPEN);
@@ -418,21 +408,28 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
         }
         polls_alone += 1;
         if polls_alone >= REAPER_POLLS {
-            // This runs after the mirrors have stopped, so DuckLake holds no connections any more.
-            let poll = || match (busy(), &count_query) {
+            instance.suspend();
+            // A user may reconnect until the last poll, because a host with an instance cache
+            // reuses this instance. The slow checkpoint therefore comes before that poll.
+            instance.shutdown.checkpoint_all();
+            // The mirrors have stopped, so DuckLake holds no connections any more.
+            let is_still_alone = match (busy(), &count_query) {
                 (Some(_busy), Some(query)) => is_alone(&query.value(), own_connections),
                 _ => true,
             };
-            if instance.release(poll) {
-                break instance.shutdown.clone();
+            if is_still_alone {
+                break (instance.sessions.clone(), instance.shutdown.clone());
             }
+            instance.sessions.resume();
             polls_alone = 0;
         }
     };
 
+    sessions.begin_close();
     drop_unless_exiting(count_query);
     drop_unless_exiting(session);
     shutdown.close();
+    sessions.end_close();
 }
 
 #[cfg(test)]

@@ -102,8 +102,14 @@ impl Shutdown {
         }
     }
 
-    /// Checkpoints all files, and closes the connection. If it is the last one, that destroys the
-    /// instance on this thread.
+    /// Checkpoints all files. An exit waits for that, whereas it would interrupt a busy thread.
+    pub(crate) fn checkpoint_all(&self) {
+        if let Some(open) = &mut *self.open.lock() {
+            open.checkpoint(|_| true);
+        }
+    }
+
+    /// Closes the connection. If it is the last one, that destroys the instance on this thread.
     pub(crate) fn close(&self) {
         self.close_connection();
         *self.is_closed.lock() = true;
@@ -112,10 +118,6 @@ impl Shutdown {
 
     fn close_connection(&self) {
         let mut slot = self.open.lock();
-        // An exit waits for the lock, whereas it would interrupt a thread that is busy.
-        if let Some(open) = &mut *slot {
-            open.checkpoint(|_| true);
-        }
         let Some(_busy) = busy() else {
             return;
         };

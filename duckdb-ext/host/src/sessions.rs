@@ -55,6 +55,9 @@ enum Idle {
     Open(Vec<Session>),
     /// The instance appears to be closing. New work waits until that is confirmed or revoked.
     Suspended(Vec<Session>),
+    /// The pool has no connections, but the extension's other ones still keep the instance alive.
+    /// New work waits for their end, so that its caller gets a new instance when it reopens.
+    Closing,
     Closed,
 }
 
@@ -94,14 +97,15 @@ impl Sessions {
         }
     }
 
-    /// Borrows a connection for new work, and waits while the pool is suspended.
+    /// Borrows a connection for new work, and waits while the pool is suspended or closing.
     ///
     /// # Errors
     /// Fails if the pool is closed or exhausted.
     pub fn lease(self: &Arc<Self>) -> Result<Lease> {
         let mut idle = self.idle.lock();
-        self.state_changed
-            .wait_while(&mut idle, |idle| matches!(idle, Idle::Suspended(_)));
+        self.state_changed.wait_while(&mut idle, |idle| {
+            matches!(idle, Idle::Suspended(_) | Idle::Closing)
+        });
         self.take_from(&mut idle)
     }
 
@@ -190,14 +194,20 @@ impl Sessions {
         });
     }
 
-    /// Closes the pool. If the process is exiting, the connections are leaked instead.
-    pub fn close(&self) {
+    /// Closes the idle connections, or leaks them if the process is exiting. New work keeps waiting
+    /// until [`Sessions::end_close`].
+    pub fn begin_close(&self) {
         let mut connections = Idle::Closed;
         self.exchange(|idle| {
             connections = idle;
-            Idle::Closed
+            Idle::Closing
         });
         drop_unless_exiting(connections);
+    }
+
+    /// Refuses all work from now on.
+    pub fn end_close(&self) {
+        self.exchange(|_| Idle::Closed);
     }
 
     /// Replaces the pool's state, and wakes the callers that wait in `lease`.

@@ -22,8 +22,6 @@ for pause in [0, 0, 0.02, 0.04, 0.06, 0.08, 0.1, 0.12, 0.14, 0]:
         # Within the fifth of a millisecond in which the last connections are closed.
         assert 'close it and open it again' in str(error), error
         con.close()
-        # The thread that closes them needs time on a busy machine, and holds the old database.
-        time.sleep(2)
         con = connect('{version}.db')
         con.execute(attach)
     assert con.execute('SELECT count(*) FROM shop.t').fetchone() == (1000,)
