@@ -243,4 +243,21 @@ def a_commit_after_the_download():
     assert written == {name: (chunks / name).stat().st_mtime_ns for name in written}
 
 
+def a_cold_start_after_many_commits():
+    """The successor downloads the small database, and not the log of its commits."""
+    owner = Instance().started()
+    with contextlib.closing(connect(owner.disk.file)) as db:
+        db.execute("PRAGMA synchronous = NORMAL")
+        for _ in range(1000):
+            db.execute("REPLACE INTO t VALUES (-1, hex(randomblob(2000)))")
+    owner.signal(SIGTERM).exits(0)
+    newest = maniac_json("histories", URL)[0]["version"]
+
+    successor = Instance().started()
+    assert values(owner.disk.file) < values(successor.disk.file)
+    log = successor.disk.path / "app.db.maniac/log"
+    assert sum(segment.stat().st_size for segment in log.iterdir()) < 1_500_000
+    assert restored(URL, "--at", newest - 500) - values(owner.disk.file), "the past is gone"
+
+
 run_case(globals())

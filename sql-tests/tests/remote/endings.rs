@@ -44,3 +44,8 @@ fn deployments_do_not_cut_the_old_release_short() {
 fn a_successor_keeps_its_first_download() {
     run(&["a_commit_after_the_download"]);
 }
+
+#[test]
+fn an_orderly_stop_shortens_the_next_cold_start() {
+    run(&["a_cold_start_after_many_commits"]);
+}

@@ -323,7 +323,7 @@ pub fn collect_garbage(
             Retention::Versions(0) | Retention::Time(0)
         );
         if !has_grace && !dry_run {
-            uploader.expire_now(store, should_continue)?;
+            uploader.send_newest_checkpoint(store, should_continue)?;
         }
         uploader.collect(store, dry_run, has_grace, should_continue)
     })
@@ -433,6 +433,13 @@ pub(crate) fn finish_on(disk: &Arc<dyn Disk>, store: &Arc<Store>) -> Result<(), 
 
     upload.draining.fetch_add(1, Release);
     let drained = upload.drain(store, head);
+    // The other nodes of a cluster continue, so a node's close is followed by no restore.
+    if drained.is_ok()
+        && !store.is_replica()
+        && let Err(error) = upload.send_closing_checkpoint(store)
+    {
+        tracing::warn!(%error, "cannot upload a checkpoint; the next restore reads more log");
+    }
     upload.draining.fetch_sub(1, Release);
     match drained {
         // The error does not matter if the bucket has received the commits anyway.

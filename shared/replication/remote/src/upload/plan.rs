@@ -14,6 +14,11 @@ use crate::format::StoredPiece;
 pub(crate) const MAX_INLINE_BYTES: u64 = 128 << 10;
 /// Each root repeats that piece. After this many bytes in all, a request for an object is cheaper.
 const MAX_INLINE_SENT_BYTES: u32 = 24 << 10;
+/// A closing store uploads a checkpoint if the log after the last one is this many times as large
+/// as the database. The checkpoints thus add at most a quarter to the uploaded bytes.
+const CLOSING_LOG_FACTOR: u64 = 4;
+/// A shorter log does not delay a restore enough to be worth the requests of a checkpoint.
+const MIN_CLOSING_LOG_BYTES: u64 = 1 << 20;
 
 /// The relation of the local log to the log in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,14 +107,7 @@ pub(crate) fn choose_checkpoint(
     if state.lacks_base() {
         return CheckpointChoice::Oldest;
     }
-    // Measure the log since the newest checkpoint, or else the whole log.
-    let newest = state.index.checkpoints.last().map(|at| at.version);
-    let is_newer = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
-    let bytes: u64 = state
-        .pieces()
-        .filter(is_newer)
-        .map(|stored| stored.piece.end - stored.piece.start)
-        .sum();
+    let bytes = log_bytes_to_restore(state);
     let since_ms = match state.index.checkpoints.last() {
         Some(checkpoint) => Some(checkpoint.time_ms),
         None => state.log().next().map(|piece| piece.time_ms),
@@ -120,6 +118,24 @@ pub(crate) fn choose_checkpoint(
     } else {
         CheckpointChoice::NotDue
     }
+}
+
+/// Returns true if a store that closes should upload a checkpoint, because the next restore would
+/// otherwise download far more log than its database of `database_bytes`.
+pub(crate) fn is_checkpoint_due_at_close(state: &BucketState, database_bytes: u64) -> bool {
+    let limit = MIN_CLOSING_LOG_BYTES.max(database_bytes.saturating_mul(CLOSING_LOG_FACTOR));
+    log_bytes_to_restore(state) >= limit
+}
+
+/// Returns the size of the log after the bucket's newest checkpoint, or else of the whole log.
+fn log_bytes_to_restore(state: &BucketState) -> u64 {
+    let newest = state.index.checkpoints.last().map(|at| at.version);
+    let is_newer = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
+    state
+        .pieces()
+        .filter(is_newer)
+        .map(|stored| stored.piece.end - stored.piece.start)
+        .sum()
 }
 
 #[cfg(test)]
@@ -213,6 +229,19 @@ mod tests {
         ] {
             let plan = UploadPlan::new(&state, pieces, LogChange::Appended).unwrap();
             assert_eq!((plan.end.segment, plan.time_ms), (Version(4), 30));
+        }
+    }
+
+    #[test]
+    fn a_close_needs_a_checkpoint_only_after_much_more_log_than_data() {
+        for (log_bytes, database_bytes, is_due) in [
+            (MIN_CLOSING_LOG_BYTES - 1, 4096, false),
+            (MIN_CLOSING_LOG_BYTES, 4096, true),
+            (8 << 20, 2 << 20, true),
+            (8 << 20, 3 << 20, false),
+        ] {
+            let state = bucket_with(&[piece(1, log_bytes, 5, 50)]);
+            assert_eq!(is_checkpoint_due_at_close(&state, database_bytes), is_due);
         }
     }
 

@@ -21,11 +21,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use maniac_base::{Version, strip_checksum};
+use maniac_base::{BranchId, PageSource, Version, strip_checksum};
 use maniac_log::LogError;
 use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
 
-use super::plan::{CheckpointChoice, LogChange, UploadPlan, choose_checkpoint};
+use super::plan::{
+    CheckpointChoice, LogChange, UploadPlan, choose_checkpoint, is_checkpoint_due_at_close,
+};
 use super::writer::{WriterId, is_node, next_generation};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::content::read_from;
@@ -335,8 +337,22 @@ impl Uploader {
         self.replace_all(store, state, should_continue)
     }
 
-    /// Uploads the newest checkpoint although it is not due, so that the history before it expires.
-    pub(crate) fn expire_now(
+    /// Returns true if a checkpoint at the close would spare the next restore much log. This makes
+    /// no request, and is false if this process has uploaded nothing.
+    pub(crate) fn has_closing_checkpoint_due(
+        &self,
+        store: &Arc<Store>,
+    ) -> Result<bool, RemoteError> {
+        let Some(state) = &self.state else {
+            return Ok(false);
+        };
+        let main = store.newest_snapshot(BranchId::MAIN)?.1;
+        let database_bytes = u64::from(main.page_count()) * main.page_size() as u64;
+        Ok(is_checkpoint_due_at_close(state, database_bytes))
+    }
+
+    /// Uploads the newest checkpoint although it is not due. The history before it may then expire.
+    pub(crate) fn send_newest_checkpoint(
         &mut self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,

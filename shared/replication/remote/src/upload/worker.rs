@@ -392,6 +392,21 @@ impl Upload {
         }
     }
 
+    /// Writes and uploads a checkpoint if that spares the next restore much log, unless another
+    /// process is uploading.
+    pub(super) fn send_closing_checkpoint(&self, store: &Arc<Store>) -> Result<(), RemoteError> {
+        let is_alive = || !self.bucket.is_silent_for(CLOSE_TIMEOUT);
+        let mut uploader = lock(&self.uploader, WAITING, &is_alive)?;
+        if !uploader.has_closing_checkpoint_due(store)? {
+            return Ok(());
+        }
+        let Some(_lock) = self.try_lock(store)? else {
+            return Ok(());
+        };
+        store.checkpointer().run()?;
+        uploader.send_newest_checkpoint(store, &is_alive)
+    }
+
     /// Takes the upload lock, unless another process holds it or has changed the store's bucket.
     fn try_lock(&self, store: &Store) -> Result<Option<TaskLock>, RemoteError> {
         let Some(lock) = TaskLock::take(self.bucket.disk(), store.path(), Task::Upload)? else {
