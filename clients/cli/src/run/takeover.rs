@@ -499,9 +499,12 @@ impl Takeover {
     /// Moves the file aside if a power loss has taken commits from it that the store has. The file
     /// is then written again from the store.
     fn discard_truncated_file(&self, session: &Session) -> Result {
-        let Some(file) = self.existing_file().filter(|_| self.has_store()) else {
+        let Some(file) = self.existing_file() else {
             return Ok(());
         };
+        if !self.has_store() {
+            return Ok(());
+        }
         let status = self.ownership.lease(session, LeaseAction::Status)?;
         let Some((renewed_ms, expired_ms)) = status.unfinished_ms else {
             return Ok(());

@@ -384,8 +384,9 @@ pub(crate) fn copy_from(
 
     // A partial copy needs the same columns on both sides.
     let has_same_columns = target.columns(session, name).as_ref() == Some(&columns);
-    let Some(ChangesSince { keys, version }) = changes.filter(|_| has_same_columns) else {
-        return reuse::replace_rows(connection, name, &sql!("FROM {original}"));
+    let ChangesSince { keys, version } = match changes {
+        Some(changes) if has_same_columns => changes,
+        _ => return reuse::replace_rows(connection, name, &sql!("FROM {original}")),
     };
     // A soft-delete table does not record when a row was written, so all its rows are compared.
     let recent = if history_columns::has_versions(&columns) {

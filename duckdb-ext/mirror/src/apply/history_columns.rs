@@ -74,7 +74,10 @@ pub(crate) fn widen_key_for_history(
     let Connection {
         session, target, ..
     } = connection;
-    let Some(history) = table.history().filter(|_| !table.key_is_rowid) else {
+    if table.key_is_rowid {
+        return Ok(());
+    }
+    let Some(history) = table.history() else {
         return Ok(());
     };
     let old_rows = target.table(&history.name);

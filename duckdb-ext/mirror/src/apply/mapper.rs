@@ -375,7 +375,10 @@ impl Mapper {
                 .lineage()
                 .lost(self.mappings())
                 .any(|lost| lost.eq_ignore_ascii_case(table));
-            let Some(history) = self.mappings().history_of(table).filter(|_| !is_lost) else {
+            if is_lost {
+                continue;
+            }
+            let Some(history) = self.mappings().history_of(table) else {
                 continue;
             };
             self.gaps_mut().push(HistoryGap {

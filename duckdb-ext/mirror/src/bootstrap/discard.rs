@@ -99,7 +99,11 @@ pub(crate) fn run(session: &Lease, outdated: &Predecessor, newest: &Predecessor)
         let statements = drop_statements(session, outdated, histories)?;
         repeat_aborted(|| {
             session.run("BEGIN")?;
-            let dropped = run_all(session, &statements).and_then(|()| session.run("COMMIT"));
+            let drop_and_commit = || {
+                run_all(session, &statements)?;
+                session.run("COMMIT")
+            };
+            let dropped = drop_and_commit();
             if dropped.is_err() {
                 // A commit that has failed has ended the transaction already.
                 drop(session.run("ROLLBACK"));

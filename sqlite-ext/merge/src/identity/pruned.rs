@@ -163,9 +163,9 @@ fn refuse_double_restorations(base: &Node, sides: &[Node; 2], plan: &mut MergePl
     if !has_records || sides.iter().any(|side| !side.sides.is_empty()) {
         return Ok(());
     }
-    let [older, our_records, their_records] =
-        [&base.snapshot, ours, theirs].map(|version| Ledger::open(&[version]));
-    let (older, our_records, their_records) = (older?, our_records?, their_records?);
+    let older = Ledger::open(&[&base.snapshot])?;
+    let our_records = Ledger::open(&[ours])?;
+    let their_records = Ledger::open(&[theirs])?;
 
     for table in tables_with_ids(&*schema_of(&base.snapshot)?) {
         let table = &table.name;

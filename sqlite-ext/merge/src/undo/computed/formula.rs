@@ -135,7 +135,11 @@ impl Formula {
             .iter()
             .map(|part| table.columns[part.column].name.clone());
         let declared = Vec::from_iter(declared);
-        let rowid = rowid_name([table]).filter(|_| !table.without_rowid);
+        let rowid = if table.without_rowid {
+            None
+        } else {
+            rowid_name([table])
+        };
         let locator = rowid.map_or(declared.clone(), |name| vec![name.to_owned()]);
         Formula {
             table: table.name.clone(),
