@@ -53,7 +53,7 @@ fn request(address: &str, path: &str, protocol: u32, headers: &[String]) -> Comm
 
 /// Sends any bytes as a request, and returns the response that arrives within `seconds`.
 fn ask(address: &str, path: &str, headers: &[String], message: &[u8], seconds: &str) -> Vec<u8> {
-    let mut curl = request(address, path, 6, headers);
+    let mut curl = request(address, path, 7, headers);
     let mut curl = curl
         .args(["--max-time", seconds, "--data-binary", "@-"])
         .spawn()

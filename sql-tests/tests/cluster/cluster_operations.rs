@@ -328,17 +328,37 @@ fn a_node_moves_to_another_address() {
     let mut moved = Node::new(&Tools::find(), directory.path(), 3);
     moved.try_start(None, STEADY).unwrap();
 
-    let add = format!("SELECT maniac_cluster_add(3, '{}')", moved.address);
-    nodes[0].refuses(&add, "remove it and add it again");
-    nodes[0].text(&format!("SELECT maniac_cluster_remove(3); {add}"));
-
-    assert_eq!(
-        nodes[0].text("SELECT address FROM maniac_cluster WHERE node = 3"),
-        moved.address
+    let address = &moved.address;
+    nodes[0].comes_to(&format!(
+        "SELECT address = '{address}' FROM maniac_cluster WHERE node = 3"
+    ));
+    nodes[0].refuses(
+        "SELECT maniac_cluster_add(3, '127.0.0.1:1')",
+        "start it at its new address",
     );
     moved.insert(2);
     nodes[2] = moved;
     agree(&mut nodes, &BTreeSet::from([1, 2]));
+}
+
+#[test]
+fn a_node_that_has_missed_the_moves_of_the_others_finds_them_by_join() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_of(3, directory.path(), "SELECT 1", STEADY);
+    nodes[2].session.kill().unwrap();
+
+    for (index, id) in [(0, 1), (1, 2), (2, 3)] {
+        let join = (id == 3).then(|| nodes[0].address.clone());
+        if id < 3 {
+            nodes[index].session.kill().unwrap();
+        }
+        nodes[index] = Node::new(&Tools::find(), directory.path(), id);
+        nodes[index].try_start(join.as_deref(), STEADY).unwrap();
+        nodes[index].comes_to("SELECT problem IS NULL FROM maniac_cluster WHERE is_local");
+    }
+
+    nodes[2].insert(1);
+    agree(&mut nodes, &BTreeSet::from([1]));
 }
 
 #[test]

@@ -192,7 +192,7 @@ pub(crate) fn fsck(context: &Context, args: &Fsck) -> Result {
     context.output.rows(&columns, rows)?;
 
     let advice = if is_node(database.path()) {
-        "if the other nodes are healthy, stop this one, delete its store, and let it join again"
+        "if the other nodes are healthy, stop this one, move its store away, and let it join again"
     } else if args.rebuild {
         "restore a backup"
     } else {

@@ -62,7 +62,7 @@ pub struct HeadWords {
     /// The write queue.
     pub slots: Slots,
     /// In a cluster, the time until which default reads may use the visible version, in nanoseconds
-    /// of the monotonic clock. It is 0 if no leader has confirmed that version.
+    /// of the monotonic clock. A past time is the start of an outage, and 0 an unknown one.
     pub current_until: AtomicU64,
     /// The processes that hold the write locks of branches.
     pub holders: [HolderSlot; HOLDERS],

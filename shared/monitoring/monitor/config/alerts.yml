@@ -139,7 +139,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The node {{ $labels.store }} lags or has a defect. Run maniac status."
+          summary: "The node {{ $labels.store }} lags or is unfit. Run maniac status."
 
       - alert: ManiacClusterCertificateExpiring
         expr: maniac_cluster_certificate_expires_in_seconds < 7 * 86400

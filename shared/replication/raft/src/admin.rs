@@ -18,10 +18,11 @@ use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
 use crate::config::{Config, cluster_error, misconfigured};
-use crate::membership::Address;
+use crate::membership::MemberRecord;
 use crate::runtime::wait;
 use crate::transport::{
     ChangeKind, ChangeRequest, Leasing, MemberState, NO_LEADER, PEER_TIMEOUT, Proposer, Raft,
+    own_row,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,6 +59,10 @@ fn has_responded(node: &MemberState, since: Instant) -> bool {
         || node
             .silent_ms
             .is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
+}
+
+fn no_such_node(id: u64) -> StoreError {
+    misconfigured(format!("the cluster has no node {id}: see maniac_cluster"))
 }
 
 /// Waits for the outcome of a change, which continues if the wait is cancelled.
@@ -126,22 +131,26 @@ impl Admin {
             async move {
                 let peer = peers.at(id, &address).ok()?;
                 let view = peer.nodes(PEER_TIMEOUT).await.ok()?;
-                let is_healthy = view
-                    .iter()
-                    .any(|node| node.is_here && node.problem.is_none());
-                is_healthy.then_some(id)
+                own_row(&view)?.problem.is_none().then_some(id)
             }
         };
         let answers = FuturesUnordered::from_iter(followers.map(id_if_healthy));
         let first_healthy = async move { answers.filter_map(ready).next().await };
-        let Ok(Some(to)) = wait(&self.handle, first_healthy) else {
-            return;
-        };
+        if let Ok(Some(to)) = wait(&self.handle, first_healthy) {
+            self.try_transfer(to);
+        }
+    }
 
+    /// Transfers the leadership if this node has it, and only logs a failure.
+    pub(crate) fn try_transfer(&self, to: u64) {
         let deadline = Instant::now() + 2 * self.config.timeout();
         if let Err(error) = self.transfer_leader(to, &|| Instant::now() < deadline) {
             tracing::warn!(%error, "the transfer is not confirmed");
         }
+    }
+
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.voters() == BTreeSet::from([self.config.id])
     }
 
     fn nodes(&self) -> Vec<MemberState> {
@@ -241,13 +250,18 @@ impl Admin {
         change: &ChangeRequest,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
-        let ChangeRequest { node, address, .. } = change;
+        let node = &change.node;
+        let record = &MemberRecord {
+            address: change.address.clone(),
+            name: change.name.clone(),
+        };
         let kind = ChangeKind::try_from(change.kind)
             .map_err(|_| misconfigured("the node does not know this change"))?;
         match kind {
-            ChangeKind::AddVoter => self.add_voter(*node, address, should_continue),
-            ChangeKind::AddLearner => self.add_learner(*node, address, should_continue),
-            ChangeKind::Admit => self.admit(*node, address, should_continue),
+            ChangeKind::AddVoter => self.add_voter(*node, record, should_continue),
+            ChangeKind::AddLearner => self.add_learner(*node, record, should_continue),
+            ChangeKind::Admit => self.admit(*node, record, should_continue),
+            ChangeKind::Update => self.update(*node, record, should_continue),
             ChangeKind::Promote => self.promote(*node, should_continue),
             ChangeKind::Remove => self.remove(*node, should_continue),
             ChangeKind::TransferLeader => self.transfer_leader(*node, should_continue),
@@ -268,11 +282,11 @@ impl Admin {
         Ok(())
     }
 
-    /// Makes a new node a voter, in place of those that had its address before.
+    /// Makes a new node a voter, in place of those that had its name before.
     fn admit(
         &self,
         id: u64,
-        address: &str,
+        record: &MemberRecord,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
         self.check_leads()?;
@@ -293,17 +307,58 @@ impl Admin {
             return Ok(());
         }
 
-        // List the predecessors before the probe. An answer from the new node at their address then
-        // proves that they are gone.
-        let predecessors = self
-            .nodes()
-            .into_iter()
-            .filter(|node| node.address == address && node.id != id);
-        self.probe(id, address)?;
-        for node in predecessors {
+        // A member that an earlier release has added may have only its address.
+        let is_predecessor = |node: &MemberState| match &node.name {
+            _ if node.id == id => false,
+            Some(_) => node.name == record.name,
+            None => node.address == record.address,
+        };
+        self.probe(id, &record.address)?;
+        for node in self.nodes().into_iter().filter(is_predecessor) {
+            self.check_gone(node.id)?;
             self.remove(node.id, should_continue)?;
         }
-        self.add_voter(id, address, should_continue)
+        self.add_voter(id, record, should_continue)
+    }
+
+    /// Fails if a member answers at its recorded address, and so must not be replaced.
+    fn check_gone(&self, id: u64) -> Result<(), StoreError> {
+        match self.proposer.record_of(id) {
+            Some(MemberRecord { address, .. }) if self.probe(id, &address).is_ok() => {
+                Err(cluster_error(format!(
+                    "node {id} is this member, and still answers at {address}"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Records the new address or the first name of a member.
+    ///
+    /// # Errors
+    /// `BadNode` if it is no member. `Cluster` if this node is not the leader, or the member does
+    /// not answer at the new address.
+    fn update(
+        &self,
+        id: u64,
+        record: &MemberRecord,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), StoreError> {
+        self.check_leads()?;
+        let Some(recorded) = self.proposer.record_of(id) else {
+            return Err(no_such_node(id));
+        };
+        if recorded == *record {
+            return Ok(());
+        }
+        if id != self.config.id {
+            self.probe(id, &record.address)?;
+        }
+        let change = ChangeMembers::SetNodes(BTreeMap::from([(id, record.clone())]));
+        self.change(should_continue, |raft| async move {
+            // `true` would keep removed voters as learners, and this change removes none.
+            raft.change_membership(change, true).await
+        })
     }
 
     /// Adds a running node as a learner, and promotes it once it has caught up. After an error it
@@ -311,10 +366,10 @@ impl Admin {
     fn add_voter(
         &self,
         id: u64,
-        address: &str,
+        record: &MemberRecord,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
-        self.add_learner(id, address, should_continue)?;
+        self.add_learner(id, record, should_continue)?;
         self.promote(id, should_continue)
     }
 
@@ -326,29 +381,31 @@ impl Admin {
     fn add_learner(
         &self,
         id: u64,
-        address: &str,
+        record: &MemberRecord,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), StoreError> {
-        let address = Address(address.to_owned());
         let head = self.proposer.store.head();
         if let Some(member) = self
             .nodes()
             .iter()
-            .find(|node| node.id == id && node.address != address.0)
+            .find(|node| node.id == id && node.address != record.address)
         {
             let registered = &member.address;
             return Err(misconfigured(format!(
-                "node {id} is at {registered}: to move it, remove it and add it again"
+                "node {id} is at {registered}: to move it, start it at its new address, with a running member as \"join\""
             )));
         }
 
         self.check_leads()?;
-        self.probe(id, &address.0)?;
-        // A single node may have been restarted at another address, which the new one must learn.
-        self.update_own_address(should_continue)?;
+        self.probe(id, &record.address)?;
+        // This node may just have been restarted at another address, which the new one must learn.
+        if let Some(wanted) = &self.proposer.health.wanted_record {
+            self.update(self.config.id, wanted, should_continue)?;
+        }
+        let record = record.clone();
         self.change(should_continue, |raft| async move {
             // `false` does not wait for the learner, which is done below with cancellation.
-            raft.add_learner(id, address, false).await
+            raft.add_learner(id, record, false).await
         })?;
 
         let has_caught_up = || {
@@ -366,24 +423,6 @@ impl Admin {
             )));
         }
         Ok(())
-    }
-
-    /// Updates this node's address in the membership if it is the only member. A single node can be
-    /// restarted at another address without that being noticed.
-    fn update_own_address(&self, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
-        if self
-            .nodes()
-            .iter()
-            .any(|node| !node.is_here || node.address == self.config.address())
-        {
-            return Ok(());
-        }
-        let moved = BTreeMap::from([(self.config.id, Address(self.config.address()))]);
-        let change = ChangeMembers::SetNodes(moved);
-        self.change(should_continue, |raft| async move {
-            // `true` would keep removed voters as learners, and this change removes none.
-            raft.change_membership(change, true).await
-        })
     }
 
     /// Promotes a learner to a voter.
@@ -410,9 +449,7 @@ impl Admin {
     fn remove(&self, id: u64, should_continue: ShouldContinue<'_>) -> Result<(), StoreError> {
         let mut voters = self.voters();
         if !self.nodes().iter().any(|node| node.id == id) {
-            return Err(misconfigured(format!(
-                "the cluster has no node {id}: see maniac_cluster"
-            )));
+            return Err(no_such_node(id));
         }
         let change = if voters.remove(&id) {
             self.check_quorum(&voters)?;
@@ -430,7 +467,8 @@ impl Admin {
     ///
     /// # Errors
     /// `BadNode` if it is not a voter. `Cluster` if this node is not the leader, or the other is
-    /// unreachable, lagging or not elected in time. In the last case it may still be elected.
+    /// unfit, unreachable, lagging or not elected in time. In the last case it may still be
+    /// elected.
     fn transfer_leader(
         &self,
         to: u64,
@@ -447,18 +485,22 @@ impl Admin {
             return self.change(should_continue, |_| async { Ok::<_, StoreError>(()) });
         }
 
-        // Wait until the successor answers and has everything that is committed.
+        // Wait until the successor answers, is fit, and has everything that is committed.
         self.check_leads()?;
+        let unfitness = || self.proposer.reachability.report_of(to)?.unfitness;
         let started = Instant::now();
         let head = Some(self.proposer.store.head().0);
         let is_ready = |node: &MemberState| {
             node.id == to && has_responded(node, started) && node.version >= head
         };
         let deadline = started + self.config.timeout().max(PEER_TIMEOUT);
-        if !poll_until(deadline, || self.nodes().iter().any(is_ready)) {
-            return Err(cluster_error(format!(
-                "node {to} does not answer, or is far behind: see maniac_cluster"
-            )));
+        if !poll_until(deadline, || {
+            self.nodes().iter().any(is_ready) && unfitness().is_none()
+        }) {
+            return Err(cluster_error(match unfitness() {
+                Some(reason) => format!("node {to} is unfit to lead, and reports: {reason}"),
+                None => format!("node {to} does not answer, or is far behind: see maniac_cluster"),
+            }));
         }
 
         tracing::info!(node = self.config.id, to, "transferring leadership");

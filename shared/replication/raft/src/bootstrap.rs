@@ -20,7 +20,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use crate::config::Config;
-use crate::membership::Address;
+use crate::membership::MemberRecord;
 use crate::node_file::NodeFile;
 use crate::runtime::{new_runtime, wait};
 use crate::transport::tls::{Tls, tls_hint};
@@ -38,7 +38,7 @@ enum Answer<C> {
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision<C> {
     /// Found a new cluster with these voters.
-    Found(BTreeMap<u64, Address>),
+    Found(BTreeMap<u64, MemberRecord>),
     /// Join this existing cluster.
     Join(C),
 }
@@ -176,7 +176,10 @@ fn decide<C, K: PartialEq>(
                     "member {name} has data: name it as the `seed` on all members, or move its store away"
                 ));
             }
-            Answer::Candidate(other) => voters.extend([(other.node, Address(config.members[&name].clone()))]),
+            Answer::Candidate(other) => {
+                let address = config.members[&name].clone();
+                voters.insert(other.node, MemberRecord { address, name: Some(name) });
+            }
         }
     }
 

@@ -27,6 +27,7 @@ use tonic::{Code, Status};
 
 use crate::admin::{ShouldContinue, await_change};
 use crate::config::{TIMEOUT, cluster_error, misconfigured};
+use crate::fitness::lack_of_space;
 use crate::member::{failure, running};
 use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::ProgressReceiver;
@@ -53,9 +54,16 @@ pub fn attach(store: &Store) {
 ///
 /// # Errors
 /// `Cluster` if the process that runs the node does not respond in time, if the node waits for its
-/// cluster, or if it has failed or was refused.
+/// cluster, or if it has failed, was refused, or has no space to start.
 pub fn nodes(store: &Store) -> Result<Vec<MemberState>, StoreError> {
-    Ok(with_names(store, ask_for_nodes(store)?))
+    let nodes = ask_for_nodes(store)?;
+    if nodes.is_empty()
+        && is_node(store)
+        && let Some(reason) = lack_of_space(store)
+    {
+        return Err(cluster_error(reason));
+    }
+    Ok(with_names(store, nodes))
 }
 
 /// Returns the processes that hold write locks, on this machine and on all nodes that answer. The
@@ -132,10 +140,10 @@ fn not_running(store: &Store) -> StoreError {
     ))
 }
 
-/// Adds the names that the setting `members` gives to the nodes' addresses.
+/// Names the nodes whose names the log has not recorded, by their addresses in `members`.
 fn with_names(store: &Store, mut nodes: Vec<MemberState>) -> Vec<MemberState> {
     if let Some(config) = NodeFile::config(store) {
-        for node in &mut nodes {
+        for node in nodes.iter_mut().filter(|node| node.name.is_none()) {
             node.name = config.name_at(&node.address);
         }
     }
@@ -194,6 +202,7 @@ pub fn change(
         kind: kind.into(),
         node,
         address: address.to_owned(),
+        name: None,
     };
     if let Some(member) = running(store) {
         return member.admin.submit(&change, should_continue);
@@ -383,6 +392,13 @@ impl Cluster for Client {
             is_final,
         };
         let config = NodeFile::config(store);
+        let timeout = || match &config {
+            Some(config) if is_running_anywhere(store) => config.read_timeout(),
+            Some(config) => config.timeout(),
+            None => TIMEOUT,
+        };
+        // An outage that has outlasted one wait is no restart or failover.
+        let is_long_outage = store.log().head().outage() >= timeout();
         let started = Instant::now();
         // The wait is in short parts, because nothing wakes it if the node ends or is replaced.
         loop {
@@ -393,17 +409,15 @@ impl Cluster for Client {
                 store.cluster_node().check_confirmed()?;
                 return Err(not_current(reason.to_string(), true));
             }
+            if is_long_outage {
+                break;
+            }
             if store.wait_until(Some(LIVENESS_CHECK_INTERVAL), || {
                 store.cluster_node().is_current()
             })? {
                 return Ok(());
             }
-            let timeout = match &config {
-                Some(config) if is_running_anywhere(store) => config.read_timeout(),
-                Some(config) => config.timeout(),
-                None => TIMEOUT,
-            };
-            if started.elapsed() >= timeout {
+            if started.elapsed() >= timeout() {
                 break;
             }
         }
@@ -413,6 +427,9 @@ impl Cluster for Client {
         let reason = match self.leader_head(store, DIAGNOSIS_TIMEOUT) {
             Ok(head) if store.head() >= head => return Ok(()),
             Ok(head) => format!("it has version {}, and the leader has {head}", store.head()),
+            Err(error) if !is_running_anywhere(store) => {
+                lack_of_space(store).unwrap_or_else(|| error.to_string())
+            }
             Err(error) => format!("this node has no leader with a quorum ({error})"),
         };
         Err(not_current(reason, false))
@@ -447,7 +464,12 @@ impl Cluster for Client {
         {
             return Ok(());
         }
-        let timeout = timeout(store);
+        let mut timeout = timeout(store);
+        // An outage that has outlasted one wait is no restart or failover.
+        let is_long_outage = store.log().head().outage() >= timeout;
+        if is_long_outage {
+            timeout = timeout.min(DIAGNOSIS_TIMEOUT);
+        }
         let deadline = Instant::now() + timeout;
         let time_left = || deadline.saturating_duration_since(Instant::now());
         let catch_up = || {
@@ -470,7 +492,7 @@ impl Cluster for Client {
                     *self.fresh_as_of.lock() = Some(requested_at);
                     return Ok(());
                 }
-                Err(error) if time_left() < RETRY_DELAY => {
+                Err(error) if is_long_outage || time_left() < RETRY_DELAY => {
                     return Err(StoreError::NotCurrent {
                         path: store.path().to_owned(),
                         reason: format!(

@@ -14,11 +14,13 @@ use maniac_store::StoreError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::membership::MemberRecord;
 use crate::transport::tls::Tls;
 
 /// The default time that a commit waits for a quorum.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
+const MAX_NAME_BYTES: usize = 255;
 const CATCH_UP_BYTES: u64 = 1_000_000_000;
 /// The default and minimum election timeout: four heartbeats.
 const ELECTION_MS: u64 = 400;
@@ -45,7 +47,7 @@ pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) advertise: Option<String>,
     /// The address of any member of the cluster that this empty store joins. It matters only at the
-    /// first start.
+    /// first start, and at a new address if the other nodes have moved too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
     /// The address of each member by its name, such as `{"a": "10.0.0.1:5001"}`. The nodes then
@@ -61,6 +63,11 @@ pub struct Config {
     /// default, all stores must be empty then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) seed: Option<String>,
+    /// The node that leads whenever it is healthy, by its name among the `members` or else by its
+    /// `id`. Choose the one beside the writers if the nodes are far apart. By default, a leader
+    /// stays until it fails or stops.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) preferred_leader: Option<String>,
     /// The URL and options of the bucket that must be empty then. They may contain credentials.
     #[serde(skip_serializing)]
     pub(crate) bucket: Option<(String, String)>,
@@ -176,6 +183,11 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
     let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let mut seen = BTreeSet::new();
     for (name, address) in &members {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Err(format!(
+                "the name of the member at {address} must have 1 to {MAX_NAME_BYTES} bytes"
+            ));
+        }
         if port(address).is_none() || !seen.insert(address) {
             return Err(format!(
                 "member {name} needs an address of its own, as host:port; got {address:?}"
@@ -194,8 +206,10 @@ fn expand_members(settings: &mut Map<String, Value>) -> Result<(), String> {
             )
         })
     };
-    if settings.get("seed").is_some_and(|seed| !seed.is_null()) {
-        address_of("seed")?;
+    for setting in ["seed", "preferred_leader"] {
+        if settings.get(setting).is_some_and(|name| !name.is_null()) {
+            address_of(setting)?;
+        }
     }
     let address = address_of("name")?;
 
@@ -228,7 +242,12 @@ impl Config {
                 "a cluster can't start with these settings: {error}"
             ))
         };
-        let mut settings = serde_json::from_str(text).map_err(invalid)?;
+        let mut settings: Map<String, Value> = serde_json::from_str(text).map_err(invalid)?;
+        if let Some(id) = settings.get_mut("preferred_leader")
+            && id.is_u64()
+        {
+            *id = id.to_string().into();
+        }
         expand_members(&mut settings).map_err(misconfigured)?;
         let mut config: Config = serde_json::from_value(settings.into()).map_err(invalid)?;
 
@@ -255,6 +274,14 @@ impl Config {
             let given = config.election_ms();
             return Err(misconfigured(format!(
                 "election_timeout must be from {ELECTION_MS} to {MAX_ELECTION_MS} ms; got {given} ms"
+            )));
+        }
+        if let Some(node) = &config.preferred_leader
+            && config.members.is_empty()
+            && node.parse::<u64>().is_err()
+        {
+            return Err(misconfigured(format!(
+                "without `members`, preferred_leader must be the id of a node; got {node:?}"
             )));
         }
         if config.timeout().is_zero() {
@@ -306,7 +333,8 @@ impl Config {
         self.timeout().max(self.failover_time())
     }
 
-    fn failover_time(&self) -> Duration {
+    /// Returns a time within which the fit nodes replace a leader, if they can.
+    pub(crate) fn failover_time(&self) -> Duration {
         Duration::from_millis(ELECTIONS_PER_FAILOVER * self.election_ms())
     }
 
@@ -314,6 +342,20 @@ impl Config {
     pub(crate) fn name_at(&self, address: &str) -> Option<String> {
         let member = self.members.iter().find(|(_, other)| *other == address);
         member.map(|(name, _)| name.clone())
+    }
+
+    /// Returns what the cluster's log should record about this node.
+    pub(crate) fn record(&self) -> MemberRecord {
+        MemberRecord {
+            address: self.address(),
+            name: self.name.clone(),
+        }
+    }
+
+    /// Returns true if `preferred_leader` names this node.
+    pub(crate) fn is_preferred(&self) -> bool {
+        let own_name = self.name.clone().unwrap_or_else(|| self.id.to_string());
+        self.preferred_leader == Some(own_name)
     }
 
     pub(crate) fn to_json(&self) -> Result<String, StoreError> {

@@ -25,8 +25,8 @@ pub async fn seek_reelection<R: AsyncRuntime>(
     let Some(vote) = node.state().vote else {
         return Ok(());
     };
-    // A node with corrupt files should not lead, so it leaves the election to the others.
-    if node.store.corruption_marker().read().is_some() {
+    // An unfit node leaves the election to the others.
+    if !raft.runtime_config().is_elect_enabled() {
         return Ok(());
     }
     if vote.elected && vote.node == *raft.node_id() {

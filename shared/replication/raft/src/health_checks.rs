@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::admin::Admin;
+use crate::fitness::FitnessCheck;
 use crate::health::MAX_WRITER_LAG;
 use crate::transport::Proposer;
 
@@ -45,42 +46,70 @@ pub(crate) async fn check_lag(proposer: Arc<Proposer>, read_bound: Duration) {
     }
 }
 
-/// Reports an invalid certificate, and the corruption that any process has found in the store. A
-/// leader with either transfers its leadership.
-pub(crate) async fn check_defects(admin: Arc<Admin>) {
-    let Proposer {
-        store,
-        peers,
-        health,
-        ..
-    } = &*admin.proposer;
+/// Reports the node's [fitness](crate::fitness), and keeps an unfit node from leading while another
+/// one can.
+pub(crate) async fn check_fitness(admin: Arc<Admin>, check: Arc<FitnessCheck>) {
+    let proposer = &admin.proposer;
     let mut last_corruption = None;
-    let tls = peers.tls.as_deref();
+    let mut retest = BlockingTask::default();
+    let mut resignation = BlockingTask::default();
+    let mut led_at = None;
     loop {
-        let corruption = store.corruption_marker().read();
-        let has_changed = corruption != last_corruption;
-        last_corruption = corruption.clone();
-        if has_changed && corruption.is_some() {
-            let store = store.clone();
+        let corruption = proposer.store.corruption_marker().read();
+        if corruption != last_corruption && corruption.is_some() {
+            let store = proposer.store.clone();
             // The error may have been transient, or the files may have been repaired since, so
             // check the store again.
             drop(spawn_blocking(move || store.fsck().check()));
         }
+        last_corruption = corruption;
+        if check.is_retest_due() {
+            let check = check.clone();
+            retest.start_unless_running(move || check.retest());
+        }
 
-        let advice = "Stop the node and its applications, delete its store, and let it join again";
-        let defect = match corruption {
-            Some(reason) => Some(format!("this node's copy is corrupt: {reason}. {advice}")),
-            None => tls
-                .and_then(|tls| tls.defect())
-                .map(|defect| format!("other nodes refuse {defect}: renew it")),
-        };
-        let must_resign = defect.is_some() && admin.proposer.leads();
-        health.report.lock().certificate_expiry = tls.and_then(|tls| tls.current().expiry());
-        health.report.lock().defect = defect;
-        if must_resign {
+        let unfitness = check.unfitness();
+        let is_fit = unfitness.is_none();
+        report_fitness(proposer, unfitness);
+
+        // If the fit nodes have had the time for two failovers, none of them can win.
+        let grace_period = 2 * admin.config.failover_time();
+        if proposer.leads() && proposer.proposals.has_quorum() {
+            led_at = Some(Instant::now());
+        }
+        let has_led_recently = led_at.is_some_and(|at| at.elapsed() < grace_period);
+        let is_last_resort = proposer.leader_silence() > grace_period && !has_led_recently;
+        let may_stand = is_fit || is_last_resort || admin.is_only_voter();
+        proposer.raft.runtime_config().elect(may_stand);
+        if !is_fit && proposer.leads() {
             let admin = admin.clone();
-            drop(spawn_blocking(move || admin.resign()).await);
+            resignation.start_unless_running(move || admin.resign());
         }
         sleep(INTERVAL).await;
+    }
+}
+
+fn report_fitness(proposer: &Proposer, unfitness: Option<String>) {
+    let tls = proposer.peers.tls.as_deref();
+    let certificate_expiry = tls.and_then(|tls| tls.current().expiry());
+    let mut report = proposer.health.report.lock();
+    match &unfitness {
+        _ if unfitness == report.unfitness => {}
+        Some(reason) => tracing::warn!(reason, "this node is unfit to lead"),
+        None => tracing::info!("this node is fit again"),
+    }
+    report.unfitness = unfitness;
+    report.certificate_expiry = certificate_expiry;
+}
+
+/// Work that a stalled disk may block, and that must not delay the checks.
+#[derive(Default)]
+struct BlockingTask(Option<JoinHandle<()>>);
+
+impl BlockingTask {
+    fn start_unless_running(&mut self, work: impl FnOnce() + Send + 'static) {
+        if self.0.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.0 = Some(spawn_blocking(work));
+        }
     }
 }

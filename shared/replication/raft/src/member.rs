@@ -23,14 +23,17 @@ use tonic::Status;
 use tonic::transport::Server;
 
 use crate::admin::Admin;
-use crate::admission::seek_admission;
+use crate::admission::register;
 use crate::config::{Config, cluster_error, misconfigured};
 use crate::election::{log_state_changes, seek_reelection};
-use crate::health_checks::{check_defects, check_lag};
+use crate::fitness::{Failure, FitnessCheck};
+use crate::health::Health;
+use crate::health_checks::{check_fitness, check_lag};
 use crate::leader::proposals::LEADERSHIP_LOST;
-use crate::membership::Address;
+use crate::membership::MemberRecord;
 use crate::node::{Node, base_config};
 use crate::node_file::{NodeFile, check_in_place};
+use crate::preference::yield_to_preferred;
 use crate::progress::ProgressReceiver;
 use crate::purge::run_maintenance;
 use crate::runtime::{new_runtime, wait};
@@ -40,8 +43,8 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, ChangeKind, ChangeRequest, CommitError, Leasing, Listener, Network, Peers,
-    Proposer, Raft, Reachability, Service, replicate_bucket_setting, unavailable,
+    BatchPacer, ChangeRequest, CommitError, Leasing, Listener, Network, Peers, Proposer, Raft,
+    Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -57,8 +60,10 @@ const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 /// The way in which a node gets its cluster.
 pub(crate) enum Origin {
     Existing,
+    /// The node has it, and restarts after this failure.
+    Failed(Failure),
     /// The node founds a cluster with these voters.
-    Found(BTreeMap<u64, Address>),
+    Found(BTreeMap<u64, MemberRecord>),
     /// The node waits for the leader of the cluster with this id.
     Join(u32),
 }
@@ -70,6 +75,7 @@ pub(crate) enum Origin {
 pub(crate) struct Member {
     pub admin: Arc<Admin>,
     pub proposer: Arc<Proposer>,
+    fitness: Arc<FitnessCheck>,
     runtime: Mutex<Option<Runtime>>,
     _lock: TaskLock,
 }
@@ -135,32 +141,18 @@ fn apply_change(
     }
 }
 
-/// Transfers the leadership on a blocking thread of the current runtime.
-fn transfer_in_background(store: Arc<Store>, to: u64) {
-    let change = ChangeRequest {
-        kind: ChangeKind::TransferLeader.into(),
-        node: to,
-        address: String::new(),
-    };
-    drop(tokio::task::spawn_blocking(move || {
-        // `false` applies the change only if this node still leads, without forwarding it.
-        apply_change(&store, &change, false)
-            .inspect_err(|error| tracing::warn!(%error, "the transfer is not confirmed"))
-    }));
-}
-
 /// Runs the node as soon as no other process does, unless it is stopped or the store is closed.
 pub(crate) fn stand_by(
     store: &Arc<Store>,
     config: &Config,
-    failure: Option<String>,
+    failure: Option<Failure>,
 ) -> Result<(), StoreError> {
     let weak_store = Arc::downgrade(store);
     let config = config.clone();
     let mut has_failed = failure.is_some();
     STANDBYS.lock().push(Standby {
         store: weak_store.clone(),
-        failure,
+        failure: failure.as_ref().map(|failure| failure.error.clone()),
     });
 
     let poll = move || {
@@ -180,7 +172,7 @@ pub(crate) fn stand_by(
             };
             match weak_store
                 .upgrade()
-                .map(|store| try_take_over(&store, &config))
+                .map(|store| try_take_over(&store, &config, failure.clone()))
             {
                 // The store was closed, or this process runs the node now.
                 None | Some(Ok(true)) => {
@@ -199,7 +191,11 @@ pub(crate) fn stand_by(
 }
 
 /// Runs the node if it should run and no other process holds its lock. Returns true if it did.
-fn try_take_over(store: &Arc<Store>, config: &Config) -> Result<bool, StoreError> {
+fn try_take_over(
+    store: &Arc<Store>,
+    config: &Config,
+    failure: Option<Failure>,
+) -> Result<bool, StoreError> {
     let should_run = || NodeFile::current(store).is_ok();
     if !should_run() {
         return Ok(false);
@@ -212,17 +208,24 @@ fn try_take_over(store: &Arc<Store>, config: &Config) -> Result<bool, StoreError
         return Ok(false);
     }
     check_in_place(store)?;
-    run(store, config, lock, Origin::Existing)?;
+    let origin = failure.map_or(Origin::Existing, Origin::Failed);
+    run(store, config, lock, origin)?;
     Ok(true)
 }
 
 /// Returns openraft's settings for a node.
-fn raft_settings(store: &Store, config: &Config) -> Result<openraft::Config, StoreError> {
+fn raft_settings(
+    store: &Store,
+    config: &Config,
+    is_fit: bool,
+) -> Result<openraft::Config, StoreError> {
     let settings = openraft::Config {
         cluster_name: format!("{:032x}", store.id().0),
         heartbeat_interval: HEARTBEAT_MS,
         election_timeout_min: config.election_ms(),
         election_timeout_max: 2 * config.election_ms(),
+        // `check_fitness` changes this later.
+        enable_elect: is_fit,
         // `run_maintenance` triggers snapshots and purges instead.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -247,13 +250,13 @@ pub(crate) fn run(
 
     // A killed node leaves its last confirmation behind, and the cluster may have moved on since.
     // Revoke it, so that readers wait for a new one.
-    store.log().head().set_current_until(0);
+    store.log().head().revoke_confirmation();
     // Bind first, so that the store does not become a node if the address is in use.
     let port = wait(runtime.handle(), Listener::bind(listen, tls.clone()))??;
 
     // Open the store as a node, and record its cluster.
-    let worker = WorkerThread::new().map_err(cluster_error)?;
-    let node = Node::open(store.clone(), Arc::new(worker)).map_err(cluster_error)?;
+    let worker = Arc::new(WorkerThread::new().map_err(cluster_error)?);
+    let node = Node::open(store.clone(), worker.clone()).map_err(cluster_error)?;
     // Under another id, the store would impersonate a node whose vote and entries it lacks.
     if let Some(stored_id) = NodeFile::id(store)
         && stored_id != id
@@ -263,15 +266,26 @@ pub(crate) fn run(
             "this store is node {stored_id}, not {id}: start it with \"id\": {stored_id}"
         )));
     }
+    let mut failure = None;
     match &origin {
         Origin::Existing => (),
+        Origin::Failed(last) => failure = Some(last.clone()),
         Origin::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
         Origin::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
     }
 
     // Start Raft and the two gRPC servers on the node's runtime.
-    let peers = Peers::new(store.id(), node.state().cluster, id, tls);
-    let settings = Arc::new(raft_settings(store, config)?);
+    let fitness = Arc::new(FitnessCheck::new(
+        store.clone(),
+        worker,
+        tls.clone(),
+        config,
+        failure,
+    ));
+    let unfitness = fitness.unfitness();
+    let settings = Arc::new(raft_settings(store, config, unfitness.is_none())?);
+    let health = Health::new(store.clone(), config, unfitness);
+    let peers = Peers::new(store.id(), node.state().cluster, config, tls);
     let pace = Arc::new(BatchPacer::default());
     let reachability = Arc::new(Reachability::new(Duration::from_millis(
         settings.election_timeout_max,
@@ -298,7 +312,13 @@ pub(crate) fn run(
             node.store.clone(),
             peers.clone(),
         )));
-        let proposer = Arc::new(Proposer::new(id, node, raft.clone(), peers, reachability));
+        let proposer = Arc::new(Proposer::new(
+            health,
+            node,
+            raft.clone(),
+            peers,
+            reachability,
+        ));
         let leasing = Arc::new(Leasing::new(proposer.clone()));
         let service = Service::new(proposer.clone(), leasing.clone(), pace, apply_change);
 
@@ -330,15 +350,15 @@ pub(crate) fn run(
         handle: handle.clone(),
     });
     drop(runtime.spawn(check_lag(proposer.clone(), config.read_bound())));
-    drop(runtime.spawn(check_defects(admin.clone())));
-    drop(runtime.spawn(seek_admission(
-        store.clone(),
-        config.clone(),
-        proposer.peers.clone(),
-    )));
+    drop(runtime.spawn(check_fitness(admin.clone(), fitness.clone())));
+    drop(runtime.spawn(register(admin.clone())));
+    if !config.is_preferred() {
+        drop(runtime.spawn(yield_to_preferred(admin.clone())));
+    }
     let member = Arc::new(Member {
         admin,
         proposer: proposer.clone(),
+        fitness,
         runtime: Mutex::new(Some(runtime)),
         _lock: lock,
     });
@@ -349,8 +369,12 @@ pub(crate) fn run(
         proposer.node.clone(),
         config.catch_up_bytes(),
     )));
-    let store = store.clone();
-    drop(handle.spawn(proposer.probe_links(move |to| transfer_in_background(store.clone(), to))));
+    let admin = member.admin.clone();
+    let transfer = move |to| {
+        let admin = admin.clone();
+        drop(tokio::task::spawn_blocking(move || admin.try_transfer(to)));
+    };
+    drop(handle.spawn(proposer.probe_links(transfer)));
     drop(handle.spawn(restart_on_failure(raft, Arc::downgrade(&member))));
     Ok(())
 }
@@ -395,8 +419,10 @@ async fn restart_on_failure(raft: Raft, member: Weak<Member>) {
         let config = member.admin.config.clone();
         if member.shut_down() {
             tracing::error!(node = config.id, error, "node failed; restarting");
+            let bytes = member.proposer.node.appender.failed_bytes();
+            let failure = member.fitness.record_failure(error, bytes);
             drop(member);
-            if let Err(error) = stand_by(&store, &config, Some(error)) {
+            if let Err(error) = stand_by(&store, &config, Some(failure)) {
                 tracing::warn!(%error, "cannot restart the node");
             }
         }
@@ -429,7 +455,7 @@ impl Member {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
         // Revoke the confirmation, so that no reader takes the stopped node for current.
-        self.proposer.store.log().head().set_current_until(0);
+        self.proposer.store.log().head().revoke_confirmation();
         true
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   n (4) | n x ( voter count (4), ids (8 each) )          n is 2 during joint consensus
 //!   m (4) | m x ( id (8), address length (2), address )    voters and learners
+//!   m x ( name length (2), name )                          only if any of them has a name
 //! ```
 //!
 //! *Joint consensus* is the phase of a membership change that has both the old and the new voters.
@@ -14,11 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use maniac_log::{Draft, EntryCopy, EntryKind};
 use openraft::Membership;
 
-/// A node's address, as `host:port`.
+/// What the cluster's log records about a member, beside its id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Address(pub String);
+pub struct MemberRecord {
+    /// The address at which the member last said that it runs, as `host:port`.
+    pub address: String,
+    /// Its name in the setting `members`, if it has that setting.
+    pub name: Option<String>,
+}
 
-pub(crate) type Members = Membership<u64, Address>;
+pub(crate) type Members = Membership<u64, MemberRecord>;
 
 pub(crate) fn encode(members: &Members) -> Vec<u8> {
     let mut out = Vec::new();
@@ -34,12 +40,21 @@ pub(crate) fn encode(members: &Members) -> Vec<u8> {
 
     let nodes: Vec<_> = members.nodes().collect();
     out.extend(count(nodes.len()));
-    for (id, Address(address)) in nodes {
+    for (id, record) in &nodes {
         out.extend(id.to_le_bytes());
-        out.extend((address.len() as u16).to_le_bytes());
-        out.extend(address.as_bytes());
+        put_text(&mut out, &record.address);
+    }
+    if nodes.iter().any(|(_, record)| record.name.is_some()) {
+        for (_, record) in &nodes {
+            put_text(&mut out, record.name.as_deref().unwrap_or_default());
+        }
     }
     out
+}
+
+fn put_text(out: &mut Vec<u8>, text: &str) {
+    out.extend((text.len() as u16).to_le_bytes());
+    out.extend(text.as_bytes());
 }
 
 /// Builds an entry without pages for Raft's own use. It inherits the previous entry's commit time.
@@ -66,10 +81,20 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Option<Members> {
     let node_count = u32::from_le_bytes(take(&mut bytes)?);
     for _ in 0..node_count {
         let id = u64::from_le_bytes(take(&mut bytes)?);
-        let length = u16::from_le_bytes(take(&mut bytes)?);
-        let (address, rest) = bytes.split_at_checked(length.into())?;
-        nodes.insert(id, Address(String::from_utf8(address.to_vec()).ok()?));
-        bytes = rest;
+        let address = take_text(&mut bytes)?;
+        nodes.insert(
+            id,
+            MemberRecord {
+                address,
+                name: None,
+            },
+        );
+    }
+    if !bytes.is_empty() {
+        for record in nodes.values_mut() {
+            let name = take_text(&mut bytes)?;
+            record.name = (!name.is_empty()).then_some(name);
+        }
     }
 
     if !bytes.is_empty() {
@@ -77,6 +102,13 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Option<Members> {
     }
     // This fails unless every voter has an address.
     Membership::new(sets, nodes).ok()
+}
+
+fn take_text(bytes: &mut &[u8]) -> Option<String> {
+    let length = u16::from_le_bytes(take(bytes)?);
+    let (text, rest) = bytes.split_at_checked(length.into())?;
+    *bytes = rest;
+    String::from_utf8(text.to_vec()).ok()
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
@@ -89,6 +121,22 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 mod tests {
     use super::*;
 
+    fn record(id: u64, name: Option<&str>) -> MemberRecord {
+        MemberRecord {
+            address: format!("node-{id}:5001"),
+            name: name.map(String::from),
+        }
+    }
+
+    #[test]
+    fn some_members_may_have_names() {
+        let nodes = BTreeMap::from([(1, record(1, None)), (2, record(2, Some("b")))]);
+        let members = Membership::new(vec![[1, 2].into()], nodes).unwrap();
+        let bytes = encode(&members);
+        assert_eq!(decode(&bytes), Some(members));
+        assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
+    }
+
     #[test]
     fn encoding_round_trips() {
         let members: [(Vec<BTreeSet<u64>>, &[u64]); 3] = [
@@ -97,10 +145,7 @@ mod tests {
             (vec![[1, 2].into(), [2, u64::MAX].into()], &[1, 2, u64::MAX]),
         ];
         for (sets, ids) in members {
-            let nodes: BTreeMap<u64, Address> = ids
-                .iter()
-                .map(|id| (*id, Address(format!("node-{id}:5001"))))
-                .collect();
+            let nodes: BTreeMap<_, _> = ids.iter().map(|id| (*id, record(*id, None))).collect();
             let members = Membership::new(sets, nodes).unwrap();
             let bytes = encode(&members);
             assert_eq!(decode(&bytes), Some(members));

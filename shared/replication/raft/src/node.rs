@@ -13,7 +13,7 @@ use maniac_store::Store;
 use openraft::Membership;
 use parking_lot::Mutex;
 
-use crate::membership::{self, Address};
+use crate::membership::{self, MemberRecord};
 use crate::storage::appender::LeaderAppender;
 use crate::storage::worker::{Worker, run};
 
@@ -125,7 +125,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the node's state cannot be saved.
-    pub fn bootstrap(&self, voters: BTreeMap<u64, Address>) -> io::Result<()> {
+    pub fn bootstrap(&self, voters: BTreeMap<u64, MemberRecord>) -> io::Result<()> {
         let state = self.state();
         if self.is_new() {
             // A random id distinguishes this cluster from others with a copy of the store.

@@ -22,6 +22,9 @@ pub(crate) struct NodeFile {
     pub socket: PathBuf,
     /// No standby may take over until `maniac_cluster_start` is called again.
     stopped: bool,
+    /// True if the node has ever run at another address.
+    #[serde(default)]
+    has_moved: bool,
     /// The device and inode of the store's directory. Together with the boot id, this keeps a copy
     /// of the directory from being taken for the running node.
     directory: (u64, u64),
@@ -66,6 +69,7 @@ impl NodeFile {
     ) -> Result<NodeFile, StoreError> {
         let boot = store.disk().boot();
         Ok(NodeFile {
+            has_moved: NodeFile::has_moved(store, &config),
             config,
             socket,
             stopped: false,
@@ -90,6 +94,12 @@ impl NodeFile {
         let (_, inode) = directory(store).ok()?;
         let (_, recorded_inode) = settings.directory;
         (inode == recorded_inode).then_some(settings)
+    }
+
+    /// Returns true if the node has ever run at another address than that of `config`.
+    pub(crate) fn has_moved(store: &Store, config: &Config) -> bool {
+        NodeFile::read_anywhere(store)
+            .is_some_and(|last| last.has_moved || last.config.address() != config.address())
     }
 
     /// Returns the node id under which the store last ran.

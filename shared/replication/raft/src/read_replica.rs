@@ -112,10 +112,12 @@ pub fn open_read_replica(
     let path = if with_history { history_path } else { path };
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     // Saving this state marks a new store as a replica, which has no standalone commits.
-    if !store.is_replica() {
+    let state = store.log().replica().state()?.unwrap_or_default();
+    if !store.is_replica() || state.cluster != cluster {
         store.log().replica().save_state(&ReplicaState {
             joins: true,
-            ..ReplicaState::default()
+            cluster,
+            ..state
         })?;
     }
 
@@ -385,11 +387,12 @@ async fn monitor(store: Weak<Store>, nodes: Arc<Upstreams>) {
             *stalled = None;
             continue;
         };
-        // Log each reason only once for each stall.
-        if logged_reasons.insert(reason.clone()) {
+        let since = stalled.as_ref().map_or(asked_at, |(since, _)| *since);
+        // A commit on its way and a failover look like short stalls, so log only a stall that
+        // readers notice, and each of its reasons once.
+        if since.elapsed() > TIMEOUT && logged_reasons.insert(reason.clone()) {
             tracing::error!(version = %progress.version, reason, "read replica is stalled");
         }
-        let since = stalled.as_ref().map_or(asked_at, |(since, _)| *since);
         *stalled = Some((since, reason));
     }
 }
@@ -694,10 +697,10 @@ impl ReplicaWriter {
     /// Marks the log as purged up to `last`. A replica serves no other node, so only the store's
     /// retention keeps entries.
     fn save_position(&mut self, store: &Store, last: LogPoint) -> Result<(), Status> {
+        let saved = store.log().replica().state().map_err(unavailable)?;
         let state = ReplicaState {
             purged: Some(last),
-            joins: true,
-            ..ReplicaState::default()
+            ..saved.unwrap_or_default()
         };
         store
             .log()

@@ -14,11 +14,10 @@ use crate::admin::ShouldContinue;
 use crate::bootstrap::{Decision, discover};
 use crate::client::attach;
 use crate::config::{Config, cluster_error, misconfigured};
+use crate::copy_check::check_not_a_copy;
 use crate::join::query_cluster;
 use crate::member::{Origin, is_started, run, stand_by};
-use crate::membership::Address;
 use crate::node_file::{NodeFile, check_in_place};
-use crate::rollback_check::check_not_rolled_back;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The ids of nodes with `members` are random, so that none is reused.
@@ -131,17 +130,28 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
     let id = if config.members.is_empty() {
         config.id
     } else if let Some(last) = &last_config
-        && last.address() == config.address()
+        && is_same_member(last, config)
     {
-        // An address identifies a member, so the same address keeps its id.
         last.id
     } else if has_cluster(store)? {
-        let last = last_config.map_or("an unknown address".into(), |last| last.address());
-        let address = config.address();
-        return Err(misconfigured(format!(
-            "{path} belongs to the member at {last}, not at {address}: correct `name`. To change the address, \
-             run `maniac cluster remove` for the old node, and start with an empty store"
-        )));
+        return Err(misconfigured(match last_config {
+            Some(Config {
+                name: Some(name), ..
+            }) => {
+                format!(
+                    "{path} belongs to member {name}: set `name` to that. Only a member's address can change"
+                )
+            }
+            Some(last) => format!(
+                "{path} has last run without `members`, at {}: list it with that address first, and change the \
+                 address afterwards",
+                last.address()
+            ),
+            None => format!(
+                "{path} has lost its file NODE, which names its member. If the other nodes are healthy, move \
+                 the store away, and start again. Otherwise `maniac cluster recover` saves its data"
+            ),
+        }));
     } else {
         let random = store.disk().random().map_err(cluster_error)? as u64;
         RANDOM_IDS.start + random % (RANDOM_IDS.end - RANDOM_IDS.start)
@@ -150,6 +160,15 @@ fn with_id(store: &Store, config: &Config) -> Result<Config, StoreError> {
         id,
         ..config.clone()
     })
+}
+
+/// Returns true if two configurations are those of one member. A node that has had no name is
+/// recognized by its address.
+fn is_same_member(last: &Config, new: &Config) -> bool {
+    match last.name {
+        Some(_) => last.name == new.name,
+        None => last.address() == new.address(),
+    }
 }
 
 /// Returns true if the store has founded a cluster, or has chosen one to join.
@@ -174,6 +193,8 @@ fn enter(
     // commits through Raft.
     check_in_place(&store)?;
     attach(&store);
+    // Readers wait for this start, however long the node has been stopped.
+    store.log().head().begin_outage();
     if has_cluster(&store)? {
         // The node was started to join, and no leader has added it yet.
         let is_outside = store
@@ -186,16 +207,14 @@ fn enter(
                 "this node has not been added to its cluster yet: start it with \"join\" again, and call maniac_cluster_add",
             ));
         }
-        check_not_rolled_back(&store, config)?;
+        check_not_a_copy(&store, config)?;
         return run(&store, config, lock, Origin::Existing);
     }
 
     let decision = match &config.join {
         Some(address) => Decision::Join(query_cluster(config, address)?),
         // With neither setting, this node founds a cluster alone.
-        None if config.members.is_empty() => {
-            Decision::Found([(config.id, Address(config.address()))].into())
-        }
+        None if config.members.is_empty() => Decision::Found([(config.id, config.record())].into()),
         None => {
             NodeFile::set_waiting(&store, config, None)?;
             match discover(&store, config, should_continue) {

@@ -14,7 +14,7 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::vote::RaftLeaderId;
 use openraft::{Entry, OptionalSend, RaftTypeConfig};
 
-use crate::membership::{self, Address, Members};
+use crate::membership::{self, MemberRecord, Members};
 
 /// The payload of a Raft entry, which is always an entry of the store's log.
 ///
@@ -69,9 +69,9 @@ impl<R: AsyncRuntime> RaftTypeConfig for TypeConfig<R> {
     type D = EntryCopy;
     type R = Version;
     type NodeId = u64;
-    type Node = Address;
+    type Node = MemberRecord;
     type Membership = Members;
-    type MembershipEdit = openraft::impls::ChangeMembers<u64, Address>;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, MemberRecord>;
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;

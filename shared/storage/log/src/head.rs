@@ -461,7 +461,7 @@ impl Head {
     }
 
     /// Makes [`Head::is_current`] true until a time of the monotonic clock, in nanoseconds, and
-    /// wakes the readers that wait for that. 0 withdraws the confirmation.
+    /// wakes the readers that wait for that.
     pub fn set_current_until(&self, deadline_ns: u64) {
         let was_current = self.is_current();
         self.writable_words()
@@ -470,6 +470,34 @@ impl Head {
         // Readers wait only while the node is not current.
         if !was_current {
             self.notify();
+        }
+    }
+
+    /// Makes [`Head::is_current`] false. An outage that has begun earlier continues.
+    pub fn revoke_confirmation(&self) {
+        let now_ns = self.disk.monotonic_ns();
+        self.writable_words()
+            .current_until
+            .fetch_min(now_ns, SeqCst);
+    }
+
+    /// Makes [`Head::is_current`] false, and restarts the time that [`Head::outage`] returns.
+    pub fn begin_outage(&self) {
+        self.set_current_until(self.disk.monotonic_ns());
+    }
+
+    /// Returns for how long the node has not been current. If it has not run since this file was
+    /// created, as after a boot, the first call of a process that may write begins that time.
+    pub fn outage(&self) -> Duration {
+        let now_ns = self.disk.monotonic_ns();
+        let word = &self.words().current_until;
+        if self.writable {
+            // This fails if the time is set already.
+            let _ = word.compare_exchange(0, now_ns, SeqCst, SeqCst);
+        }
+        match word.load(SeqCst) {
+            0 => Duration::ZERO,
+            since_ns => Duration::from_nanos(now_ns.saturating_sub(since_ns)),
         }
     }
 

@@ -89,6 +89,8 @@ struct AppenderState {
     is_rejected: bool,
     /// The last entry of this term that was acknowledged early.
     acknowledged: Version,
+    /// The size of the last append that has failed.
+    failed_bytes: u64,
     waiters: VecDeque<Waiter>,
 }
 
@@ -266,7 +268,12 @@ impl LeaderAppender {
             append()
         } else {
             MutexGuard::unlocked(state, append)
-        }?;
+        };
+        if written.is_err() {
+            let bytes = copies.iter().map(|(_, copy)| copy.bytes().len() as u64);
+            state.failed_bytes = bytes.sum();
+        }
+        let written = written?;
         state.time_ms = copies
             .iter()
             .fold(state.time_ms, |last_ms, (_, copy)| copy.time_after(last_ms));
@@ -275,6 +282,11 @@ impl LeaderAppender {
         self.watchers
             .notify(copies.iter().map(|(_, copy)| copy), state.end);
         Ok(())
+    }
+
+    /// Returns the size of the last append that has failed, or 0 if none has.
+    pub(crate) fn failed_bytes(&self) -> u64 {
+        self.state.lock().failed_bytes
     }
 
     /// Returns the last version of this term that was acknowledged before it was committed.

@@ -1,10 +1,12 @@
 //! The worker that performs a node's blocking disk operations.
 
 use std::io;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use maniac_disk::threads;
+use parking_lot::Mutex;
 
 /// A blocking disk operation.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -17,7 +19,11 @@ pub trait Worker: Send + Sync {
 }
 
 /// A [`Worker`] with its own thread, which exits after this handle is dropped.
-pub struct WorkerThread(mpsc::Sender<Job>);
+pub struct WorkerThread {
+    jobs: mpsc::Sender<Job>,
+    /// The start of the job that is running.
+    busy_since: Arc<Mutex<Option<Instant>>>,
+}
 
 impl WorkerThread {
     /// Spawns the thread.
@@ -26,20 +32,33 @@ impl WorkerThread {
     /// Fails if the operating system cannot create a thread.
     pub fn new() -> io::Result<WorkerThread> {
         let (sender, jobs) = mpsc::channel::<Job>();
+        let busy_since = Arc::<Mutex<Option<Instant>>>::default();
+        let worker = WorkerThread {
+            jobs: sender,
+            busy_since: busy_since.clone(),
+        };
         let run = move || {
             for job in jobs {
+                *busy_since.lock() = Some(Instant::now());
                 job();
+                *busy_since.lock() = None;
             }
         };
         threads::spawn("maniac-raft-disk", run)?;
-        Ok(WorkerThread(sender))
+        Ok(worker)
+    }
+
+    /// Returns for how long the current job has been running, or zero if the thread is idle.
+    pub(crate) fn job_time(&self) -> Duration {
+        let busy_since = *self.busy_since.lock();
+        busy_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
 impl Worker for WorkerThread {
     fn submit(&self, job: Job) {
         // If the thread is gone, the job's owner learns it from its dropped channel.
-        let _ = self.0.send(job);
+        let _ = self.jobs.send(job);
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn replicate_bucket_setting(raft: Raft, store: Arc<Store>, peer
             .membership_config
             .nodes()
             .filter(|(id, _)| is_polled(**id))
-            .filter_map(|(id, address)| peers.at(*id, &address.0).ok())
+            .filter_map(|(id, record)| peers.member(*id, record).ok())
             .collect();
 
         let polls = polled.iter().map(|peer| peer.bucket_setting(POLL_INTERVAL));

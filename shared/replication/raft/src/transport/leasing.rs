@@ -168,7 +168,10 @@ impl Leasing {
         let granted_at = Instant::now();
         let is_cut_off = || {
             granted_at.elapsed() > KEEPALIVE_INTERVAL + PEER_TIMEOUT
-                && self.proposer.reachability.is_unreachable_from(node)
+                && self
+                    .proposer
+                    .reachability
+                    .is_link_down(node, self.proposer.id)
         };
         loop {
             tokio::time::sleep(KEEPALIVE_INTERVAL).await;

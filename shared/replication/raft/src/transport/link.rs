@@ -26,7 +26,7 @@ use super::proto::{self, Empty, SnapshotHeader, TransferRequest};
 use super::reachability::Reachability;
 use super::{Config, NO_QUORUM, PEER_TIMEOUT, snapshot};
 use crate::config::is_local;
-use crate::membership::Address;
+use crate::membership::MemberRecord;
 use crate::node::Node;
 use crate::storage::state_machine::SnapshotData;
 
@@ -44,30 +44,28 @@ pub(crate) struct Network {
 pub(crate) struct Link {
     network: Network,
     to: u64,
-    peer: Result<Peer, Status>,
-    is_remote: bool,
+    record: MemberRecord,
+    is_for_heartbeats: bool,
     pipeline: Option<Pipeline>,
 }
 
 impl RaftNetworkFactory<Config> for Network {
     type Network = Link;
 
-    async fn new_client(&mut self, to: u64, address: &Address) -> Link {
-        let peer = self.peers.at(to, &address.0);
+    async fn new_client(&mut self, to: u64, record: &MemberRecord) -> Link {
         Link {
             network: self.clone(),
             to,
-            peer,
-            is_remote: !is_local(&address.0),
+            record: record.clone(),
+            is_for_heartbeats: false,
             pipeline: None,
         }
     }
 
-    async fn new_heartbeat_client(&mut self, to: u64, address: &Address) -> Link {
-        let link = self.new_client(to, address).await;
+    async fn new_heartbeat_client(&mut self, to: u64, record: &MemberRecord) -> Link {
         Link {
-            peer: link.peer.map(Peer::for_heartbeats),
-            ..link
+            is_for_heartbeats: true,
+            ..self.new_client(to, record).await
         }
     }
 }
@@ -82,10 +80,15 @@ fn rpc_error(to: u64, status: &Status) -> RPCError<Config> {
 }
 
 impl Link {
-    fn peer(&self) -> Result<&Peer, RPCError<Config>> {
-        self.peer
-            .as_ref()
-            .map_err(|status| rpc_error(self.to, status))
+    /// Returns a new client for each use, because the member's address may have changed.
+    fn peer(&self) -> Result<Peer, RPCError<Config>> {
+        let peer = self.network.peers.member(self.to, &self.record);
+        let peer = peer.map_err(|status| rpc_error(self.to, &status))?;
+        Ok(if self.is_for_heartbeats {
+            peer.for_heartbeats()
+        } else {
+            peer
+        })
     }
 }
 
@@ -121,13 +124,13 @@ impl RaftNetworkV2<Config> for Link {
             }
             // A pipeline with unanswered batches would match their responses to the new requests.
             if !self.pipeline.as_ref().is_some_and(Pipeline::is_idle) {
-                let peer = self.peer()?.clone();
+                let peer = self.peer()?;
                 let Network { node, pace, .. } = &self.network;
                 self.pipeline = Some(Pipeline::new(
                     node.clone(),
                     (self.to, peer),
                     pace.clone(),
-                    self.is_remote,
+                    !is_local(&self.record.address),
                 ));
             }
 
@@ -205,7 +208,7 @@ impl RaftNetworkV2<Config> for Link {
         tracing::debug!(to = self.to, version, "sending snapshot");
         let header = SnapshotHeader::new(&vote, &snapshot.meta, snapshot.snapshot.is_none());
         let sent = std::pin::pin!(snapshot::send(
-            peer,
+            &peer,
             self.network.node.store.clone(),
             header,
             snapshot.snapshot

@@ -7,6 +7,7 @@
 //!   read replica ────────> Peer ── HTTP/2, TLS ──> Service ──> Feed
 //! ```
 
+mod address_book;
 mod bucket_setting;
 mod commit_error;
 mod connection;
@@ -47,7 +48,7 @@ pub(crate) use peer::{Identified, Peer, Peers, identify, unavailable};
 pub(crate) use proposer::Proposer;
 pub(crate) use proto::{Candidate, ChangeRequest, FeedMessage, FollowRequest, Stage};
 pub use proto::{ChangeKind, MemberState};
-pub(crate) use reachability::Reachability;
+pub(crate) use reachability::{Reachability, own_row};
 pub(crate) use service::Service;
 
 use std::time::Duration;
@@ -61,7 +62,7 @@ pub(crate) type Config = TypeConfig<TokioRuntime>;
 pub(crate) type Raft = openraft::Raft<Config, StateMachine<TokioRuntime>>;
 
 /// The protocol version. Increase it with any change that an older node could not handle.
-pub(crate) const PROTOCOL: &str = "6";
+pub(crate) const PROTOCOL: &str = "7";
 /// Larger entries are sent uncompressed, which bounds what a message may decompress to.
 const MAX_COMPRESSED: usize = 64 << 20;
 /// The limit of a message that is not sent in fragments, and of the compressed entries in any
@@ -87,7 +88,7 @@ mod header {
     pub(crate) const PROTOCOL: &str = "maniac-protocol";
     pub(crate) const STORE: &str = "maniac-store";
     pub(crate) const NODE: &str = "maniac-node";
-    /// This header and the next are sent only by nodes.
     pub(crate) const CLUSTER: &str = "maniac-cluster";
+    /// Only nodes send this header.
     pub(crate) const SENDER: &str = "maniac-sender";
 }

@@ -19,6 +19,7 @@ use tokio::time::error::Elapsed;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::address_book::AddressBook;
 use super::commit_error::CommitError;
 use super::connection::{Connection, chain};
 use super::fragments::{Messages, join, split};
@@ -31,7 +32,9 @@ use super::proto::{
 };
 use super::tls::Tls;
 use super::{BULK_TIMEOUT, MAX_MESSAGE, PEER_TIMEOUT, PROTOCOL, header};
+use crate::config::Config;
 use crate::leader::lease::LeaseGrant;
+use crate::membership::MemberRecord;
 use crate::runtime::blocking_if_large;
 
 /// The time for a response beyond the timeout that the other side observes.
@@ -49,6 +52,7 @@ pub(crate) struct Peers {
     /// The id of this node.
     pub sender: u64,
     pub tls: Option<Arc<Tls>>,
+    pub addresses: Arc<AddressBook>,
     by_address: Arc<Mutex<HashMap<String, Peer>>>,
 }
 
@@ -136,14 +140,25 @@ async fn final_version(
 }
 
 impl Peers {
-    pub(crate) fn new(store: StoreId, cluster: u32, sender: u64, tls: Option<Arc<Tls>>) -> Peers {
+    pub(crate) fn new(
+        store: StoreId,
+        cluster: u32,
+        config: &Config,
+        tls: Option<Arc<Tls>>,
+    ) -> Peers {
         Peers {
             store,
             cluster,
-            sender,
+            sender: config.id,
             tls,
+            addresses: Arc::new(AddressBook::new(config.members.clone())),
             by_address: Arc::default(),
         }
+    }
+
+    /// Returns the client of a member, at the address that the [`AddressBook`] chooses now.
+    pub(crate) fn member(&self, node: u64, record: &MemberRecord) -> Result<Peer, Status> {
+        self.at(node, &self.addresses.address_of(node, record))
     }
 
     /// Returns the client of `node`. It shares the connections to `address` with earlier clients.
@@ -152,11 +167,8 @@ impl Peers {
             Entry::Occupied(entry) => entry.get().clone(),
             Entry::Vacant(entry) => entry.insert(Peer::tcp(address, self.tls.as_ref())?).clone(),
         };
-        let mut peer = peer.addressed_to(self.store, node);
-        peer.headers.extend([
-            (header::CLUSTER, self.cluster.to_string()),
-            (header::SENDER, self.sender.to_string()),
-        ]);
+        let mut peer = peer.addressed_to(self.store, node).in_cluster(self.cluster);
+        peer.headers.push((header::SENDER, self.sender.to_string()));
         Ok(peer)
     }
 }
@@ -179,6 +191,13 @@ impl Peer {
             ],
             ..self
         }
+    }
+
+    /// Names the cluster in each request. The connection reopens by itself, and may then lead to a
+    /// node with the same store and id, as after a recovery.
+    fn in_cluster(mut self, cluster: u32) -> Peer {
+        self.headers.push((header::CLUSTER, cluster.to_string()));
+        self
     }
 
     /// Connects to the process that runs a node on this machine.
@@ -507,7 +526,7 @@ pub(crate) async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Id
         .map_err(|_| Status::internal("the node sent an invalid store id"))?;
     let store = StoreId(u128::from_be_bytes(store));
     Ok(Identified {
-        peer: peer.addressed_to(store, node),
+        peer: peer.addressed_to(store, node).in_cluster(cluster),
         node,
         store,
         cluster,

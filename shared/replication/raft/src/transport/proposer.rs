@@ -27,7 +27,7 @@ use super::proto::{Empty, HeadResponse, MemberState, WriteLockState};
 use super::reachability::Reachability;
 use crate::health::Health;
 use crate::leader::proposals::Proposals;
-use crate::membership::Address;
+use crate::membership::MemberRecord;
 use crate::node::Node;
 use crate::storage::point::version;
 use crate::storage::state_machine::referenced_version;
@@ -53,7 +53,7 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     pub(crate) fn new(
-        id: u64,
+        health: Health,
         node: Arc<Node>,
         raft: Raft,
         peers: Peers,
@@ -62,9 +62,9 @@ impl Proposer {
         let store = node.store.clone();
         let proposals = Proposals::new(node.clone(), raft.clone());
         Proposer {
-            health: Health::new(store.clone()),
+            health,
             reachability,
-            id,
+            id: peers.sender,
             store,
             node,
             raft,
@@ -209,6 +209,18 @@ impl Proposer {
         *self.last_contact.lock() = Instant::now();
     }
 
+    /// Returns the time since another node's last request as the leader, or since this one's start.
+    pub(crate) fn leader_silence(&self) -> Duration {
+        self.last_contact.lock().elapsed()
+    }
+
+    /// Returns what the log records about a member.
+    pub(crate) fn record_of(&self, id: u64) -> Option<MemberRecord> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.get_node(&id).cloned()
+    }
+
     /// Probes the links to the other nodes until this one stops. See `Reachability::probe`.
     pub(crate) async fn probe_links(self: Arc<Self>, transfer: impl Fn(u64)) {
         self.reachability
@@ -240,13 +252,13 @@ impl Proposer {
 
     /// Fails if this node is not in its own membership.
     pub(crate) fn check_member(&self) -> Result<(), Status> {
-        let members = self
-            .raft
-            .metrics()
+        let metrics = self.raft.metrics();
+        if metrics
             .borrow_watched()
             .membership_config
-            .clone();
-        if members.get_node(&self.id).is_none() {
+            .get_node(&self.id)
+            .is_none()
+        {
             return Err(not_a_member(self.id));
         }
         Ok(())
@@ -257,12 +269,9 @@ impl Proposer {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;
-        let address = metrics
-            .membership_config
-            .membership()
-            .get_node(&leader)
-            .cloned();
-        Some((leader, address.unwrap_or_default().0))
+        let record = metrics.membership_config.get_node(&leader);
+        let address = record.map(|record| self.peers.addresses.address_of(leader, record));
+        Some((leader, address.unwrap_or_default()))
     }
 
     /// Returns true if this node believes that it is the leader.
@@ -354,7 +363,7 @@ impl Proposer {
     pub(crate) fn nodes(&self) -> Vec<MemberState> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
-        let member_state = |(id, Address(address)): (&u64, &Address)| {
+        let member_state = |(id, record): (&u64, &MemberRecord)| {
             let is_here = *id == self.id;
             let matched = metrics
                 .replication
@@ -386,18 +395,11 @@ impl Proposer {
             } else {
                 last_contact.map(|last_contact| last_contact.elapsed())
             };
-            let (problem, certificate_expiry) = if is_here {
-                let report = self.health.report.lock();
-                (report.problem(&self.store), report.certificate_expiry)
-            } else {
-                (self.reachability.probe_error(*id), None)
-            };
 
-            MemberState {
-                problem,
-                certificate_expiry,
+            let mut state = MemberState {
+                problem: self.reachability.probe_error(*id),
                 id: *id,
-                address: address.clone(),
+                address: self.peers.addresses.address_of(*id, record),
                 role: role.into(),
                 is_here,
                 term: metrics.current_term,
@@ -408,9 +410,13 @@ impl Proposer {
                 },
                 silent_ms: silence.map(|silence| silence.as_millis() as u64),
                 is_unreachable: self.reachability.is_unreachable(*id),
-                name: None,
-                write_locks: Vec::new(),
+                name: record.name.clone(),
+                ..MemberState::default()
+            };
+            if is_here {
+                self.health.describe(&mut state, record);
             }
+            state
         };
         membership.nodes().map(member_state).collect()
     }
@@ -421,7 +427,8 @@ impl Proposer {
         let mut nodes = self.nodes();
         for node in &mut nodes {
             if !node.is_here {
-                node.write_locks = self.reachability.write_locks_of(node.id);
+                let report = self.reachability.report_of(node.id);
+                node.write_locks = report.unwrap_or_default().write_locks;
                 continue;
             }
             // The locks are only a hint for the operator, and must not make a probe fail.

@@ -12,9 +12,12 @@ pub struct ChangeRequest {
     /// The node that the change concerns.
     #[prost(uint64, tag = "2")]
     pub node: u64,
-    /// The address of a node that is added.
+    /// The address of a node that is added or updated.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
+    /// Its name in the setting `members`.
+    #[prost(string, optional, tag = "4")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A part of an encoded message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -295,7 +298,7 @@ pub struct MemberState {
     /// The node id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The advertised address, as `host:port`.
+    /// The address at which the responding node looks for the member, as `host:port`.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     /// One of `leader`, `follower` and `learner`.
@@ -324,13 +327,19 @@ pub struct MemberState {
     /// When the certificate of the responding node expires, in seconds since the Unix epoch.
     #[prost(uint64, optional, tag = "10")]
     pub certificate_expiry: ::core::option::Option<u64>,
-    /// The member's name in the setting `members`. Nodes do not send it; each looks it up itself.
+    /// The member's name in the setting `members`.
     #[prost(string, optional, tag = "11")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
     /// The write locks of the member's processes. For another member than the responding one, they
     /// are those of its last answer to a probe.
     #[prost(message, repeated, tag = "12")]
     pub write_locks: ::prost::alloc::vec::Vec<WriteLockState>,
+    /// The reason why the responding node must not lead. It is then also the `problem`.
+    #[prost(string, optional, tag = "13")]
+    pub unfitness: ::core::option::Option<::prost::alloc::string::String>,
+    /// The setting `preferred_leader` of the responding node names that node.
+    #[prost(bool, tag = "14")]
+    pub is_preferred: bool,
 }
 /// A process that holds the write lock of a branch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -410,8 +419,10 @@ pub enum ChangeKind {
     Remove = 3,
     /// Makes a voter the leader.
     TransferLeader = 4,
-    /// Like `ADD_VOTER`, but first removes other nodes that have the same address.
+    /// Like `ADD_VOTER`, but first removes other nodes that have the same name.
     Admit = 5,
+    /// Records the address and the name of a member.
+    Update = 6,
 }
 impl ChangeKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -426,6 +437,7 @@ impl ChangeKind {
             Self::Remove => "REMOVE",
             Self::TransferLeader => "TRANSFER_LEADER",
             Self::Admit => "ADMIT",
+            Self::Update => "UPDATE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -437,6 +449,7 @@ impl ChangeKind {
             "REMOVE" => Some(Self::Remove),
             "TRANSFER_LEADER" => Some(Self::TransferLeader),
             "ADMIT" => Some(Self::Admit),
+            "UPDATE" => Some(Self::Update),
             _ => None,
         }
     }

@@ -6,7 +6,7 @@
 //! That request is a *probe*. A *view* is the list of members as one node sees them, in which
 //! `is_here` marks that node itself. `peers.sender` is the id of this node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::peer::Peers;
-use super::proto::{MemberState, WriteLockState};
+use super::proto::MemberState;
 use super::{KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 
 /// The members as each node that has answered sees them, by that node's id.
@@ -28,16 +28,14 @@ pub(crate) struct Reachability {
     max_silence: Duration,
     /// The error of each failed probe.
     unreachable: Mutex<BTreeMap<u64, String>>,
-    /// The nodes that report that they cannot reach this one.
-    one_way: Mutex<BTreeSet<u64>>,
+    /// The answer to each other probe.
+    views: Mutex<Views>,
     /// The start of the first of the consecutive rounds in which this follower could not write.
     cut_off_at: Mutex<Option<Instant>>,
     /// The number of consecutive rounds in which this leader has heard from no majority.
     rounds_isolated: AtomicU64,
     /// The slowest answer in each of the last two rounds.
     round_trips: Mutex<[Duration; 2]>,
-    /// The write locks of each node that has answered.
-    write_locks: Mutex<BTreeMap<u64, Vec<WriteLockState>>>,
 }
 
 impl Reachability {
@@ -59,16 +57,16 @@ impl Reachability {
             .unwrap_or_default()
     }
 
-    pub(crate) fn write_locks_of(&self, node: u64) -> Vec<WriteLockState> {
-        self.write_locks
-            .lock()
-            .get(&node)
-            .cloned()
-            .unwrap_or_default()
+    /// Returns what a node has said about itself, if it has answered the last probe.
+    pub(crate) fn report_of(&self, node: u64) -> Option<MemberState> {
+        own_row(self.views.lock().get(&node)?).cloned()
     }
 
-    pub(crate) fn is_unreachable_from(&self, node: u64) -> bool {
-        self.one_way.lock().contains(&node)
+    /// Returns true if node `from` has reported that it cannot reach node `to`.
+    pub(crate) fn is_link_down(&self, from: u64, to: u64) -> bool {
+        let views = self.views.lock();
+        let mut view = views.get(&from).into_iter().flatten();
+        view.any(|node| node.id == to && node.is_unreachable)
     }
 
     pub(crate) fn is_unreachable(&self, node: u64) -> bool {
@@ -188,28 +186,15 @@ impl Reachability {
                         status.message()
                     );
                     unreachable.insert(node, reason);
+                    peers.addresses.try_other_address(node);
                 }
             }
         }
 
         *self.unreachable.lock() = unreachable;
-        // Take each node's write locks from its own row of its view.
-        let self_reports = views.values().flatten().filter(|node| node.is_here);
-        *self.write_locks.lock() = self_reports
-            .map(|node| (node.id, node.write_locks.clone()))
-            .collect();
+        *self.views.lock() = views.clone();
         let [_, previous] = *self.round_trips.lock();
         *self.round_trips.lock() = [previous, slowest];
-        let cannot_reach_this_node = |id: &u64| {
-            views[id]
-                .iter()
-                .any(|node| node.id == peers.sender && node.is_unreachable)
-        };
-        *self.one_way.lock() = views
-            .keys()
-            .copied()
-            .filter(cannot_reach_this_node)
-            .collect();
         views
     }
 
@@ -223,9 +208,13 @@ impl Reachability {
     }
 }
 
+/// Returns the row in which the node that has sent a view describes itself.
+pub(crate) fn own_row(view: &[MemberState]) -> Option<&MemberState> {
+    view.iter().find(|node| node.is_here)
+}
+
 fn is_view_of_leader(view: &[MemberState]) -> bool {
-    view.iter()
-        .any(|node| node.is_here && node.role == "leader")
+    own_row(view).is_some_and(|node| node.role == "leader")
 }
 
 fn voters(view: &[MemberState]) -> impl Iterator<Item = &MemberState> {
@@ -236,7 +225,7 @@ fn is_majority(view: &[MemberState], counts: impl Fn(&MemberState) -> bool) -> b
     2 * voters(view).filter(|node| counts(node)).count() > voters(view).count()
 }
 
-/// If the leader lacks two-way links with a majority, returns a voter that has them.
+/// If the leader lacks two-way links with a majority, returns a fit voter that has them.
 fn successor(leader: u64, leader_view: &[MemberState], views: &Views) -> Option<u64> {
     // The leader's own links are known from its probes, and those of others from their views.
     let reaches = |from: u64, to: u64| {
@@ -257,9 +246,13 @@ fn successor(leader: u64, leader_view: &[MemberState], views: &Views) -> Option<
     if has_majority(leader) {
         return None;
     }
+    let is_fit = |id: u64| {
+        let report = views.get(&id).and_then(|view| own_row(view));
+        report.is_some_and(|node| node.unfitness.is_none())
+    };
     // Only a node that itself reports a failed link to the leader is chosen.
-    let candidates =
-        voters(leader_view).filter(|node| !reaches(node.id, leader) && has_majority(node.id));
+    let candidates = voters(leader_view)
+        .filter(|node| !reaches(node.id, leader) && has_majority(node.id) && is_fit(node.id));
     candidates
         .max_by_key(|node| node.version)
         .map(|node| node.id)

@@ -127,6 +127,53 @@ impl Service {
             ..self
         }
     }
+
+    /// Checks that a request is addressed to this node, before its body is read.
+    fn check_headers(&self, headers: &HeaderMap, method: &str) -> Result<(), Status> {
+        let value_of = |name| {
+            headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or("")
+        };
+        if value_of(header::PROTOCOL) != PROTOCOL {
+            let reason = format!(
+                "this node speaks protocol {PROTOCOL} of Maniac, not {:?}",
+                value_of(header::PROTOCOL)
+            );
+            return Err(Status::failed_precondition(reason));
+        }
+        // A client that asks for the node's identity cannot name its store yet.
+        if method == "Identify" && value_of(header::STORE).is_empty() {
+            return Ok(());
+        }
+        if value_of(header::STORE) != self.handler.store_header {
+            return Err(Status::failed_precondition(
+                "this node has another store: check the address",
+            ));
+        }
+        if value_of(header::NODE) != self.handler.node_header {
+            return Err(Status::failed_precondition(format!(
+                "this is node {}, not {}",
+                self.handler.id,
+                value_of(header::NODE)
+            )));
+        }
+        // The Unix socket is in the store, so it cannot lead to another cluster.
+        if !self.is_local && value_of(header::CLUSTER) != self.handler.cluster_header {
+            return Err(Status::failed_precondition(
+                "this node belongs to another cluster, which has a copy of the store: check the address",
+            ));
+        }
+
+        if let Some(sender) = sender(headers)
+            && matches!(method, "Propose" | "Lease")
+            && self.handler.proposer.is_non_member(sender)
+        {
+            return Err(not_a_member(sender));
+        }
+        Ok(())
+    }
 }
 
 impl tower::Service<http::Request<Body>> for Service {
@@ -144,7 +191,7 @@ impl tower::Service<http::Request<Body>> for Service {
             "Change" if !self.is_local && sender(request.headers()).is_none() => Err(
                 Status::permission_denied("only a node or a local process can change the cluster"),
             ),
-            _ => self.handler.check_headers(request.headers(), method),
+            _ => self.check_headers(request.headers(), method),
         };
         if let Err(status) = checked {
             tracing::debug!(method, reason = status.message(), "request rejected");
@@ -382,53 +429,6 @@ impl node_server::Node for Handler {
 }
 
 impl Handler {
-    /// Checks that a request is addressed to this node, before its body is read.
-    fn check_headers(&self, headers: &HeaderMap, method: &str) -> Result<(), Status> {
-        let value_of = |name| {
-            headers
-                .get(name)
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or("")
-        };
-        if value_of(header::PROTOCOL) != PROTOCOL {
-            let reason = format!(
-                "this node speaks protocol {PROTOCOL} of Maniac, not {:?}",
-                value_of(header::PROTOCOL)
-            );
-            return Err(Status::failed_precondition(reason));
-        }
-        // A client that asks for the node's identity cannot name its store yet.
-        if method == "Identify" && value_of(header::STORE).is_empty() {
-            return Ok(());
-        }
-        if value_of(header::STORE) != self.store_header {
-            return Err(Status::failed_precondition(
-                "this node has another store: check the address",
-            ));
-        }
-        if value_of(header::NODE) != self.node_header {
-            return Err(Status::failed_precondition(format!(
-                "this is node {}, not {}",
-                self.id,
-                value_of(header::NODE)
-            )));
-        }
-
-        // The remaining checks apply only to requests from other nodes.
-        let Some(sender) = sender(headers) else {
-            return Ok(());
-        };
-        if value_of(header::CLUSTER) != self.cluster_header {
-            return Err(Status::failed_precondition(
-                "this node belongs to another cluster, which has a copy of the store: check the address",
-            ));
-        }
-        if matches!(method, "Propose" | "Lease") && self.proposer.is_non_member(sender) {
-            return Err(not_a_member(sender));
-        }
-        Ok(())
-    }
-
     /// Validates a request for a vote or a pre-vote.
     fn check_vote(
         &self,

@@ -9,7 +9,8 @@ use std::time::Duration;
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_disk::sim::{Chances, Sim, World};
 use maniac_raft::{
-    Address, Job, LogStore, Node, Proposals, StateMachine, Worker, base_config, seek_reelection,
+    Job, LogStore, MemberRecord, Node, Proposals, StateMachine, Worker, base_config,
+    seek_reelection,
 };
 use maniac_store::{Commit, Durability, Limits, OpenOptions, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -540,8 +541,14 @@ impl Drop for Cluster {
     }
 }
 
-fn address(n: u64) -> (u64, Address) {
-    (n, Address(format!("node-{n}")))
+fn address(n: u64) -> (u64, MemberRecord) {
+    (
+        n,
+        MemberRecord {
+            address: format!("node-{n}"),
+            name: None,
+        },
+    )
 }
 
 /// Runs a membership change on the leader. Returns `None` if it fails or times out.

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use maniac_raft::{Address, Node, Proposals, SnapshotData, StateMachine, TypeConfig, vote};
+use maniac_raft::{MemberRecord, Node, Proposals, SnapshotData, StateMachine, TypeConfig, vote};
 use maniac_store::Store;
 use openraft::error::{
     NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -56,7 +56,7 @@ pub(crate) struct Link {
 impl RaftNetworkFactory<Config> for Network {
     type Network = Link;
 
-    async fn new_client(&mut self, to: u64, _: &Address) -> Link {
+    async fn new_client(&mut self, to: u64, _: &MemberRecord) -> Link {
         Link {
             network: self.clone(),
             to,
