@@ -16,7 +16,7 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_model::config::{Attachment, Interval, Options};
 
-use super::{Connection, MaintenanceSettings, Owner, Target};
+use super::{Connection, MaintenanceSettings, Target};
 use maniac_duckdb_host::{Row, Session, TableWriter, Texts};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
@@ -118,9 +118,10 @@ impl StoredOptions {
     }
 
     /// Returns the value of the column `attachment`.
-    fn attachment_literal(&self, target: &Target) -> Result<Sql> {
+    fn attachment_literal(&self, connection: &Connection) -> Result<Sql> {
         let mut attachment = self.attachment.clone();
-        if target.lake {
+        attachment.cluster = connection.branch.cluster;
+        if connection.target.lake {
             // Every reader of the lake sees this row, and none needs to know where the key is, so
             // its path is not stored.
             attachment.options.mirror.keyfile = None;
@@ -458,7 +459,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
         literal(&owner.token()),
         literal(&options.selection.to_text()),
         literal(&options.on_mismatch.to_string()),
-        options.attachment_literal(target)?,
+        options.attachment_literal(connection)?,
     ))?;
     Ok(())
 }
@@ -594,13 +595,13 @@ pub fn fenced(target: &Target) -> Error {
 /// # Errors
 /// Returns an input error if the owner has changed since `read`. Also fails if DuckDB rejects a
 /// statement.
-pub fn claim(
-    session: &Session,
-    target: &Target,
-    owner: &Owner,
-    read: &StateRow,
-    options: &StoredOptions,
-) -> Result<()> {
+pub fn claim(connection: &Connection, read: &StateRow, options: &StoredOptions) -> Result<()> {
+    let Connection {
+        session,
+        target,
+        owner,
+        ..
+    } = connection;
     let table = target.table(STATE_TABLE);
 
     // The table of an earlier release may lack these two columns.
@@ -627,7 +628,7 @@ pub fn claim(
         options.maintenance.every.as_secs(),
         options.maintenance.keep.as_secs(),
         literal(&options.on_mismatch.to_string()),
-        options.attachment_literal(target)?,
+        options.attachment_literal(connection)?,
         literal(&read.owner),
     ))?;
     if updated != 1 {

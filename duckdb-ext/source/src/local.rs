@@ -28,7 +28,7 @@ use super::commits::{LocalBacklog, LocalCommits, difference, table_pieces};
 use super::follow::of_capture;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
-use super::store::{LocalSource, of_store};
+use super::store::{LocalSource, of_store, wait_for_node};
 use super::tables::{is_mirrored, is_needed, refusal, source_table, virtual_table};
 use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};
@@ -41,9 +41,6 @@ use maniac_remote::Freshness;
 
 /// Reading fewer rows than this takes less time than starting a thread.
 const ROWS_PER_THREAD: usize = 256;
-
-/// How long a wait allows a node on this machine to start and catch up.
-const MAX_NODE_WAIT: Duration = Duration::from_secs(10);
 
 /// Opens a branch of the directory, bucket or cluster at `location`. A new kind of source is added
 /// here. The source keeps `capture` running, and waits for it when it catches up.
@@ -103,10 +100,7 @@ impl Source for LocalSource {
 
         // A local store may belong to a node of a cluster, which must be up to date.
         if self.identity.kind() == SourceKind::Path {
-            self.store()
-                .cluster_node()
-                .check_current(timeout.min(MAX_NODE_WAIT))
-                .map_err(of_store)?;
+            wait_for_node(&self.store(), timeout)?;
         }
         // Wait for the commits that were acknowledged on this machine, and then for those that a
         // cluster has committed anywhere.

@@ -8,6 +8,7 @@
 use std::any::Any;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
 use maniac_cluster::{ClusterUrl, open_read_replica};
@@ -24,6 +25,9 @@ use super::records::Records;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
 use maniac_model::sql::literal;
+
+/// How long a wait allows a node on this machine to start and catch up.
+const MAX_NODE_WAIT: Duration = Duration::from_secs(10);
 
 /// The rows of a relation that describes a store, such as `maniac_log`.
 pub type Rows = Box<dyn Iterator<Item = Result<relations::Row>> + Send>;
@@ -68,6 +72,7 @@ impl LocalSource {
             branch: branch.name,
             location: location.to_string(),
             directory: directory_of(location)?,
+            cluster: cluster_of(&store)?,
         };
         let stream = Stream::new(&store, branch.id);
         // The store's own path is resolved, so a different one has a link in it.
@@ -161,7 +166,13 @@ impl LocalSource {
         let presence = bookmark
             .find_in(&new_store)
             .map_err(|error| self.of_history(error))?;
-        if let Presence::Absent { .. } = presence {
+        let is_refused = match presence {
+            Presence::Present => false,
+            Presence::Absent { .. } => true,
+            // A recovery may have lost the commits whose entries the new cluster lacks.
+            Presence::Unknown => self.identity.cluster != cluster_of(&new_store)?,
+        };
+        if is_refused {
             return Err(replaced(location));
         }
 
@@ -174,11 +185,9 @@ impl LocalSource {
                 "switched to a new replica"
             );
             opened.stream = Stream::new(&new_store, self.branch);
-            // The name of a cluster's replica has the cluster's id, so both have one history.
-            let is_same_cluster = self.identity.kind() == SourceKind::Cluster
-                && store.path().file_prefix() == new_store.path().file_prefix();
             // `Unknown` means that the entries which would show the old head have been pruned.
-            if presence == Presence::Unknown && !is_same_cluster {
+            // Replicas of one cluster have one history even so.
+            if presence == Presence::Unknown && self.identity.cluster.is_none() {
                 opened.timeline += 1;
             }
         }
@@ -269,19 +278,39 @@ pub fn open_store_of(source: &dyn Source) -> Option<Arc<Store>> {
     (source as &dyn Any).downcast_ref().map(LocalSource::store)
 }
 
-/// Fails unless a source has all commits of the file that it follows, if it follows one. Unlike
-/// [`Source::catch_up`], this does not wait for a bucket or a cluster.
+/// Fails unless a source has all commits of the file that it follows, or is a current node, if it
+/// is either. Unlike [`Source::catch_up`], this asks no bucket and no cluster.
 ///
 /// # Errors
-/// Fails as [`maniac_follow::prove_current`] does.
+/// Fails as [`maniac_follow::prove_current`] does, or if the node stays behind.
 pub fn prove_current(source: &dyn Source) -> Result<()> {
-    match open_store_of(source) {
-        // A capture writes only to `main`.
-        Some(store) if source.identity().branch_id == BranchId::MAIN.0 => {
-            maniac_follow::prove_current(&store, CAPTURE_TIMEOUT).map_err(of_capture)
-        }
-        _ => Ok(()),
+    let Some(store) = open_store_of(source) else {
+        return Ok(());
+    };
+    let identity = source.identity();
+    // A capture writes only to `main`.
+    if identity.branch_id == BranchId::MAIN.0 {
+        maniac_follow::prove_current(&store, CAPTURE_TIMEOUT).map_err(of_capture)?;
     }
+    if identity.kind() == SourceKind::Path {
+        wait_for_node(&store, MAX_NODE_WAIT)?;
+    }
+    Ok(())
+}
+
+/// Waits until a node's store is current, unless its outage is already too long for a restart or a
+/// failover. A standalone store passes.
+pub(super) fn wait_for_node(store: &Store, timeout: Duration) -> Result<()> {
+    let is_long_outage = store.is_replica() && store.log().head().outage() >= MAX_NODE_WAIT;
+    let timeout = if is_long_outage {
+        Duration::ZERO
+    } else {
+        timeout.min(MAX_NODE_WAIT)
+    };
+    store
+        .cluster_node()
+        .check_current(timeout)
+        .map_err(of_store)
 }
 
 /// Reads a relation that describes a whole store.
@@ -353,6 +382,16 @@ pub(super) fn replaced(location: &str) -> Error {
     Error::not_found(format!(
         "{location} was replaced or restored from a backup: {advice}"
     ))
+}
+
+/// Returns the id of the cluster whose node or read replica the store is.
+fn cluster_of(store: &Store) -> Result<Option<u32>> {
+    let state = store
+        .log()
+        .replica()
+        .state()
+        .map_err(|error| of_store(error.into()))?;
+    Ok(state.map(|state| state.cluster))
 }
 
 /// Opens the store at a path, or the local replica of a cluster or a bucket.

@@ -380,7 +380,7 @@ def check_cell(kind, event, stack):
     for consumer in consumers:
         is_restarted = isinstance(consumer, RestartedMirror)
         is_refounded = name == "cluster" and event in REFOUNDING
-        must_refuse = name in REFUSING[event] or (is_refounded and not is_restarted)
+        must_refuse = name in REFUSING[event] or is_refounded
         rows, refusal = outcome(consumer)
         assert rows == source.rows(), (consumer, rows, refusal)
         assert bool(refusal) == must_refuse, (consumer, rows, refusal)

@@ -174,6 +174,9 @@ fn check_source(applier: &Applier, state: &StateRow, resync: bool) -> Result<(Ve
         ..
     } = applier.connection();
     let applied = applied_version(session, target, branch, state)?.unwrap_or(state.version);
+    let former_cluster = state.attachment().unwrap_or_default().cluster;
+    let has_left_cluster = former_cluster.is_some() && former_cluster != branch.cluster;
+
     // Another store or branch has no version in common with the mirror.
     let mut presence = Presence::Absent { common: Version(0) };
     if state.store == branch.store && state.branch_id == branch.branch_id {
@@ -183,22 +186,33 @@ fn check_source(applier: &Applier, state: &StateRow, resync: bool) -> Result<(Ve
         }
         // A restored store reuses version numbers, so a commit is identified by its time too.
         let time_ms = applied_time(session, target, branch, state)?;
-        presence = match source.find_commit(applied, time_ms)? {
-            // The entry had already been pruned when the tables were loaded.
-            Presence::Unknown if time_ms.is_none() && source.time_of(applied).is_none() => {
-                Presence::Present
-            }
-            presence => presence,
-        };
+        presence = source.find_commit(applied, time_ms)?;
+        if presence == Presence::Unknown && former_cluster != branch.cluster {
+            // A replica may only lack the older history, which would decide the question.
+            source.fetch_history()?;
+            presence = source.find_commit(applied, time_ms)?;
+        }
+        // The entry had already been pruned when the tables were loaded.
+        let has_no_time = time_ms.is_none() && source.time_of(applied).is_none();
+        if presence == Presence::Unknown && has_no_time && !has_left_cluster {
+            presence = Presence::Present;
+        }
     }
-    if resync || !matches!(presence, Presence::Absent { .. }) {
-        return Ok((applied, presence));
-    }
+    let reason = match presence {
+        _ if resync => return Ok((applied, presence)),
+        Presence::Absent { .. } => divergence(applier.connection(), state, applied)?,
+        // A reload would discard what may be the only copy of the commits that a recovery has lost.
+        Presence::Unknown if has_left_cluster => format!(
+            "shows version {applied} of another cluster than that of {}, whose history does not prove that it has \
+             this version, as after a recovery",
+            branch.location
+        ),
+        Presence::Unknown | Presence::Present => return Ok((applied, presence)),
+    };
     Err(Error::input(format!(
-        "{} {}. Attach it with resync := true and schema := {}, which recopies its tables and keeps \
+        "{} {reason}. Attach it with resync := true and schema := {}, which recopies its tables and keeps \
          its mappings, histories and views, or choose another schema",
         target.display_name(),
-        divergence(applier.connection(), state, applied)?,
         literal(&target.schema)
     )))
 }
@@ -233,13 +247,10 @@ fn take_ownership(applier: &mut Applier, state: &StateRow) -> Result<()> {
 /// Writes this applier's token into the state row, which fences the previous owner.
 fn claim(applier: &mut Applier, state: &StateRow) -> Result<()> {
     applier.transaction(|cx| {
+        state::claim(cx.sink.connection(), state, cx.options)?;
         let Connection {
-            session,
-            target,
-            owner,
-            ..
+            session, target, ..
         } = cx.sink.connection();
-        state::claim(session, target, owner, state, cx.options)?;
         // A batch of an older release may not write the state row, so touch every table to make it
         // conflict.
         if state.open_since.is_some() {

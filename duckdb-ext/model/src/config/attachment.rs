@@ -30,6 +30,9 @@ pub struct Attachment {
     /// True if the mirror belongs to a set of tenants, which has its options.
     #[serde(skip_serializing_if = "is_default")]
     pub is_tenant: bool,
+    /// The id of the source's cluster, if it was one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster: Option<u32>,
     /// The options that calls have given, with absolute paths.
     #[serde(serialize_with = "serialize_given")]
     pub options: Options,

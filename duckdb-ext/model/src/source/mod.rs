@@ -246,6 +246,8 @@ pub struct Identity {
     pub location: String,
     /// The device and the inode of a local store's directory.
     pub directory: Option<(u64, u64)>,
+    /// The id of the cluster, if the source is one or is a node. A recovery changes it.
+    pub cluster: Option<u32>,
 }
 
 impl Identity {
