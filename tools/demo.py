@@ -63,8 +63,8 @@ FROM flights f JOIN airlines a ON a.carrier = f.carrier
 GROUP BY f.day, f.origin, a.name"""
 
 HOW_TO_CONTINUE = """\
-Read the database in SQLite. It accepts no writes now that its nodes have stopped:
-  sqlite3 -cmd '.load dist/maniac' -cmd ".open 'file:.demo/a.maniac?vfs=maniac'"
+Read the database in SQLite. Its nodes have stopped, so it accepts only local reads:
+  sqlite3 -cmd '.load dist/maniac' -cmd ".open 'file:.demo/a.maniac?vfs=maniac&maniac_read=local'"
 Open the lake in DuckDB, and try SELECT * FROM lake.nyc.flight_facts:
   dist/bin/duckdb -cmd "LOAD 'dist/duckdb/ducklake.duckdb_extension'" \\
     -cmd "ATTACH 'ducklake:.demo/lake.ducklake' AS lake (READ_ONLY)"

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use maniac_base::{BranchId, Kind};
 use maniac_connection::LockPurpose;
@@ -16,9 +17,12 @@ use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use crate::background_thread::BackgroundThread;
-use crate::errors::{VfsError, VfsResult};
+use crate::errors::{VfsError, VfsResult, print};
 use crate::freshness::Freshness;
 use crate::vfs::{Database, Request};
+
+/// A node that has not been current for this long is not merely failing over.
+const LONG_OUTAGE: Duration = Duration::from_secs(5);
 
 /// One connection's use of one store. It ends when SQLite closes or detaches the database.
 pub(crate) struct Session {
@@ -35,6 +39,10 @@ pub(crate) struct Session {
     pub routed_tables: HashMap<Vec<String>, String>,
     /// The router's state, with the store for which it was created.
     router: Option<(Weak<Store>, Arc<Mutex<RouterState>>)>,
+    /// True if the URI has the parameter `quiet`.
+    is_quiet: bool,
+    /// True if the last busy error came during a long outage, which has thus been explained.
+    has_printed_busy: bool,
 }
 
 impl Session {
@@ -62,6 +70,8 @@ impl Session {
             background_sync: None,
             routed_tables: HashMap::new(),
             router: None,
+            is_quiet: request.is_quiet,
+            has_printed_busy: false,
         })
     }
 
@@ -79,6 +89,30 @@ impl Session {
             freshness.renew(self.database.store(), capture)?;
         }
         self.database.lock(level, connection, purpose)
+    }
+
+    /// Prints the reason if a cluster has refused a call, because SQLite shows only "disk I/O
+    /// error" or "database is locked". Returns the outcome unchanged.
+    pub(crate) fn explain<T>(&mut self, outcome: VfsResult<T>) -> VfsResult<T> {
+        if let Err(error) = &outcome
+            && !self.is_quiet
+            && self.database.store().is_replica()
+            && self.is_worth_printing(error)
+        {
+            print(&error.labelled());
+        }
+        outcome
+    }
+
+    /// A busy handler retries many times, and through every failover. A busy error is therefore
+    /// printed only once, and only during a long outage.
+    fn is_worth_printing(&mut self, error: &VfsError) -> bool {
+        if !error.is_busy() {
+            return [Kind::Unavailable, Kind::Undecided].contains(&error.kind);
+        }
+        let outage = self.database.store().log().head().outage();
+        let was_printed = std::mem::replace(&mut self.has_printed_busy, outage >= LONG_OUTAGE);
+        self.has_printed_busy && !was_printed
     }
 
     /// Returns the router's state. It is created at first use, and again if the store is replaced.

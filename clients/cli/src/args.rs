@@ -268,6 +268,9 @@ pub(crate) struct Export {
     pub file: PathBuf,
     #[command(flatten)]
     pub selection: Selection,
+    /// Copy a cluster's node as it is, although it may lack commits
+    #[arg(long)]
+    pub local: bool,
 }
 
 #[derive(clap::Args)]
@@ -659,6 +662,9 @@ pub(crate) struct Restore {
     /// Do nothing if the target exists
     #[arg(long)]
     pub if_missing: bool,
+    /// Copy a cluster's node as it is, although it may lack commits
+    #[arg(long)]
+    pub local: bool,
     /// The bucket's options, as for maniac_restore
     #[arg(long, value_name = "JSON", value_parser = json_object)]
     pub options: Option<JsonObject>,
@@ -672,6 +678,7 @@ impl Restore {
             target,
             at: None,
             if_missing: false,
+            local: false,
             options,
         }
     }

@@ -7,15 +7,27 @@ import contextlib
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
 import sqlite3
 import subprocess
+import sys
 import threading
 import time
 
 from example_cluster import NAMES, Cluster, await_problem, commit, open_node, problem, query, store
-from following import MANIAC, connect, duckdb, fails, maniac, maniac_json, run_case, value
+from following import (
+    DIST,
+    ROOT,
+    connect,
+    duckdb,
+    fails,
+    maniac,
+    maniac_json,
+    run_case,
+    value,
+)
 from polling import eventually
 from wide_network import Network
 
@@ -83,10 +95,8 @@ def without_a_quorum():
     assert query("c", COUNTER, f"&at={version}") == [(0,)]
     assert len(maniac_json("cluster", "status", store("c"))) == 3
     maniac("fsck", store("c"))
-    exported = subprocess.run(
-        [MANIAC, "export", store("c"), "copy.db"], capture_output=True, text=True, check=True
-    )
-    assert "may lack commits" in exported.stderr
+    assert "pass --local" in maniac("export", store("c"), "copy.db", code=1)
+    maniac("export", store("c"), "copy.db", "--local")
     assert value(connect("copy.db"), COUNTER) == 0
     assert "may be behind" in maniac("sql", store("c"), COUNTER, code=1)
     cluster.stop("c")
@@ -98,6 +108,101 @@ def without_a_quorum():
     threading.Timer(7, cluster.start, ["ac"]).start()
     db.execute("UPDATE counter SET n = 1")
     assert mirror("CALL maniac_wait('shop'); FROM shop.counter")[-1].endswith("1")
+
+
+def copies_of_a_node_that_is_behind():
+    """Every way to copy a node refuses one that may lack commits, and has a way out."""
+    cluster = found()
+    [(version,)] = query("c", "SELECT maniac_head()")
+    pooled = open_node("c")
+    # This connection's cache now has every page, so its backup would not have to read any.
+    pooled.backup(connect("current.db"))
+    cluster.stop("c")
+    commit("a", "UPDATE counter SET n = 1")
+
+    for db in pooled, open_node("c"):
+        fails(lambda: db.backup(connect("api.db")), "disk I/O error")
+        assert "may be behind" in last_error(db)
+        fails(lambda: db.backup(connect("api.db"), pages=1), "disk I/O error")
+    scan = f"SELECT n FROM maniac_scan('{store('c')}', 'counter'"
+    command = [
+        ROOT / ".venv/tools/duckdb",
+        "-unsigned",
+        "-cmd",
+        f"LOAD '{DIST}/maniac.duckdb_extension'",
+    ]
+    assert (
+        "may be behind"
+        in subprocess.run([*command, "-c", f"{scan})"], capture_output=True, text=True).stderr
+    )
+    stale = duckdb("SELECT 1")(f"{scan}, allow_stale := true)")
+    assert stale == ["0"], stale
+    for target in "file.db", "store.maniac":
+        assert "pass --local" in maniac("restore", store("c"), target, code=1)
+        assert not os.path.exists(target)
+
+    open_node("c", "&maniac_read=local").backup(connect("local.db"))
+    open_node("c", f"&at={version}").backup(connect("fixed.db"))
+    maniac("restore", store("c"), "restored.db", "--local")
+    maniac("restore", store("c"), "earlier.db", "--at", version)
+    for file in "local.db", "fixed.db", "restored.db", "earlier.db":
+        assert value(connect(file), COUNTER) == 0
+
+    cluster.start("c").await_health()
+    pooled.backup(connect("api.db"))
+    assert value(connect("api.db"), COUNTER) == 1
+
+
+def in_shell(sql, parameters=""):
+    """Returns the errors of the stock shell on member c."""
+    uri = f"file:{store('c')}?vfs=maniac{parameters}"
+    command = ["sqlite3", "-cmd", f".load {DIST}/maniac", "-cmd", f".open '{uri}'"]
+    return subprocess.run(command, input=sql, capture_output=True, text=True).stderr
+
+
+def refusals_are_prompt_and_explained():
+    """The reads of this case would outlast the test's watchdog if each of them waited."""
+    cluster = found()
+    # The other nodes die just before a commit, whose outcome is then unknown.
+    maniac("cluster", "transfer-leader", store("c"), "c")
+    kill = f".system kill -9 {cluster.processes['a'].pid} {cluster.processes['b'].pid}"
+    errors = in_shell(f"BEGIN; UPDATE counter SET n = 2;\n{kill}\nCOMMIT;")
+    assert "maniac_committed(" in errors or "nothing was committed" in errors, errors
+    await_problem("c", "has not caught up")
+
+    for reason in "no leader with a quorum", "start its service":
+        for parameters in 40 * ["", "&maniac_read=linearizable"]:
+            fails(lambda: query("c", COUNTER, parameters), "may be behind")
+        for sql in f"{COUNTER};", ".backup copy.db":
+            errors = in_shell(sql)
+            assert reason in errors, errors
+            assert "PRAGMA maniac_read = 'local'" in errors, errors
+        assert in_shell(".timeout 300\nUPDATE counter SET n = 1;").count(reason) == 1
+        assert reason not in in_shell(f"{COUNTER};", "&quiet=1")
+        assert not in_shell(f"PRAGMA maniac_read = 'local'; {COUNTER};")
+        cluster.kill("c")
+
+
+def the_end_of_the_demo():
+    """The commands that `make demo` prints last read the files that it leaves."""
+    sys.path.append(str(ROOT / "tools"))
+    from demo import HOW_TO_CONTINUE
+
+    found().stop()
+    os.mkdir(".demo")
+    os.rename(store("a"), ".demo/a.maniac")
+    os.symlink(DIST, "dist")
+    commands = re.findall(r"^  (\S.*)", HOW_TO_CONTINUE.replace("\\\n", ""), re.MULTILINE)
+
+    def run(command, sql):
+        done = subprocess.run(command, shell=True, input=sql, capture_output=True, text=True)
+        assert not done.stderr, done.stderr
+        return done.stdout
+
+    sqlite, lake = commands
+    assert run(sqlite, f"{COUNTER};") == "0\n"
+    run(lake.replace("(READ_ONLY)", ""), "CREATE TABLE lake.t AS SELECT 4711;")
+    assert "4711" in run(lake, "FROM lake.t;")
 
 
 def reads_are_bounded():

@@ -43,3 +43,24 @@ fn a_store_that_is_not_the_nodes_acknowledges_no_commit() {
 fn the_advice_of_erase_removes_the_row_from_all_disks() {
     run_cases(PROGRAM, &["advice_to_erase"]);
 }
+
+#[test]
+fn no_copy_of_a_node_silently_lacks_commits() {
+    run_cases(
+        "cluster/cluster_reads.py",
+        &["copies_of_a_node_that_is_behind"],
+    );
+}
+
+#[test]
+fn a_refusal_is_prompt_and_explains_itself() {
+    run_cases(
+        "cluster/cluster_reads.py",
+        &["refusals_are_prompt_and_explained"],
+    );
+}
+
+#[test]
+fn the_last_commands_of_the_demo_work() {
+    run_cases("cluster/cluster_reads.py", &["the_end_of_the_demo"]);
+}

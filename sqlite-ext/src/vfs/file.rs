@@ -198,6 +198,11 @@ unsafe extern "C" fn read(
         on_file(file, |file| {
             let is_complete = match file {
                 OpenFile::Database(session) => {
+                    let checked = session
+                        .database
+                        .connection
+                        .check_read(offset, &|| lock_purpose(connection));
+                    session.explain(checked.map_err(VfsError::from))?;
                     // A page may have to be downloaded, which an interrupt of this connection ends.
                     let read = waiting::read_for(connection, || {
                         session.database.connection.read(out, offset)
@@ -302,7 +307,7 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
                     // With `SQLITE_BUSY`, the busy handler would keep waiting.
                     return Ok(ffi::SQLITE_INTERRUPT);
                 }
-                locked?;
+                session.explain(locked)?;
             }
             Ok(ffi::SQLITE_OK)
         });
@@ -386,11 +391,13 @@ unsafe extern "C" fn file_control(
                 let super_journal = argument.cast::<c_char>().cast_const();
                 let super_journal =
                     (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
-                busy_handler.during(|| session.database.commit(super_journal))?;
+                let committed = busy_handler.during(|| session.database.commit(super_journal));
+                session.explain(committed)?;
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
-                busy_handler.during(|| session.database.finish_commit())?;
+                let committed = busy_handler.during(|| session.database.finish_commit());
+                session.explain(committed)?;
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {

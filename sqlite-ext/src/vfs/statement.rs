@@ -43,7 +43,6 @@ pub(crate) unsafe fn lock_purpose(connection: *mut ffi::sqlite3) -> LockPurpose 
     } else if is_running {
         LockPurpose::Read
     } else {
-        // No statement runs, so SQLite is loading the schema in order to compile one.
-        LockPurpose::Schema
+        LockPurpose::NoStatement
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Request {
     pub create: bool,
     /// True if a new store waits for its cluster. Only the command's services ask for that.
     pub is_joining: bool,
+    /// True if the reasons of errors are not printed.
+    pub is_quiet: bool,
     pub key: KeyChoice,
     /// The directory for the local replica, if the path is a URL.
     pub cache_dir: Option<String>,
@@ -148,6 +150,7 @@ impl Request {
             read_only,
             create,
             // With this, a new store accepts no commit before it has joined its cluster.
+            is_quiet: parameter("quiet").is_some(),
             is_joining: parameter("_maniac_joining").is_some(),
             key,
             cache_dir: parameter("cache_dir"),

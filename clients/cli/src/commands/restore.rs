@@ -32,6 +32,13 @@ pub(crate) fn run(context: &Context, args: &Restore) -> Result {
         .extension()
         .is_some_and(|extension| extension == "maniac");
     let is_bucket = source_name(args.source.as_ref())?.kind == maniac_base::SourceKind::Bucket;
+    if !args.local {
+        let selection = Selection {
+            branch: None,
+            at: args.at.clone(),
+        };
+        context.check_node_is_current(args.source.as_ref(), &selection)?;
+    }
     let version = match (is_bucket, is_store) {
         (true, true) => Bucket { context, args }.download(&args.target, args.at.as_deref())?,
         // A plain file gets a store beside it, so that it can continue the bucket's history.

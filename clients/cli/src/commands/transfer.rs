@@ -9,7 +9,6 @@ use crate::args::{Backup, Export, Histories, Import, Selection};
 use crate::context::{Context, Session, is_placeholder, is_url, utf8};
 use crate::context::{committed_version, options_text};
 use crate::failure::{Failure, Result};
-use crate::monitoring::is_node;
 use crate::times;
 
 pub(crate) fn import(context: &Context, args: &Import) -> Result {
@@ -36,15 +35,8 @@ pub(crate) fn import(context: &Context, args: &Import) -> Result {
 }
 
 pub(crate) fn export(context: &Context, args: &Export) -> Result {
-    if is_node(&args.store) && args.selection.at.is_none() {
-        // An export must work without a quorum, but should not be old if the node can catch up.
-        // Wait for that, and only warn if it fails.
-        let caught_up = context.open(&args.store, &args.selection)?.head();
-        if caught_up.is_err() {
-            eprintln!(
-                "maniac: warning: this node cannot catch up with its cluster, so the export may lack commits"
-            );
-        }
+    if !args.local {
+        context.check_node_is_current(&args.store, &args.selection)?;
     }
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
     if args.selection.at.is_some() {

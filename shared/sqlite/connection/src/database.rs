@@ -194,9 +194,13 @@ impl Database {
         if level >= Level::Shared && self.level() == Level::Unlocked {
             // After a truncation, SQLite's page cache may hold pages of a lost version.
             self.must_reread |= self.view.was_truncated();
+            let was_schema_only = self.view.freshness.is_schema_only();
             self.transition(|state, database| state.pin(&mut database.view, purpose))?;
             // Pinning may have waited through an election, which can truncate the log.
             self.must_reread |= self.view.was_truncated();
+            // Pages from SQLite's cache would bypass `check_read`. Empty it only once, because that
+            // restarts a backup, which would never get past its first page.
+            self.must_reread |= self.view.freshness.is_schema_only() && !was_schema_only;
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
             // A branch that follows a plain SQLite file is written only by that file's capture.
@@ -275,6 +279,23 @@ impl Database {
             // SQLite may ask before it has taken a lock, when no snapshot is pinned.
             None => Ok(bytes::length(&self.view.newest()?)),
         }
+    }
+
+    /// Checks that the host may read at byte `offset`. `purpose` is called only in a transaction
+    /// that a node has allowed for the schema, although it may be behind.
+    ///
+    /// # Errors
+    /// `NotCurrent` if such a transaction reads other pages, as the backup API does.
+    pub fn check_read(
+        &self,
+        offset: u64,
+        purpose: &dyn Fn() -> LockPurpose,
+    ) -> Result<(), ConnectionError> {
+        let is_header = offset <= page_one::CHANGE_COUNTER as u64;
+        if !is_header {
+            self.view.freshness.check_page_read(self.store(), purpose)?;
+        }
+        Ok(())
     }
 
     /// Fills `out` from byte `offset`. Returns false for a short read, whose remainder is

@@ -6,7 +6,8 @@
 //! ```text
 //!   a statement that reads     waits, and then fails
 //!   a statement that writes    waits once, and then is busy; its retries do not wait again
-//!   the load of the schema     waits once, and then continues: the statement may start the node
+//!   no statement               waits, and then may load the schema, since the statement to be
+//!                              compiled may start the node. The backup API's reads fail.
 //! ```
 //!
 //! A node is "current" if it has recently confirmed with the leader that it is not behind. The
@@ -50,8 +51,9 @@ impl ReadLevel {
 /// The purpose for which the host asks for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockPurpose {
-    /// No statement is running. The host loads the schema in order to compile one.
-    Schema,
+    /// No statement is running. The host loads the schema in order to compile one, or copies the
+    /// database with the backup API.
+    NoStatement,
     /// A statement that only reads.
     Read,
     /// A statement that writes, identified by a hash of its text.
@@ -74,17 +76,15 @@ pub(crate) struct Freshness {
     refusal: Option<Refusal>,
     /// True if the transaction must still catch up, once it has the write lock.
     is_deferred: bool,
-    /// True if the last wait has failed.
-    has_failed: bool,
+    /// Set if the transaction may only load the schema, to the reason why the node is behind.
+    schema_only: Option<String>,
 }
 
 impl Freshness {
     /// Waits until the node satisfies the read level.
     pub(crate) fn catch_up(&mut self, store: &Arc<Store>) -> Result<(), StoreError> {
-        let outcome = self.level.catch_up(store);
-        self.has_failed = outcome.is_err();
         self.is_deferred = false;
-        outcome
+        self.level.catch_up(store)
     }
 
     /// Catches up before a transaction takes its snapshot, as far as its purpose needs that.
@@ -101,23 +101,52 @@ impl Freshness {
             // Only a store outside any cluster satisfies this level without asking the leader.
             ReadLevel::Within(_) => !store.is_replica(),
         };
+        self.schema_only = None;
         if is_satisfied {
-            self.has_failed = false;
             self.is_deferred = false;
             return Ok(());
         }
         match purpose() {
-            LockPurpose::Schema if self.level == ReadLevel::Bounded => {
-                // Waiting is pointless if the last wait has failed, or if no node runs or is about
-                // to start.
-                if !self.has_failed && store.cluster_node().is_expected() {
-                    // Ignore a failure here. The statement reports it, if it reads the database.
-                    drop(self.catch_up(store));
-                }
+            LockPurpose::NoStatement if self.level == ReadLevel::Bounded => {
+                self.schema_only = self.wait_for_expected_node(store);
                 Ok(())
             }
-            LockPurpose::Schema | LockPurpose::Read => self.catch_up(store),
+            LockPurpose::NoStatement | LockPurpose::Read => self.catch_up(store),
             LockPurpose::Write(statement) => self.before_write(store, statement, is_woken),
+        }
+    }
+
+    /// Catches up if a node runs or is about to start. Returns the reason if it stays behind.
+    fn wait_for_expected_node(&mut self, store: &Arc<Store>) -> Option<String> {
+        if !store.cluster_node().is_expected() {
+            return Some("no process runs this node".into());
+        }
+        match self.catch_up(store) {
+            Ok(()) => None,
+            Err(StoreError::NotCurrent { reason, .. }) => Some(reason),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    /// Returns true if the transaction has begun although the node may be behind.
+    pub(crate) fn is_schema_only(&self) -> bool {
+        self.schema_only.is_some()
+    }
+
+    /// Fails if such a transaction reads a page for anything but the schema. SQLite reads that with
+    /// a statement, except for the first page.
+    pub(crate) fn check_page_read(
+        &self,
+        store: &Store,
+        purpose: &dyn Fn() -> LockPurpose,
+    ) -> Result<(), StoreError> {
+        match &self.schema_only {
+            Some(reason) if purpose() == LockPurpose::NoStatement => Err(StoreError::NotCurrent {
+                path: store.path().to_owned(),
+                reason: reason.clone(),
+                is_final: false,
+            }),
+            _ => Ok(()),
         }
     }
 
