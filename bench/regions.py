@@ -111,6 +111,28 @@ def write_during(work, writer, names):
     )
 
 
+def compare(load, writers, etcd, etcd_writers):
+    """Prints one row. Each writer is the name of its node."""
+    rate, wait, failed = write_during(lambda: time.sleep(SECONDS), inserter, writers)
+    peer, *_ = write_during(lambda: time.sleep(SECONDS / 3), etcd.caller, etcd_writers)
+    print(
+        f"| {load} | {rate * ROUND_TRIP:.1f} | {peer * ROUND_TRIP:.1f} | {rate / peer:.2f}x | {wait * 1e3:,.0f} | {failed} |",
+        flush=True,
+    )
+
+
+def measure_preferred_leader(cluster, etcd):
+    """Restarts the leader as the preferred node. The writers of etcd are on its leader."""
+    name = cluster.leader()
+    cluster.stop(name)
+    cluster.cluster_settings = f'preferred_leader = "{name}"'
+    cluster.start(name).leader(name)
+    compare("16 on the preferred node, after its restart", 16 * name, etcd, 16 * etcd.leader())
+    cluster.stop(name)
+    cluster.cluster_settings = ""
+    cluster.start(name).await_health()
+
+
 def main():
     print("## A cluster across regions\n")
     if os.geteuid():
@@ -128,14 +150,8 @@ insert a row under SQLite's write lock, and those of etcd put a value without a 
         place = lambda leader: "".join(
             name * count for name, count in zip(sorted(NAMES, key=leader.__ne__), counts)
         )
-        rate, wait, failed = write_during(
-            lambda: time.sleep(SECONDS), inserter, place(cluster.leader())
-        )
-        peer, *_ = write_during(lambda: time.sleep(SECONDS / 3), etcd.caller, place(etcd.leader()))
-        print(
-            f"| {load} | {rate * ROUND_TRIP:.1f} | {peer * ROUND_TRIP:.1f} | {rate / peer:.2f}x | {wait * 1e3:,.0f} | {failed} |",
-            flush=True,
-        )
+        compare(load, place(cluster.leader()), etcd, place(etcd.leader()))
+    measure_preferred_leader(cluster, etcd)
     print("\nThe leader's service stops three times, while one writer commits on another node.\n")
     print("| signal | round trip (ms) | longest waits (ms) | failed |\n|---|--:|--:|--:|")
     for network.round_trip.value, (signal, stop) in itertools.product(

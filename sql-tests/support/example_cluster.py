@@ -34,9 +34,12 @@ def reserve_port():
 class Cluster:
     """Without a `Network`, the members use ports of the loopback interface."""
 
-    def __init__(self, network=None, settings="", election_timeout="400 ms"):
+    def __init__(self, network=None, settings="", cluster_settings="", election_timeout="400 ms"):
         self.network = network
         self.settings = settings
+        self.cluster_settings = cluster_settings
+        #: Further environment variables of each member.
+        self.environments = {}
         self.processes = {}
         self.catalog = None
         self.election_timeout = election_timeout
@@ -71,6 +74,7 @@ class Cluster:
         changes |= {
             "port = 9100": f"port = {self.dashboards[name]}",
             "[database.cluster]": f'[database.cluster]\nelection_timeout = "{self.election_timeout}"',
+            "tls_cert =": f"{self.cluster_settings}\ntls_cert =",
             "# remote =": f"{self.settings}\n#",
         }
         if name == "lake":
@@ -90,6 +94,7 @@ class Cluster:
             with open(f"{name}.log", "a") as log:
                 environment = {
                     **os.environ,
+                    **self.environments.get(name, {}),
                     "MANIAC_NODE": name,
                     "MANIAC_DUCKDB": str(TOOLS / "duckdb"),
                 }

@@ -3,6 +3,7 @@
 mod all_features;
 mod cluster_deploys;
 mod cluster_faults;
+mod cluster_incidents;
 mod cluster_mirrors;
 mod cluster_mistakes;
 mod cluster_operations;
