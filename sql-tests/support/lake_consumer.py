@@ -28,7 +28,8 @@ class Consumer:
         self.table = table
         self.key = key
         self.schema = schema
-        self.path = os.path.abspath(f"consumer-{next(NUMBERS)}.duckdb")
+        self.name = f"consumer_{next(NUMBERS)}"
+        self.path = os.path.abspath(f"{self.name}.duckdb")
         #: The number of polls that the guide's check has refused.
         self.refusals = 0
         self._run(run, FULL_COPY)
@@ -54,11 +55,10 @@ class Consumer:
             block = block.replace(f"({alias}.id)", f"({columns})")
 
         [(database,)] = run("SELECT current_database()")
-        # DuckDB 1.5 invalidates itself if one transaction, of any connection, meets two databases
-        # of one name. A real consumer attaches once, so each attach here gets a name of its own.
-        name = f"consumer_{next(NUMBERS)}"
-        run(f"ATTACH '{self.path}' AS {name}; USE {name}")
+        # The file stays attached, as a real consumer's does. A mirror's transaction may still refer
+        # to a detached one, which DuckDB then refuses to attach again.
+        run(f"ATTACH IF NOT EXISTS '{self.path}' AS {self.name}; USE {self.name}")
         try:
             return run(block)
         finally:
-            run(f"USE {database}; DETACH {name}")
+            run(f"USE {database}")
