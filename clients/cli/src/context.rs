@@ -22,7 +22,6 @@ use sqlite_maniac::{Branch, Database, store_of};
 
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
-use crate::monitoring::is_node;
 use crate::output::{Output, object};
 use crate::signals;
 use crate::stop::Stop;
@@ -198,25 +197,6 @@ impl Context {
     /// Opens a branch. It is read-only at an earlier version, and at a URL.
     pub(crate) fn open(&self, path: &Path, selection: &Selection) -> Result<Session> {
         self.open_as_it_is(path, selection)?.with_bounded_reads()
-    }
-
-    /// Waits until a cluster's node has caught up, unless the selection is a version that it has.
-    /// Any other store passes.
-    pub(crate) fn check_node_is_current(&self, path: &Path, selection: &Selection) -> Result {
-        if !is_node(path) {
-            return Ok(());
-        }
-        let head = self
-            .open(path, selection)
-            .and_then(|session| session.head());
-        match head {
-            Ok(_) => Ok(()),
-            Err(mut failure) if failure.is(Kind::Unavailable) => {
-                failure.message += ". To copy the node as it is, pass --local";
-                Err(failure)
-            }
-            Err(failure) => Err(failure),
-        }
     }
 
     /// Like `open`, but a node that may be behind its cluster is read without waiting.

@@ -4,6 +4,7 @@ use maniac_base::Kind;
 use serde_json::{Value, json};
 use sqlite_maniac::default_store;
 
+use super::transfer::check_node_is_current;
 use crate::args::{Restore, Selection};
 use crate::context::{Context, Session, source_name, utf8};
 use crate::database::restore::{Bucket, StagedFile, discard_staging, restore_file};
@@ -37,7 +38,7 @@ pub(crate) fn run(context: &Context, args: &Restore) -> Result {
             branch: None,
             at: args.at.clone(),
         };
-        context.check_node_is_current(args.source.as_ref(), &selection)?;
+        check_node_is_current(context, args.source.as_ref(), &selection)?;
     }
     let version = match (is_bucket, is_store) {
         (true, true) => Bucket { context, args }.download(&args.target, args.at.as_deref())?,

@@ -1,6 +1,8 @@
 //! The subcommands that copy data into and out of a store: `import`, `export` and `backup`.
 //! `histories` lists the copies in a bucket.
 
+use std::path::Path;
+
 use maniac_base::Kind;
 use serde_json::{Value, json};
 use sqlite_maniac::default_store;
@@ -9,6 +11,7 @@ use crate::args::{Backup, Export, Histories, Import, Selection};
 use crate::context::{Context, Session, is_placeholder, is_url, utf8};
 use crate::context::{committed_version, options_text};
 use crate::failure::{Failure, Result};
+use crate::monitoring::is_node;
 use crate::times;
 
 pub(crate) fn import(context: &Context, args: &Import) -> Result {
@@ -34,9 +37,32 @@ pub(crate) fn import(context: &Context, args: &Import) -> Result {
     )
 }
 
+/// Waits until a cluster's node has caught up, unless the selection is a version that it has.
+/// Any other store passes.
+pub(super) fn check_node_is_current(
+    context: &Context,
+    path: &Path,
+    selection: &Selection,
+) -> Result {
+    if !is_node(path) {
+        return Ok(());
+    }
+    let head = context
+        .open(path, selection)
+        .and_then(|session| session.head());
+    match head {
+        Ok(_) => Ok(()),
+        Err(mut failure) if failure.is(Kind::Unavailable) => {
+            failure.message += ". To copy the node as it is, pass --local";
+            Err(failure)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
 pub(crate) fn export(context: &Context, args: &Export) -> Result {
     if !args.local {
-        context.check_node_is_current(&args.store, &args.selection)?;
+        check_node_is_current(context, &args.store, &args.selection)?;
     }
     let source = Session::for_copying(&context.locate_current(&args.store)?, &args.selection)?;
     if args.selection.at.is_some() {
