@@ -31,6 +31,8 @@ pub(crate) struct GuardSlot<S> {
     /// True if only a rollback is safe. Other statements are then refused, in case the caller has
     /// ignored the error.
     is_aborted: Cell<bool>,
+    /// True if the present guard has checked a statement.
+    has_seen_ddl: Cell<bool>,
 }
 
 impl<S> GuardSlot<S> {
@@ -38,7 +40,12 @@ impl<S> GuardSlot<S> {
         GuardSlot {
             guard: RefCell::new(None),
             is_aborted: Cell::new(false),
+            has_seen_ddl: Cell::new(false),
         }
+    }
+
+    pub(crate) fn has_seen_ddl(&self) -> bool {
+        self.has_seen_ddl.get()
     }
 
     /// Replaces the guard. Fails if the previous one has aborted its transaction.
@@ -46,6 +53,7 @@ impl<S> GuardSlot<S> {
         // Asking whether a COMMIT may run yields the error of an aborted transaction.
         let outcome = self.check("COMMIT");
         self.is_aborted.set(false);
+        self.has_seen_ddl.set(false);
         drop(self.guard.replace(guard));
         outcome
     }
@@ -79,6 +87,7 @@ impl<S> GuardSlot<S> {
         let Some(mut guard) = self.guard.take() else {
             return run();
         };
+        self.has_seen_ddl.set(true);
         let outcome = self.run_guarded(guard.as_mut(), session, sql, run);
         self.guard.replace(Some(guard));
         outcome

@@ -343,6 +343,11 @@ impl Session {
         drop(self.guard.replace(Some(guard)));
     }
 
+    /// Returns true if the current transaction has a guard, and has run a DDL statement.
+    pub fn has_guarded_ddl(&self) -> bool {
+        self.guard.has_seen_ddl()
+    }
+
     /// Drops the guard of a transaction that has ended.
     ///
     /// # Errors

@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_sink::{Connection, Target};
 
 use crate::schema::{Field, Type};
 
@@ -57,11 +56,7 @@ pub(crate) struct LakeFile {
 ///
 /// # Errors
 /// Returns an input error if the lake is encrypted or its catalog has a name of the user's choice.
-pub fn prepare_lake(
-    Connection {
-        session, target, ..
-    }: &Connection,
-) -> Result<()> {
+pub fn prepare_lake(session: &Session, target: maniac_sink::Lake<'_>) -> Result<()> {
     let schema = literal(&Lake::find(session, target)?.schema);
     let options = target.function("options");
     let set = target.function("set_option");
@@ -79,7 +74,7 @@ pub fn prepare_lake(
 impl Lake {
     /// Reads the mirror's schema from the catalog. Fails if it is missing, or the lake is
     /// encrypted.
-    pub(crate) fn find(session: &Session, target: &Target) -> Result<Lake> {
+    pub(crate) fn find(session: &Session, target: maniac_sink::Lake<'_>) -> Result<Lake> {
         let name = &target.catalog;
         let catalog = target.metadata();
         let statement = sql!(

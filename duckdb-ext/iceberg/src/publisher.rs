@@ -57,8 +57,8 @@ struct Published {
 }
 
 impl Publisher {
-    /// Returns the publisher of a mirror in a lake, or `None` if it does not publish. `requested`
-    /// switches publishing on or off, and that choice is stored in the lake.
+    /// Returns the publisher of a mirror, or `None` unless it is in a lake and publishes.
+    /// `requested` switches publishing on or off, and that choice is stored in the lake.
     ///
     /// # Errors
     /// Fails if the lake cannot be published, or if its catalog cannot be read or written.
@@ -70,6 +70,9 @@ impl Publisher {
         let Connection {
             session, target, ..
         } = connection;
+        let Some(lake) = target.as_lake() else {
+            return Ok(None);
+        };
         // A lake without a table of pins has never been published.
         let was_published = match Pins::find(session, target) {
             Some(catalog) => is_published(session, &catalog, &target.schema)?,
@@ -78,7 +81,7 @@ impl Publisher {
         let publishes = requested.unwrap_or(was_published);
 
         if publishes != was_published {
-            let lake = Lake::find(session, target)?;
+            let lake = Lake::find(session, lake)?;
             let records = Records {
                 session,
                 lake: &lake,
@@ -177,7 +180,8 @@ status.errors += 1;
             session, target, ..
         }: &Connection,
     ) -> Result<Published> {
-        let lake = Lake::find(session, target)?;
+        let in_lake = target.as_lake().expect("only a lake has a publisher");
+        let lake = Lake::find(session, in_lake)?;
         let records = Records {
             session,
             lake: &lake,

@@ -15,67 +15,72 @@
 //! - [`start`] hands that pipeline to a worker, which applies commits from then on.
 //! - [`Applier`] runs the transactions, and keeps the in-memory state consistent with them.
 //!
+//! Each transaction goes through three folders, in this order:
+//!
 //! ```text
-//!   SQL function ── Mirror (status, commands) ── worker thread ── Scheduler
-//!                                                     │
-//!   attach ───────────────────────────────────────> Pipeline ── Migration, LakeTier
-//!                                                     │
-//!   Source ── BatchReader ────────────────────────> Applier ── Sink
-//!                                                     │
-//!                                           MirrorState, Recovery
+//!   read/       the next commits, their net changes, and facts about the source and the target
+//!     │
+//!   plan/       decides what to write, and writes nothing
+//!     │
+//!   execute/    carries a plan out through the sink, with the rows that convert/ prepares
 //! ```
+//!
+//! `state/` describes the mirror's contents in memory, `bootstrap/` attaches it, and `worker/`
+//! decides when it works. Each other folder is a feature beside these.
 
 #![warn(missing_docs)]
 
-mod apply;
+mod applier;
 mod audit;
 mod bootstrap;
 mod branches;
+mod convert;
 mod definition;
+mod evolution;
+mod execute;
 #[cfg(test)]
 mod fixtures;
-mod iceberg;
-mod load;
-mod maintenance;
+mod history;
+mod lake;
 pub mod materialized;
-mod migration;
 mod mirror;
 mod options;
-pub mod overdue;
 mod pipeline;
-mod predecessor;
-mod report;
+mod plan;
+mod read;
 mod routing;
+mod source_views;
+mod state;
+mod status;
 pub mod stored;
 pub mod tenants;
 pub mod tiers;
 mod time_travel;
-mod verify;
-mod warnings;
 mod worker;
 
-pub use apply::applier::Applier;
-pub use apply::loader::LoadObserver;
-pub use apply::mapper::{Evolution, Stage};
-pub use apply::source_views::SourceView;
-pub use apply::state::AlteredColumn;
+pub use applier::Applier;
+pub use audit::verify::{Verified, check_tables, verify};
 pub use bootstrap::attach::attach;
 pub use bootstrap::named_tables::check_selected;
 pub use bootstrap::overlay::{ForkTables, ForkedMirror, fork};
 pub use bootstrap::summary::MirrorSummary;
 pub use branches::{AllBranchesQuery, BranchDifference};
-pub use load::copy::{CopyJob, CopyOutput, CopyProgress};
-pub use load::expressions::check_deterministic;
-pub use load::stats::{LoadedTable, WriteStats};
-pub use migration::driver::{EvolutionStatus, Migration};
+pub use convert::expressions::check_deterministic;
+pub use evolution::driver::{EvolutionStatus, Evolver};
+pub use execute::copy::{CopyJob, CopyOutput, CopyProgress};
+pub use execute::load::LoadObserver;
+pub use execute::stats::{LoadedTable, WriteStats};
 pub use mirror::{DesiredState, Mirror, TierRole};
 pub use options::{BatchOptions, MirrorOptions};
 pub use pipeline::Pipeline;
-pub use report::{MirrorState, OverdueWork, Report, report_tables};
 pub use routing::RouteServer;
+pub use source_views::SourceView;
+pub use state::AlteredColumn;
+pub use state::evolution::{Evolution, Stage};
+pub use state::reloads::Reloads;
+pub use status::report::{OverdueWork, Report, RunState, report_tables};
+pub use status::warnings::Warning;
 pub use tiers::lake_tier::InventoryTrigger;
 pub use time_travel::{PastQuery, PastTable};
-pub use verify::{Verified, check_tables, verify};
-pub use warnings::Warning;
 pub use worker::scheduler::MAX_POLL_INTERVAL;
-pub use worker::{WorkerPool, start};
+pub use worker::{WorkerPool, overdue, start};

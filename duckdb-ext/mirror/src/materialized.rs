@@ -13,8 +13,8 @@ use std::sync::Arc;
 use maniac_model::error::{Error, Result};
 use maniac_views::{Functions, MaterializedView, OLD, PlannedStep, SHADOW, ViewRequest};
 
-use crate::apply::applier::Applier;
-use crate::migration::driver::Migration;
+use crate::applier::Applier;
+use crate::evolution::driver::Evolver;
 
 /// Returns how a query would be maintained as a view, without creating one.
 pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<PlannedStep> {
@@ -43,7 +43,7 @@ pub fn create(
         .views
         .is_current(applier.connection(), request)
     {
-        Migration::check_not_evolving(applier, name)?;
+        Evolver::check_not_evolving(applier, name)?;
         let schema = applier.connection().target.display_name();
         // Evolutions name their tables with these prefixes. A view's own name is free for its
         // replacement.
@@ -104,7 +104,7 @@ pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(Materialize
 /// Returns `Input` if the view does not exist or is evolving, or the error of the transaction.
 pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
     applier.reconcile()?;
-    Migration::check_not_evolving(applier, name)?;
+    Evolver::check_not_evolving(applier, name)?;
     let existed = applier.change_views(&format!("view {name} dropped"), name, |cx| {
         cx.state.views.remove(&mut *cx.sink, name)
     })?;

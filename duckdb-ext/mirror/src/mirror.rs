@@ -26,11 +26,11 @@ use maniac_sink::tiered::TierLink;
 use maniac_sink::{Target, starvation_advice};
 use parking_lot::{Condvar, Mutex};
 
-use crate::apply::applier::Applier;
-use crate::load::copy::CopyProgress;
+use crate::applier::Applier;
+use crate::execute::copy::CopyProgress;
 use crate::options::BatchOptions;
 use crate::pipeline::Pipeline;
-use crate::report::{MirrorState, Report};
+use crate::status::report::{Report, RunState};
 use crate::worker::scheduler::Health;
 
 /// The state that the user has requested for the worker.
@@ -153,8 +153,7 @@ impl Mirror {
     pub fn in_lake(&self) -> Option<&Mirror> {
         match self.tiers() {
             Some((_, lake)) => Some(lake),
-            None if self.target.lake => Some(self),
-            None => None,
+            None => self.target.as_lake().map(|_| self),
         }
     }
 
@@ -333,11 +332,11 @@ impl Mirror {
     }
 
     /// Returns the state for a worker that starts or resumes at the version `complete`.
-    pub(crate) fn initial_state(&self, complete: Version) -> MirrorState {
+    pub(crate) fn initial_state(&self, complete: Version) -> RunState {
         match self.source.head() {
-            Ok(head) if head <= complete => MirrorState::Streaming,
+            Ok(head) if head <= complete => RunState::Streaming,
             // The worker will meet the source's error itself, and report it.
-            Ok(_) | Err(_) => MirrorState::CatchingUp,
+            Ok(_) | Err(_) => RunState::CatchingUp,
         }
     }
 
@@ -349,9 +348,7 @@ impl Mirror {
         let initial_state = self.initial_state(self.report().complete);
         {
             let mut inner = self.inner.lock();
-            if inner.report.state == MirrorState::Detached
-                || inner.report.state == MirrorState::Copying
-            {
+            if inner.report.state == RunState::Detached || inner.report.state == RunState::Copying {
                 return Err(Error::input(format!(
                     "mirror {} is not running: it is {}",
                     self.name, inner.report.state
@@ -375,7 +372,7 @@ impl Mirror {
         // Wait until the worker has paused, unless another caller changes the request meanwhile.
         let mut inner = self.inner.lock();
         let reached = |report: &Report| match desired_state {
-            DesiredState::Paused => report.is_suspended() || report.state == MirrorState::Detached,
+            DesiredState::Paused => report.is_suspended() || report.state == RunState::Detached,
             DesiredState::Running | DesiredState::Stopped => true,
         };
         while inner.desired_state == desired_state && !reached(&inner.report) {
@@ -411,7 +408,7 @@ impl Mirror {
     /// Returns `Busy` after the deadline. The request remains, and [`Mirror::stop`] completes it.
     pub fn stop_before(&self, deadline: Instant) -> Result<()> {
         self.request_stop();
-        let is_running = |inner: &mut SharedState| inner.report.state != MirrorState::Detached;
+        let is_running = |inner: &mut SharedState| inner.report.state != RunState::Detached;
         let wait = self
             .changed
             .wait_while_until(&mut self.inner.lock(), is_running, deadline);
@@ -442,7 +439,7 @@ impl Mirror {
             // The worker is in a pool or has not started, or another caller is joining it.
             None => {
                 let mut inner = self.inner.lock();
-                while inner.report.state != MirrorState::Detached {
+                while inner.report.state != RunState::Detached {
                     self.changed.wait(&mut inner);
                 }
             }
@@ -454,7 +451,7 @@ impl Mirror {
 
     /// Reports that a mirror whose worker never started has detached.
     pub fn mark_detached(&self) {
-        self.update(|report| report.state = MirrorState::Detached);
+        self.update(|report| report.state = RunState::Detached);
     }
 
     /// Asks the worker to reach `version` without delay. Returns the number of its latest attempt.
@@ -473,10 +470,7 @@ impl Mirror {
     /// in PostgreSQL is checked, since a failover there can lose commits that the report still
     /// shows.
     fn confirm_report(&self, deadline: Instant) -> Result<()> {
-        let is_attached = !matches!(
-            self.health().state,
-            MirrorState::Copying | MirrorState::Detached
-        );
+        let is_attached = !matches!(self.health().state, RunState::Copying | RunState::Detached);
         if !self.target.is_in_postgres() || !is_attached {
             return Ok(());
         }
@@ -490,7 +484,7 @@ impl Mirror {
         // Even a call that does not want to wait for commits needs the catalog's answer, so allow
         // at least a second for it.
         let deadline = deadline.max(Instant::now() + Duration::from_secs(1));
-        while inner.report.state != MirrorState::Detached {
+        while inner.report.state != RunState::Detached {
             match answer.try_recv() {
                 Ok(Some(error)) => return Err(error),
                 Ok(None) => return Ok(()),
@@ -546,19 +540,19 @@ impl Mirror {
                 ))
             };
             match report.state {
-                MirrorState::Paused => {
+                RunState::Paused => {
                     return Err(refuse(&format!(
                         "it is paused; CALL maniac_resume('{}')",
                         self.name
                     )));
                 }
-                MirrorState::Detached => return Err(refuse("it was detached")),
+                RunState::Detached => return Err(refuse("it was detached")),
                 // `stuck` is the newest version that the worker had seen when it met an unreadable
                 // commit. It has yet to read a later one, which may make the source readable.
-                MirrorState::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
+                RunState::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
-                MirrorState::Error if report.may_have_recovered(since) => {}
-                MirrorState::Error => {
+                RunState::Error if report.may_have_recovered(since) => {}
+                RunState::Error => {
                     return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
                 }
                 _ => {}
@@ -648,7 +642,7 @@ impl Mirror {
             if let Some(answer) = answer.lock().take() {
                 return answer;
             }
-            if inner.report.state == MirrorState::Detached {
+            if inner.report.state == RunState::Detached {
                 // No worker will run the queued commands any more.
                 inner.commands.clear();
                 return Err(Error::input(format!("mirror {} was detached", self.name)));
@@ -661,7 +655,7 @@ impl Mirror {
     pub(crate) fn submit(&self, command: Command) -> Result<()> {
         {
             let mut inner = self.inner.lock();
-            if inner.report.state == MirrorState::Copying {
+            if inner.report.state == RunState::Copying {
                 return Err(Error::input(format!(
                     "mirror {} is still being copied",
                     self.name
@@ -744,7 +738,7 @@ impl Mirror {
         // resumed and paused again, in the meantime.
         while inner.desired_state == DesiredState::Paused && inner.commands.is_empty() {
             if !inner.report.is_suspended() {
-                inner.report.state = MirrorState::Paused;
+                inner.report.state = RunState::Paused;
                 inner.report.retry = None;
                 self.changed.notify_all();
             }

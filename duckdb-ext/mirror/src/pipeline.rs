@@ -14,21 +14,22 @@
 use maniac_model::error::{Error, Result};
 use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, StepReport, state};
 
-use crate::apply::applier::Applier;
-use crate::apply::context::Context;
+use crate::applier::Applier;
 use crate::audit::Audit;
-use crate::iceberg::IcebergExport;
-use crate::migration::driver::Migration;
-use crate::report::OverdueWork;
+use crate::evolution::driver::Evolver;
+use crate::execute::context::Context;
+use crate::lake::iceberg::IcebergExport;
+use crate::lake::maintenance;
+use crate::status::report::OverdueWork;
+use crate::tiers;
 use crate::tiers::lake_tier::{InventoryTrigger, LakeTier};
-use crate::{maintenance, tiers};
 
 /// An applier, and the background activities that use it between batches.
 pub struct Pipeline {
     /// Applies batches and runs all transactions.
     pub applier: Applier,
     /// Changes mappings and view queries online.
-    pub migration: Migration,
+    pub evolver: Evolver,
     pub(crate) audit: Audit,
     pub(crate) lake_tier: Option<LakeTier>,
     pub(crate) iceberg: Option<IcebergExport>,

@@ -43,6 +43,7 @@
 pub mod config;
 pub mod error;
 pub mod field;
+pub mod reload;
 pub mod schema;
 pub mod source;
 pub mod sql;

@@ -20,6 +20,7 @@
 
 use std::time::Duration;
 
+use crate::Lake;
 use maniac_base::Kind;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{DatabaseCause, Error, Result};
@@ -104,7 +105,8 @@ impl Continuity {
     ///
     /// # Errors
     /// Fails if the lake's settings cannot be read, or like [`Continuity::restart`].
-    pub fn open(session: &Session, target: &Target, branch: &Identity) -> Result<Continuity> {
+    pub fn open(session: &Session, lake: Lake<'_>, branch: &Identity) -> Result<Continuity> {
+        let target: &Target = &lake;
         let schema = serde_json::Value::from(target.schema.as_str());
         let mut continuity = Continuity {
             files: LakeFiles::new(session, target)?,

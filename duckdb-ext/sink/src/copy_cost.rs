@@ -163,8 +163,10 @@ impl CopyCosts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ducklake::COSTS as LAKE;
-    use crate::native::COSTS as NATIVE;
+    use crate::capabilities;
+
+    const NATIVE: Costs = capabilities::NATIVE.costs;
+    const LAKE: Costs = capabilities::LAKE.costs;
 
     /// Returns whether a change of `rows` rows is applied by copying the table, given the table's
     /// sizes before and after it.

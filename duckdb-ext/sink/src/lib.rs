@@ -1,14 +1,16 @@
 //! Writes a mirror's tables to a DuckDB database, a DuckLake, or both.
 //!
-//! An applier calls [`open`] and then uses only the [`Sink`] trait. To add a kind of sink,
-//! implement that trait in a new folder and select it in `open`.
+//! An applier calls [`open`] and then uses the [`Sink`] trait. A feature that only one kind of sink
+//! has reaches it through [`downcast`] or [`sharing`]. docs/design/plans.md#add-a-sink lists
+//! the steps for a new kind.
 //!
 //! A [`Target`] names the database and the schema, and a [`Connection`] is the session that writes
 //! to them. [`netting`] reduces a batch to the changes that a sink writes. Reading the source and
 //! deciding when to apply a batch are left to the `mirror` crate, and DuckDB's C API to `host`.
 //!
 //! ```text
-//!   traits, capabilities   the interface of a sink
+//!   interface              the trait that every sink implements
+//!   capabilities           the properties of each kind of target
 //!   native/                tables in a DuckDB database
 //!   ducklake/              tables in a DuckLake
 //!   tiered/                native tables for hot rows, on top of a lake
@@ -40,6 +42,7 @@ pub mod copy_cost;
 pub mod delta;
 mod ducklake;
 mod forking;
+mod interface;
 mod key_filter;
 mod lake_files;
 mod lake_snapshots;
@@ -57,7 +60,6 @@ mod schema_pin;
 pub mod state;
 mod target;
 pub mod tiered;
-mod traits;
 pub mod upsert;
 mod wal;
 
@@ -66,10 +68,11 @@ pub use catalog_location::CatalogLocation;
 pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    AUTHOR, CatalogFiles, Pins, prepare_catalog, reuse, snapshot_at_version, starvation_advice,
-    upgrade,
+    AUTHOR, CatalogFiles, DuckLakeSink, Pins, prepare_catalog, reuse, snapshot_at_version,
+    starvation_advice, upgrade,
 };
-pub use forking::Fork;
+pub use forking::{Fork, Sharing};
+pub use interface::{Batch, Changes, Drift, OldRows, Operation, Sink, Storage};
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
 pub use lake_snapshots::{history, own_snapshot_filter};
@@ -78,15 +81,11 @@ pub use maintenance::{
     MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport,
 };
 pub use native::indexes;
-pub use open::open;
+pub use open::{downcast, downcast_mut, open, sharing};
 pub use owner::{Owner, is_alive, new_owner};
 pub use ranges::Ranges;
 pub use rows_job::RowsJob;
 pub use schema_pin::SchemaPin;
-pub use target::Target;
+pub use target::{DATABASE_TYPES, Lake, Target};
 pub use tiered::PROBE;
-pub use traits::{
-    Batch, Drift, LoadSource, Maintain, RowWriter, SchemaWriter, Sink, Tier, Transactional,
-    versions,
-};
 pub use wal::Wal;

@@ -1,15 +1,14 @@
-//! Selects the kind of sink for a target.
-//!
-//! A *tiered* mirror has two sinks: its hot tier keeps recent rows in native tables, and its lake
-//! tier has all rows.
+//! Selects the sink for a target, and gives features access to the sinks that have them.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use super::ducklake::DuckLakeSink;
 use super::native::NativeSink;
+use super::target::TargetKind;
 use super::tiered::TierLink;
 use super::tiered::{MergedTable, TieredSink};
-use super::{Connection, Sink};
+use super::{Connection, Sharing, Sink};
 use maniac_model::error::{Error, Result};
 
 /// Opens the sink for the connection's target.
@@ -25,9 +24,17 @@ pub fn open(
     low_lag: bool,
     link: Option<Arc<TierLink>>,
 ) -> Result<Box<dyn Sink>> {
-    if connection.target.lake {
-        return Ok(Box::new(DuckLakeSink::new(connection, link)?));
+    match connection.target.kind() {
+        TargetKind::Lake => Ok(Box::new(DuckLakeSink::new(connection, link)?)),
+        TargetKind::Native | TargetKind::HotTier => open_native(connection, low_lag, link),
     }
+}
+
+fn open_native(
+    connection: Connection,
+    low_lag: bool,
+    link: Option<Arc<TierLink>>,
+) -> Result<Box<dyn Sink>> {
     // A merged table is a view that reads some of its rows from the lake tier.
     let merged = MergedTable::read(&connection)?;
     match link {
@@ -44,4 +51,32 @@ pub fn open(
             connection.target.display_name()
         ))),
     }
+}
+
+/// Returns the sink as a `T`, such as a [`DuckLakeSink`], for a feature that only `T` has.
+pub fn downcast<T: Sink>(sink: &dyn Sink) -> Option<&T> {
+    (sink as &dyn Any).downcast_ref()
+}
+
+/// Returns the mutable form of [`downcast`].
+pub fn downcast_mut<T: Sink>(sink: &mut dyn Sink) -> Option<&mut T> {
+    (sink as &mut dyn Any).downcast_mut()
+}
+
+/// Returns the tables that a sink shares with the mirrors of other branches.
+///
+/// # Errors
+/// Returns an input error if the sink cannot share its tables, as a hot tier cannot.
+pub fn sharing(sink: &mut dyn Sink) -> Result<Sharing<'_>> {
+    let sink: &mut dyn Any = sink;
+    let sharing = if sink.is::<NativeSink>() {
+        sink.downcast_mut().map(NativeSink::sharing)
+    } else {
+        sink.downcast_mut().map(DuckLakeSink::sharing)
+    };
+    sharing.ok_or_else(|| {
+        Error::input(
+            "base_mirror := ... can't name a tiered mirror: omit base_mirror to copy the tables",
+        )
+    })
 }

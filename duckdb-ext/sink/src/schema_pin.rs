@@ -34,7 +34,7 @@ pub struct SchemaPin {
 impl SchemaPin {
     /// Guards the transaction that `session` has just begun, if the target is a lake.
     pub fn install(session: &Lease, target: &Target) {
-        if target.lake {
+        if target.is_lake() {
             let pin = SchemaPin {
                 target: target.clone(),
                 pool: session.pool(),

@@ -1,16 +1,18 @@
 //! Locates a mirror, and builds its qualified names and DDL statements.
-//!
-//! A tiered mirror has two targets: its *hot tier* keeps recent rows in a DuckDB database, and its
-//! lake has all rows. A lake's *catalog* is the set of tables that list its snapshots and files.
 
 use std::collections::HashSet;
+use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::capabilities::{self, Capabilities};
 use crate::catalog_location::CatalogLocation;
+use maniac_duckdb_host::sessions::Sessions;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use parking_lot::Mutex;
 
 /// The schema that holds a mirror, in a DuckDB database or a DuckLake.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,12 +21,47 @@ pub struct Target {
     pub catalog: String,
     /// The name of the schema.
     pub schema: String,
-    /// True if the database is a DuckLake.
-    pub lake: bool,
-    /// True if the rows reach a lake: the target is a lake or a hot tier.
-    pub has_lake: bool,
+    kind: TargetKind,
     /// The location of a lake's catalog.
-    pub location: Option<CatalogLocation>,
+    pub(crate) location: Option<CatalogLocation>,
+}
+
+/// The types in `duckdb_databases()` that can hold a mirror, as a list of SQL literals.
+pub const DATABASE_TYPES: &str = "'duckdb', 'ducklake'";
+
+/// Selects a target's sink and its capabilities.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum TargetKind {
+    Native,
+    HotTier,
+    Lake,
+}
+
+/// A target in a DuckLake. The features that exist only for a lake receive one of these.
+#[derive(Clone, Copy)]
+pub struct Lake<'t>(&'t Target);
+
+impl Deref for Lake<'_> {
+    type Target = Target;
+
+    fn deref(&self) -> &Target {
+        self.0
+    }
+}
+
+impl Lake<'_> {
+    /// Returns the qualified name of one of DuckLake's functions.
+    pub fn function(&self, name: &'static str) -> Sql {
+        self.0.function(name)
+    }
+
+    /// Returns the qualified name of the schema that contains the tables of the lake's catalog.
+    ///
+    /// # Panics
+    /// If the target comes from [`Target::for_reading`].
+    pub fn metadata(&self) -> Sql {
+        self.0.metadata()
+    }
 }
 
 /// A row of `duckdb_databases()`.
@@ -141,30 +178,69 @@ impl Target {
         catalog: String,
         schema: String,
     ) -> Result<Target> {
-        let lake = kind == "ducklake";
-        let location = if lake {
-            Some(CatalogLocation::resolve(session, &catalog)?)
-        } else {
-            None
-        };
-        Ok(Target {
-            catalog,
-            schema,
-            lake,
-            has_lake: lake,
-            location,
-        })
+        let mut target = Target::for_reading(&catalog, &schema, kind);
+        if target.is_lake() {
+            target.location = Some(CatalogLocation::resolve(session, &catalog)?);
+        }
+        Ok(target)
     }
 
     /// Returns a target that can only name and read tables, without locating a lake's catalog.
-    pub fn for_reading(catalog: &str, schema: &str, is_lake: bool) -> Target {
+    /// `kind` is one of [`DATABASE_TYPES`].
+    pub fn for_reading(catalog: &str, schema: &str, kind: &str) -> Target {
         Target {
             catalog: catalog.into(),
             schema: schema.into(),
-            lake: is_lake,
-            has_lake: is_lake,
+            kind: match kind {
+                "ducklake" => TargetKind::Lake,
+                _ => TargetKind::Native,
+            },
             location: None,
         }
+    }
+
+    /// Returns the same schema as a hot tier, whose tables must obey a lake's restrictions.
+    pub fn as_hot_tier(&self) -> Target {
+        Target {
+            kind: TargetKind::HotTier,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the same schema with the capabilities of another target. It serves to find out
+    /// whether the schema's definitions would work there.
+    pub fn with_capabilities_of(&self, other: &Target) -> Target {
+        Target {
+            kind: other.kind,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the properties of this kind of target.
+    pub fn capabilities(&self) -> &'static Capabilities {
+        match self.kind {
+            TargetKind::Native => &capabilities::NATIVE,
+            TargetKind::HotTier => &capabilities::HOT_TIER,
+            TargetKind::Lake => &capabilities::LAKE,
+        }
+    }
+
+    pub(crate) fn kind(&self) -> TargetKind {
+        self.kind
+    }
+
+    pub(crate) fn is_lake(&self) -> bool {
+        self.kind == TargetKind::Lake
+    }
+
+    /// Returns the lake, if the target is in one.
+    pub fn as_lake(&self) -> Option<Lake<'_>> {
+        self.is_lake().then_some(Lake(self))
+    }
+
+    /// Returns the lock with which the mirrors of this database take turns, if they must.
+    pub fn lock(&self, sessions: &Sessions) -> Option<Arc<Mutex<()>>> {
+        self.is_lake().then(|| sessions.lake(&self.catalog))
     }
 
     /// Returns true for a lake whose catalog is in PostgreSQL.
@@ -189,14 +265,14 @@ impl Target {
         Some(Duration::from_secs(seconds))
     }
 
-    /// Returns true if a mapping may partition its table.
-    pub fn has_partitions(&self) -> bool {
-        self.has_lake
+    /// Returns true if columns can be HUGEINT. Parquet files would store them as DOUBLE.
+    pub fn has_hugeint(&self) -> bool {
+        !self.capabilities().ends_in_parquet
     }
 
     /// Returns the reason why a column cannot have this type, or `None` if it can.
     pub fn unsupported_type(&self, data_type: &str) -> Option<&'static str> {
-        if !self.has_lake {
+        if !self.capabilities().ends_in_parquet {
             return None;
         }
         Target::unsupported_in_lake(data_type)
@@ -204,7 +280,7 @@ impl Target {
 
     /// Returns the reserved column names of the tier that later receives this target's rows.
     pub fn downstream_reserved_names(&self) -> Option<Names> {
-        let is_hot_tier = self.has_lake && !self.lake;
+        let is_hot_tier = self.kind == TargetKind::HotTier;
         // The `true` selects the names that a lake reserves.
         is_hot_tier.then(|| Names::of_columns(true))
     }
@@ -270,7 +346,7 @@ impl Target {
     /// # Errors
     /// Fails if the table is missing or unreadable.
     pub fn describe(&self, session: &Session, table: &str) -> Result<Vec<(String, String)>> {
-        if !self.lake
+        if !self.is_lake()
             && let Some(columns) = self.describe_without_statement(session, table)
         {
             return Ok(columns);
@@ -320,7 +396,7 @@ impl Target {
 
     /// Returns the qualified name of a lake's function. It includes `main`, because the lake's name
     /// alone could also denote a schema of the default database.
-    pub fn function(&self, name: &'static str) -> Sql {
+    pub(crate) fn function(&self, name: &'static str) -> Sql {
         sql!("{}.main.{name}", ident(&self.catalog))
     }
 
@@ -328,7 +404,7 @@ impl Target {
     ///
     /// # Panics
     /// If the target is not a lake.
-    pub fn metadata(&self) -> Sql {
+    pub(crate) fn metadata(&self) -> Sql {
         self.location
             .as_ref()
             .expect("a lake has a catalog")
@@ -373,12 +449,7 @@ impl Target {
 
     /// Returns the names that columns cannot have.
     pub fn reserved_names(&self) -> Names {
-        Names::of_columns(self.lake)
-    }
-
-    /// Returns true if columns can be HUGEINT. Parquet files would store them as DOUBLE.
-    pub fn has_hugeint(&self) -> bool {
-        !self.has_lake
+        Names::of_columns(self.is_lake())
     }
 
     /// Runs a DELETE, UPDATE or MERGE, and returns the number of changed rows. A lake takes a
@@ -387,7 +458,7 @@ impl Target {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn change(&self, session: &Session, sql: &Sql) -> Result<u64> {
-        if self.lake {
+        if self.is_lake() {
             session.run_on_files(sql)
         } else {
             session.run(sql)
@@ -411,17 +482,6 @@ impl Target {
             .into_iter()
             .find(|(refused, _)| kind.contains(refused))
             .map(|(_, why)| why)
-    }
-
-    /// Returns true if tables can have indexes.
-    pub fn has_indexes(&self) -> bool {
-        !self.lake
-    }
-
-    /// Returns true if tables can declare partitions and a sort order. Otherwise rows stay in
-    /// insertion order.
-    pub fn has_layouts(&self) -> bool {
-        self.lake
     }
 
     /// Returns the CREATE TABLE statement. `fsst_columns` are the indexes of the columns to

@@ -37,18 +37,14 @@ const PATCHES: &str = "_maniac_patches";
 const PATCHED: &str = "_maniac_patched";
 
 /// The result of applying a table's changes.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome {
     /// All changes were written.
     Applied,
-    /// The columns with these indexes must be widened. Nothing was written.
-    Mismatches(Vec<usize>),
     /// The table does not have the expected rows, for example because another client changed it.
     Diverged,
     /// Two source keys convert to the same mirror key. Rows with unchanged keys are unaffected.
     Clashed,
-    /// The table's rows are sound, but it must be reloaded to get these changes.
-    Unsuitable,
 }
 
 impl Outcome {
@@ -129,7 +125,7 @@ impl Search {
 
         let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
         // Try the cheaper form first. Each is `None` for the keys that it cannot express.
-        let prefers_filter = if target.lake {
+        let prefers_filter = if target.is_lake() {
             keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers)
         } else {
             self == Search::Scan && keys.len() > 1
@@ -243,7 +239,7 @@ pub(crate) fn append<'r>(
     };
     // A few rows of a native table are inserted by a statement with a cached plan, which reads them
     // from memory while `_handle` lives. All others go through DuckDB's appender.
-    if !target.lake && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
+    if !target.is_lake() && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
         let (_handle, from) =
             register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
         session.run_recurring(&sql!(
@@ -378,7 +374,8 @@ pub fn drifted_tables(
             .map(|(name, data_type)| (name.as_str(), data_type.as_str()));
         has_columns(table, actual)
     };
-    if !target.lake && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described) {
+    if !target.is_lake() && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described)
+    {
         return Ok(HashSet::new());
     }
 

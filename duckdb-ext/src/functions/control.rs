@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::TenantSet;
-use maniac_mirror::{DesiredState, Mirror, MirrorState};
+use maniac_mirror::{DesiredState, Mirror, RunState};
 use maniac_model::error::{Error, Result};
 
 use super::progress::ProgressLine;
@@ -166,7 +166,7 @@ fn is_behind(instance: &Arc<Instance>, args: &Args) -> bool {
         .text_at(0, NAME)
         .and_then(|name| instance.mirror(&name));
     tenant_set(instance, args).is_some()
-        || mirror.is_ok_and(|mirror| mirror.report().state != MirrorState::Streaming)
+        || mirror.is_ok_and(|mirror| mirror.report().state != RunState::Streaming)
 }
 
 fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tiers::{change_definition, commit_definition};
-use maniac_mirror::{EvolutionStatus, Mirror, MirrorState, Pipeline, Stage};
+use maniac_mirror::{EvolutionStatus, Mirror, Pipeline, RunState, Stage};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;
 use maniac_views::ViewRequest;
@@ -80,7 +80,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             let (mirror, table, mapping) = mapping_request(instance, args)?;
             change(&mirror, move |pipeline| {
                 pipeline
-                    .migration
+                    .evolver
                     .evolve(&mut pipeline.applier, &table, mapping, keep)
             })
         }
@@ -97,7 +97,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
                     partition_by: &partition_by,
                 };
                 pipeline
-                    .migration
+                    .evolver
                     .evolve_view(&mut pipeline.applier, &request, functions, keep)
             })
         }
@@ -112,7 +112,7 @@ fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
     let statuses = change(&mirror, move |pipeline| {
-        pipeline.migration.roll_back(&mut pipeline.applier, &table)
+        pipeline.evolver.roll_back(&mut pipeline.applier, &table)
     })?;
     Ok(rows(statuses))
 }
@@ -145,7 +145,7 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         }
         let is_running = matches!(
             mirror.report().state,
-            MirrorState::Streaming | MirrorState::CatchingUp
+            RunState::Streaming | RunState::CatchingUp
         );
         let is_building = statuses
             .iter()
@@ -158,7 +158,7 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 fn statuses_of(pipeline: &Pipeline) -> Vec<EvolutionStatus> {
-    pipeline.migration.statuses(&pipeline.applier)
+    pipeline.evolver.statuses(&pipeline.applier)
 }
 
 fn rows(statuses: Vec<EvolutionStatus>) -> Rows {

@@ -68,6 +68,7 @@ pub(crate) fn mapping_of(args: &Args) -> Result<Mapping> {
         soft_deletes: args.text("soft_delete_table"),
         rename: pairs(args, "rename", "{old: 'new'}")?,
         computed: pairs(args, "computed", "{name: 'expression'}")?,
+        ..Mapping::default()
     })
 }
 
@@ -124,7 +125,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         // These checks run on the mirror's thread, so that nothing changes between them and the
         // reload.
         maniac_mirror::check_selected(&*source, &applier.options().selection, &[table.as_str()])?;
-        maniac_mirror::Migration::check_not_evolving(applier, &table)?;
+        maniac_mirror::Evolver::check_not_evolving(applier, &table)?;
         applier.check_alias(&table, &mapping)?;
         applier.map_table(&table, mapping, progress)
     };

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
 use maniac_mirror::tiers::{change_definition, commit_definition};
-use maniac_mirror::{Mirror, MirrorState};
+use maniac_mirror::{Mirror, RunState};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
@@ -206,7 +206,7 @@ fn wait_while(
     while is_pending(&view)
         && matches!(
             mirror.report().state,
-            MirrorState::Streaming | MirrorState::CatchingUp
+            RunState::Streaming | RunState::CatchingUp
         )
     {
         std::thread::sleep(POLL_INTERVAL);

@@ -231,8 +231,8 @@ fn size(session: &Session, target: &Target) -> Result<u64> {
     let local = target
         .file(session)?
         .map(|path| length(format!("{path}.wal")) + length(path));
-    if target.lake {
-        let tables = target.function("table_info");
+    if let Some(lake) = target.as_lake() {
+        let tables = lake.function("table_info");
         let files = sum(sql!(
             "SELECT sum(file_size_bytes + delete_file_size_bytes)::VARCHAR FROM {tables}()"
         ))?;
@@ -249,9 +249,6 @@ fn size(session: &Session, target: &Target) -> Result<u64> {
 
 /// Counts a lake's snapshots. DuckLake's `snapshots()` would also parse the changes of each.
 fn snapshots(session: &Session, target: &Target) -> Option<u64> {
-    if !target.lake {
-        return None;
-    }
-    let catalog = target.metadata();
+    let catalog = target.as_lake()?.metadata();
     session.count(&sql!("{catalog}.ducklake_snapshot")).ok()
 }

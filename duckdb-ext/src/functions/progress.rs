@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use maniac_disk::threads;
-use maniac_mirror::{Mirror, MirrorState};
+use maniac_mirror::{Mirror, RunState};
 
 /// The time before the first update, and between updates.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -70,7 +70,7 @@ fn describe(mirror: &Mirror) -> Option<String> {
         None => report.applied,
     };
     let head = mirror.source.known_heads()?.branch;
-    if report.state == MirrorState::Copying || applied >= head {
+    if report.state == RunState::Copying || applied >= head {
         return None;
     }
     Some(format!("at version {applied} of {head}"))

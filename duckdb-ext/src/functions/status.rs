@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use maniac_disk::threads;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
-use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, MirrorState};
+use maniac_mirror::{AlteredColumn, MAX_POLL_INTERVAL, Mirror, Reloads, RunState};
 use maniac_model::error::Result;
 use maniac_status::{MirrorRow, ReportedState, column_values};
 use serde_json::Value;
@@ -46,6 +46,8 @@ pub(crate) static STATUS: Function<Instance> = Function {
         ("stopped_views", Kind::Text),
         ("running_view", Kind::Text),
         ("repaired_tables", Kind::Integer),
+        ("reloads", Kind::Text),
+        ("last_reload", Kind::Text),
         ("errors", Kind::Integer),
         ("error_kind", Kind::Text),
         ("last_error", Kind::Text),
@@ -75,7 +77,7 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let duckdb_warning = stale_statistics_warning(instance);
         for mirror in mirrors {
             let mut row = row(mirror);
-            if !mirror.target.lake {
+            if !mirror.target.capabilities().stores_files {
                 row.duckdb_warning = duckdb_warning.map(str::to_owned);
             }
             rows.push(row);
@@ -172,8 +174,8 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
     if let Some((_, lake)) = &lake {
         last_error = last_error.or_else(|| lake.last_error_kind.zip(lake.last_error.clone()));
         let (lake_state, lake_retry_ms) = lake.visible_state();
-        if lake_state == MirrorState::Error && is_advancing(state) {
-            state = MirrorState::Error;
+        if lake_state == RunState::Error && is_advancing(state) {
+            state = RunState::Error;
             retry_ms = lake_retry_ms;
             last_error = lake.last_error_kind.zip(lake.last_error.clone());
         }
@@ -193,7 +195,7 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
         && is_advancing(state)
     {
         // The mirror's thread will notice at its next poll, or the source is already retrying.
-        state = MirrorState::Error;
+        state = RunState::Error;
         last_error = Some((error.kind(), error.to_string()));
         retry_ms = Some(maniac_model::source::now_ms() + MAX_POLL_INTERVAL.as_millis() as i64);
     }
@@ -206,7 +208,7 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
 
     // Measure the lag, and describe the views and the load that are stopped or running.
     let (pending, since) = match report.state {
-        MirrorState::Copying => (0, None),
+        RunState::Copying => (0, None),
         _ => mirror
             .source
             .pending(report.applied, MAX_COUNTED_LAG)
@@ -234,6 +236,10 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
         .copying
         .as_ref()
         .map(|(table, counter)| format!("{table}: {} rows", counter.rows()));
+    let mut reloads = report.reloads.clone();
+    if let Some((_, lake)) = &lake {
+        reloads.add(&lake.reloads);
+    }
 
     MirrorRow {
         mirror: Some(mirror.name.clone()),
@@ -258,6 +264,10 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
         stopped_views,
         running_view: running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis())),
         repaired_tables: Some(report.repaired as i64),
+        reloads: Some(reload_counts(&reloads)),
+        last_reload: reloads
+            .last()
+            .map(|(table, reason)| format!("{table}: {reason}")),
         errors: Some((report.errors + lake.as_ref().map_or(0, |(_, lake)| lake.errors)) as i64),
         error_kind: last_error
             .as_ref()
@@ -290,34 +300,37 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
     }
 }
 
-fn reported_state(state: MirrorState) -> ReportedState {
+/// Returns a JSON object with the number of reloads for each reason that has occurred.
+fn reload_counts(reloads: &Reloads) -> String {
+    let counts = reloads
+        .counts()
+        .map(|(reason, count)| (reason.name(), count));
+    Value::from_iter(counts).to_string()
+}
+
+fn reported_state(state: RunState) -> ReportedState {
     match state {
-        MirrorState::Copying => ReportedState::Copying,
-        MirrorState::Streaming => ReportedState::Streaming,
-        MirrorState::CatchingUp => ReportedState::CatchingUp,
-        MirrorState::Paused => ReportedState::Paused,
-        MirrorState::Error => ReportedState::Error,
-        MirrorState::Detached => ReportedState::Detached,
+        RunState::Copying => ReportedState::Copying,
+        RunState::Streaming => ReportedState::Streaming,
+        RunState::CatchingUp => ReportedState::CatchingUp,
+        RunState::Paused => ReportedState::Paused,
+        RunState::Error => ReportedState::Error,
+        RunState::Detached => ReportedState::Detached,
     }
 }
 
-fn is_advancing(state: MirrorState) -> bool {
-    matches!(state, MirrorState::Streaming | MirrorState::CatchingUp)
+fn is_advancing(state: RunState) -> bool {
+    matches!(state, RunState::Streaming | RunState::CatchingUp)
 }
 
 /// Describes the backlog, if there is one. Writers are never blocked, because the backlog stays in
 /// the store's log.
-fn back_pressure(
-    mirror: &Mirror,
-    state: MirrorState,
-    pending: usize,
-    lag_ms: i64,
-) -> Option<String> {
-    if state != MirrorState::Paused && pending > 2 * mirror.settings().batch_size {
+fn back_pressure(mirror: &Mirror, state: RunState, pending: usize, lag_ms: i64) -> Option<String> {
+    if state != RunState::Paused && pending > 2 * mirror.settings().batch_size {
         return Some("more than two batches wait for the mirror".to_string());
     }
     let due = mirror.batch_interval().unwrap_or_default() + MAX_OVERDUE;
-    if state != MirrorState::Paused && lag_ms as u128 > due.as_millis() {
+    if state != RunState::Paused && lag_ms as u128 > due.as_millis() {
         return Some(
             "a commit is overdue: the mirror is busy, or waits for its storage".to_string(),
         );

@@ -53,7 +53,7 @@ pub(crate) fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
     let mut rows = Vec::new();
     for mirror in &mirrors {
         // A tiered mirror has one row, that of its native tier.
-        if mirror.database.is_lake && mirrors.iter().any(|hot| are_tiers(hot, mirror)) {
+        if mirror.database.is_lake() && mirrors.iter().any(|hot| are_tiers(hot, mirror)) {
             continue;
         }
         let mut row = describe(mirror, generations[&mirror.name.to_lowercase()]);
@@ -93,7 +93,9 @@ fn last_generations(instance: &Instance, stored: &[StoredMirror]) -> HashMap<Str
 
 /// Returns true if the two schemas are the hot tier and the lake tier of one mirror.
 fn are_tiers(hot: &StoredMirror, lake: &StoredMirror) -> bool {
-    if hot.database.is_lake || !lake.database.is_lake || !hot.name.eq_ignore_ascii_case(&lake.name)
+    if hot.database.is_lake()
+        || !lake.database.is_lake()
+        || !hot.name.eq_ignore_ascii_case(&lake.name)
     {
         return false;
     }
@@ -165,5 +167,5 @@ fn may_run_elsewhere(mirror: &StoredMirror, state: &StateRow) -> bool {
         return false;
     };
     // A new owner token serves only to learn this machine's name.
-    mirror.database.is_lake && (maniac_sink::is_alive(&owner) || owner.host != new_owner().host)
+    mirror.database.is_lake() && (maniac_sink::is_alive(&owner) || owner.host != new_owner().host)
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use maniac_base::Version;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::{Scan, Tenant, TenantMirror, TenantSet};
-use maniac_mirror::{Mirror, MirrorState, check_tables, overdue};
+use maniac_mirror::{Mirror, RunState, check_tables, overdue};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_status::{MirrorRow, ReportedState};
@@ -65,7 +65,7 @@ pub(crate) fn rows(sets: &[Arc<TenantSet>]) -> Rows {
     for set in sets {
         if let Some(error) = set.error() {
             let status = TenantStatus {
-                state: MirrorState::Error,
+                state: RunState::Error,
                 version: None,
                 error: Some(error),
             };
@@ -106,7 +106,7 @@ fn row(
 }
 
 struct TenantStatus {
-    state: MirrorState,
+    state: RunState,
     version: Option<Version>,
     /// The reason for the state `Error`.
     error: Option<(maniac_base::Kind, String)>,
@@ -118,14 +118,14 @@ impl TenantStatus {
             TenantMirror::Attached(mirror) => mirror,
             TenantMirror::Pending => {
                 return TenantStatus {
-                    state: MirrorState::Copying,
+                    state: RunState::Copying,
                     version: None,
                     error: None,
                 };
             }
             TenantMirror::Failed(kind, message) => {
                 return TenantStatus {
-                    state: MirrorState::Error,
+                    state: RunState::Error,
                     version: None,
                     error: Some((*kind, message.clone())),
                 };
@@ -135,10 +135,10 @@ impl TenantStatus {
         let state = report.visible_state().0;
         let version = Some(report.applied);
         let error = match state {
-            MirrorState::Error => report.last_error_kind.zip(report.last_error),
+            RunState::Error => report.last_error_kind.zip(report.last_error),
             // The worker may not have noticed a lost source yet, and a stopped table does not
             // change its state.
-            MirrorState::Streaming | MirrorState::CatchingUp => {
+            RunState::Streaming | RunState::CatchingUp => {
                 let check = || {
                     mirror.source.head()?;
                     mirror.source.check_contact()?;
@@ -146,11 +146,11 @@ impl TenantStatus {
                 };
                 check().err().map(|error| (error.kind(), error.to_string()))
             }
-            MirrorState::Copying | MirrorState::Paused | MirrorState::Detached => None,
+            RunState::Copying | RunState::Paused | RunState::Detached => None,
         };
         TenantStatus {
             state: if error.is_some() {
-                MirrorState::Error
+                RunState::Error
             } else {
                 state
             },
@@ -194,7 +194,7 @@ pub(crate) fn failures_as_status(set: &TenantSet) -> Vec<MirrorRow> {
 /// Returns the mirrors of a set that have not been detached.
 pub(crate) fn mirrors(set: &TenantSet) -> Vec<Arc<Mirror>> {
     let running = |tenant: Tenant| match tenant.mirror {
-        TenantMirror::Attached(mirror) if mirror.report().state != MirrorState::Detached => {
+        TenantMirror::Attached(mirror) if mirror.report().state != RunState::Detached => {
             Some(mirror)
         }
         _ => None,
@@ -216,10 +216,7 @@ pub(crate) fn wait_for_attached(set: &TenantSet, options: WaitOptions) -> Result
         // If the tenant itself is sound, the error is that of the wait, such as a timeout.
         if let Err(error) = wait() {
             let status = TenantStatus::of(&TenantMirror::Attached(mirror.clone()));
-            if matches!(
-                status.state,
-                MirrorState::Streaming | MirrorState::CatchingUp
-            ) {
+            if matches!(status.state, RunState::Streaming | RunState::CatchingUp) {
                 return Err(error);
             }
         }
@@ -246,7 +243,7 @@ pub(crate) fn check_stopped_tables(set: &TenantSet) -> Result<()> {
     let mut failures = Vec::new();
     for tenant in set.tenants() {
         if let TenantMirror::Attached(mirror) = &tenant.mirror
-            && mirror.report().state != MirrorState::Detached
+            && mirror.report().state != RunState::Detached
             && let Err(error) = check_tables(mirror)
         {
             failures.push((error.kind(), format!("{}: {error}", tenant.address.name)));
@@ -280,7 +277,7 @@ pub(crate) fn wait(set: &TenantSet, options: WaitOptions) -> Result<()> {
                 failures.push((*kind, format!("{name}: {message}")))
             }
             TenantMirror::Attached(mirror) => {
-                if mirror.report().state != MirrorState::Detached
+                if mirror.report().state != RunState::Detached
                     && let Err(error) = wait_for(mirror)
                 {
                     failures.push((error.kind(), format!("{name}: {error}")));

@@ -127,11 +127,5 @@ impl Executor for Fixture {
 }
 
 pub(crate) fn target(lake: bool) -> Target {
-    Target {
-        catalog: "db".into(),
-        schema: "shop".into(),
-        lake,
-        has_lake: lake,
-        location: None,
-    }
+    Target::for_reading("db", "shop", if lake { "ducklake" } else { "duckdb" })
 }

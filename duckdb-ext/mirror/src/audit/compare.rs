@@ -15,8 +15,8 @@ use maniac_model::sql::{Joined, Sql, sql};
 use maniac_sink::{Connection, Drift, repairs};
 use maniac_views::{Class, MaterializedView};
 
-use crate::apply::applier::Applier;
-use crate::load::copy::CopyJob;
+use crate::applier::Applier;
+use crate::execute::copy::CopyJob;
 
 #[derive(Debug)]
 pub(crate) enum Subject {

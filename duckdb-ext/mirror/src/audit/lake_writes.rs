@@ -5,9 +5,10 @@
 
 use std::collections::HashSet;
 
+use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, literal, sql};
-use maniac_sink::{AUTHOR, Connection};
+use maniac_sink::{AUTHOR, Lake};
 
 /// The kinds of change that add or remove rows, as a regular expression.
 const ROW_CHANGES: &str = "inserted_into_table|deleted_from_table|inlined_insert|inlined_delete";
@@ -17,13 +18,9 @@ const ROW_CHANGES: &str = "inserted_into_table|deleted_from_table|inlined_insert
 /// - those that another client has created, or whose rows it has changed;
 /// - the sorted ones that an earlier release has merged with DuckLake's function, after which it
 ///   may have deleted the wrong rows (docs/design/lakes.md#maintenance).
-pub(crate) fn suspect_tables(
-    Connection {
-        session, target, ..
-    }: &Connection,
-) -> Result<HashSet<String>> {
-    let catalog = target.metadata();
-    let schema = literal(&target.schema);
+pub(crate) fn suspect_tables(session: &Session, lake: Lake<'_>) -> Result<HashSet<String>> {
+    let catalog = lake.metadata();
+    let schema = literal(&lake.schema);
     let is_written_by_client = is_changed(ROW_CHANGES, "NOT is_own");
     let is_merged_by_mirror = is_changed("merge_adjacent", "is_own");
     let names = session.query(&sql!(

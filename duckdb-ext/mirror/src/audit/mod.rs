@@ -18,6 +18,7 @@
 pub(crate) mod compare;
 mod lake_writes;
 mod probe;
+pub(crate) mod verify;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -28,8 +29,8 @@ use maniac_sink::{Connection, state};
 
 use self::compare::Subject;
 use self::probe::{Probe, Slot};
-use crate::apply::applier::Applier;
-use crate::load::stats::LoadedTable;
+use crate::applier::Applier;
+use crate::execute::stats::LoadedTable;
 
 /// The number of values in native tables that the attach itself compares.
 const ATTACH_VALUES: u64 = 200_000;
@@ -71,22 +72,24 @@ impl Audit {
         if std::env::var_os("MANIAC_COMPARE_AT_ATTACH").is_some_and(|value| value == "off") {
             return Ok(Audit::default());
         }
-        let connection @ Connection {
+        let Connection {
             session,
             target,
             branch,
             ..
         } = applier.connection();
         let is_in_bucket = branch.kind() == maniac_base::SourceKind::Bucket;
-        let written = if target.lake {
-            Some(lake_writes::suspect_tables(connection)?)
-        } else {
-            None
+        let written = match target.as_lake() {
+            Some(lake) => Some(lake_writes::suspect_tables(session, lake)?),
+            None => None,
         };
         let is_suspect = |name: &String| match &written {
             Some(written) => written.contains(name),
             // A client cannot write to a view, such as an overlay or the union of two tiers.
-            None => target.columns(session, name).is_some() && !applier.sink().is_composite(name),
+            None => {
+                target.columns(session, name).is_some()
+                    && !applier.sink().storage(name).is_composite
+            }
         };
 
         // Estimate the cost of each comparison in values. The cheapest come first, and views last.
@@ -115,7 +118,7 @@ impl Audit {
         }
         costs.sort_by_key(|(cost, _)| *cost);
         // Skip the views of a hot tier, because their queries would read the whole lake.
-        let is_hot_tier = target.has_lake && !target.lake;
+        let is_hot_tier = target.capabilities().is_cache;
         for view in applier.materialized_views() {
             if !is_hot_tier && is_suspect(&view.name) {
                 costs.push((u64::MAX, Subject::View(view.name)));

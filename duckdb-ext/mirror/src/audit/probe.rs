@@ -14,8 +14,8 @@ use maniac_model::source::{Reader, TableScan};
 use maniac_model::sql::{Sql, sql};
 
 use super::compare::{Subject, comparable_view, digest, find_table};
-use crate::apply::applier::Applier;
-use crate::load::copy::CopyJob;
+use crate::applier::Applier;
+use crate::execute::copy::CopyJob;
 
 const DIGEST: &str = "temp.main._maniac_digest";
 

@@ -31,19 +31,12 @@ use maniac_model::schema::{Mappings, OnMismatch};
 use maniac_model::sql::sql;
 use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
-    Connection, Continuity, Discontinuity, Locators, MaintenanceChange, MaintenanceSettings,
-    Target, new_owner, prepare_catalog, state,
+    Connection, Continuity, Discontinuity, DuckLakeSink, Locators, MaintenanceChange,
+    MaintenanceSettings, Target, downcast_mut, new_owner, prepare_catalog, state,
 };
 use parking_lot::Mutex;
 
-use crate::apply::applier::Applier;
-use crate::apply::context::Context;
-use crate::apply::loader::LoadObserver;
-use crate::apply::mapper::Mapper;
-use crate::apply::recovery::FailedMappings;
-use crate::apply::remap;
-use crate::apply::source_views::SourceViews;
-use crate::apply::state::MirrorState;
+use crate::applier::Applier;
 use crate::audit::Audit;
 use crate::bootstrap::inherit::Start;
 use crate::bootstrap::named_tables;
@@ -52,12 +45,20 @@ use crate::bootstrap::salvage::Inspection;
 use crate::bootstrap::succession::Succession;
 use crate::bootstrap::{inherit, reload, resume, tier_conversion};
 use crate::definition::Definition;
-use crate::iceberg::IcebergExport;
-use crate::load::stats::LoadedTable;
+use crate::definition::predecessor::Predecessor;
+use crate::execute;
+use crate::execute::context::Context;
+use crate::execute::load::LoadObserver;
+use crate::execute::stats::LoadedTable;
+use crate::lake::iceberg::IcebergExport;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::pipeline::Pipeline;
-use crate::predecessor::Predecessor;
+use crate::plan::{Jump, OnFailedMapping};
+use crate::read::table_filter;
+use crate::source_views::SourceViews;
+use crate::state::MirrorState;
+use crate::state::mapper::Mapper;
 use crate::tiers::lake_definition;
 use crate::tiers::lake_tier::LakeTier;
 
@@ -82,10 +83,9 @@ pub fn attach(
     let inspect = || -> Result<(Option<Continuity>, Inspection)> {
         let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
         prepare_catalog(&session, &target)?;
-        let mut continuity = if target.lake {
-            Some(Continuity::open(&session, &target, &source.identity())?)
-        } else {
-            None
+        let mut continuity = match target.as_lake() {
+            Some(lake) => Some(Continuity::open(&session, lake, &source.identity())?),
+            None => None,
         };
         // The `false` says that the mirror is not running yet.
         let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
@@ -203,7 +203,7 @@ pub fn attach(
     };
     // Make the sink read the tables as they are now.
     let cx = applier.context();
-    cx.sink.reload(&cx.state.tables)?;
+    cx.sink.refresh(&cx.state.tables)?;
 
     // Bring the views up to date, and look for rows that clients have changed.
     let _lake = bootstrap.lake_lock.map(Mutex::lock);
@@ -230,7 +230,7 @@ pub fn attach(
     )?;
     let pipeline = Pipeline {
         applier,
-        migration: Default::default(),
+        evolver: Default::default(),
         audit,
         lake_tier,
         iceberg,
@@ -352,7 +352,7 @@ pub(crate) fn reattach(
         cx.state.read_views(cx.sink.connection())?;
     }
     let cx = applier.context();
-    cx.sink.reload(&cx.state.tables)?;
+    cx.sink.refresh(&cx.state.tables)?;
     reload::refresh_all_views(applier)?;
     let hot = link.map(|link| &link.hot);
     pipeline.iceberg = IcebergExport::open(
@@ -362,7 +362,7 @@ pub(crate) fn reattach(
         mirror.listing.clone(),
     )?;
     pipeline.lake_tier = link.cloned().map(LakeTier::new);
-    pipeline.migration = Default::default();
+    pipeline.evolver = Default::default();
     mirror.update(|report| report.repaired += inspection.missing.len() as u64);
     Ok(())
 }
@@ -385,8 +385,7 @@ struct InitialLoad<'a> {
     mappings: Mappings,
     schema_exists: bool,
     is_lake_tier: bool,
-    /// The caller has given the mappings and can fix them, so one that fails is an error.
-    has_own_mappings: bool,
+    on_failed_mapping: OnFailedMapping,
 }
 
 impl Bootstrap<'_> {
@@ -404,9 +403,11 @@ impl Bootstrap<'_> {
         let Connection {
             session, target, ..
         } = cx.sink.connection();
-        if options.iceberg == Some(true) && target.lake {
+        if options.iceberg == Some(true)
+            && let Some(lake) = target.as_lake()
+        {
             // Check that the lake can be published to Iceberg, and choose its Parquet version.
-            prepare_lake(cx.sink.connection())?;
+            prepare_lake(session, lake)?;
         }
 
         // Given mappings are normally applied below, as a change. A rebuild loads all tables at
@@ -464,10 +465,10 @@ impl Bootstrap<'_> {
         predecessor: Option<&Predecessor>,
         options: MirrorOptions,
     ) -> Result<Vec<LoadedTable>> {
-        let has_own_mappings = options
-            .mappings
-            .as_ref()
-            .is_some_and(|mappings| !mappings.is_empty());
+        let on_failed_mapping = match &options.mappings {
+            Some(mappings) if !mappings.is_empty() => OnFailedMapping::Fail,
+            _ => OnFailedMapping::Continue,
+        };
         let given = options.mappings;
         let mut mapper = match predecessor {
             Some(predecessor) => inherit::mapper(&predecessor.definition, given.as_ref()),
@@ -491,12 +492,12 @@ impl Bootstrap<'_> {
         let cx = &mut applier.context();
         // Only a lake creates the schema here, in a transaction of its own. Otherwise the load
         // does.
-        let has_created_schema = if schema_exists {
-            false
-        } else {
+        let mut has_created_schema = false;
+        if !schema_exists && let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
             let _lake = self.lake_lock.map(Mutex::lock);
-            cx.sink.create_schema()?
-        };
+            lake.create_schema()?;
+            has_created_schema = true;
+        }
 
         // An overlay's difference and a lake's inventory are each valid for one version only, so
         // load that version instead of the source's head.
@@ -528,10 +529,12 @@ impl Bootstrap<'_> {
         // From here on, a failure drops the schema that was created above.
         let schema_exists = schema_exists || has_created_schema;
         let mut prepared = Ok(());
-        if options.iceberg == Some(true) && applier.connection().target.lake {
+        if options.iceberg == Some(true)
+            && let Some(lake) = applier.sink().target().as_lake()
+        {
             let _lake = self.lake_lock.map(Mutex::lock);
             // Check that the lake can be published to Iceberg, and choose its Parquet version.
-            prepared = prepare_lake(applier.connection());
+            prepared = prepare_lake(applier.sink().session(), lake);
         }
         let load = InitialLoad {
             at,
@@ -539,7 +542,7 @@ impl Bootstrap<'_> {
             inheritance: predecessor.zip(start),
             mappings,
             schema_exists,
-            has_own_mappings,
+            on_failed_mapping,
             is_lake_tier: self.is_lake_tier,
         };
         let loaded = match prepared {
@@ -564,24 +567,24 @@ impl Bootstrap<'_> {
             }
             Ok(loaded)
         });
-        let loaded = match outcome {
+        match outcome {
             // Only the commit has failed. A SQLite catalog rejects a transaction that began before
             // another client's commit. The retry holds the lock, so no other mirror interferes.
             Err(error) if guard.is_some() => {
                 tracing::warn!(kind = ?error.kind(), "retrying the initial load");
-                applier.transaction(|cx| load.run(cx, self.progress))?
+                applier.transaction(|cx| load.run(cx, self.progress))
             }
-            outcome => outcome?,
-        };
-        applier.committed_schema_change();
-        Ok(loaded)
+            outcome => outcome,
+        }
     }
 }
 
 impl InitialLoad<'_> {
     fn run(&self, cx: &mut Context, progress: LoadObserver) -> Result<Vec<LoadedTable>> {
         // The load deletes nothing, so DuckLake may safely retry its commit after a conflict.
-        cx.sink.mark_insert_only();
+        if let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
+            lake.mark_insert_only();
+        }
         let at = match self.at {
             Some(at) => at,
             None => cx.source.head()?,
@@ -596,26 +599,34 @@ impl InitialLoad<'_> {
             session.run(&sql!("CREATE SCHEMA {}", target.schema_name()))?;
         }
 
+        let mut jump = None;
         if let Some((predecessor, start)) = self.inheritance {
             target.check_names_free(&taken_names, &predecessor.inherited_names(session))?;
             inherit::histories(cx.sink.connection(), predecessor, &self.mappings)?;
             if !start.is_seamless {
-                for (old, new) in reload::skip_versions(cx, start.inherited_at, at, start.common)? {
-                    cx.state.views.add_rename(&old, &new);
-                }
+                jump = Some(Jump {
+                    from: start.inherited_at,
+                    common: start.common,
+                });
             }
         }
-        remap::start_lineage(cx, at)?;
-        let tables = reload::plan_tables(cx, at, &FailedMappings::new(), self.has_own_mappings)?;
-        if tables.is_empty() && cx.state.mapper.stopped().is_empty() {
+
+        cx.source.check_readable(at, table_filter(cx.options))?;
+        let mut plan = cx.plan(|planner| planner.initial_load(at, jump, self.on_failed_mapping))?;
+        if plan.tables.is_empty() && plan.mapper.stopped().is_empty() {
             reload::reject_empty_selection(cx.source, at)?;
         }
-        let names = Vec::from_iter(tables.iter().map(|table| table.name.clone()));
+        let names = Vec::from_iter(plan.tables.iter().map(|table| table.name.clone()));
         cx.sink.target().check_names_free(&taken_names, &names)?;
 
-        state::create(cx.sink.connection(), at, cx.options)?;
+        let mut loaded = match self.over {
+            Some(over) => over.share_tables(cx, &mut plan)?,
+            None => Vec::new(),
+        };
+        loaded.extend(execute::run(cx, plan, progress)?.loaded);
+        loaded.sort_by(|a, b| a.table.cmp(&b.table));
         self.write_definition(cx, at)?;
-        reload::load_tables(cx, tables, at, self.over, progress)
+        Ok(loaded)
     }
 
     /// Stores the definition with which the mirror starts at the version `at`.

@@ -11,11 +11,11 @@ use maniac_model::sql::{Sql, ident, sql};
 use maniac_sink::{new_owner, repeat_aborted, state};
 use maniac_views::ViewDefinitions;
 
-use crate::apply::history::{recorded_changes, run_all};
-use crate::apply::mapper::Mapper;
-use crate::apply::source_views::SourceViews;
 use crate::bootstrap::resume::check_other_owner;
-use crate::predecessor::Predecessor;
+use crate::definition::predecessor::Predecessor;
+use crate::history::rows::{recorded_changes, run_all};
+use crate::source_views::SourceViews;
+use crate::state::mapper::Mapper;
 
 /// The prefix of all names that a mirror gives to tables and views of its own.
 const INTERNAL_PREFIX: &str = "_maniac_";

@@ -9,11 +9,11 @@ use maniac_model::source::Source;
 use maniac_sink::{Connection, Sink};
 use maniac_views::{Functions, MaterializedViews, ViewDefinitions};
 
-use crate::apply::history;
-use crate::apply::mapper::Mapper;
-use crate::apply::state::MirrorState;
 use crate::definition::Definition;
-use crate::predecessor::Predecessor;
+use crate::definition::predecessor::Predecessor;
+use crate::history;
+use crate::state::MirrorState;
+use crate::state::mapper::Mapper;
 
 /// The version at which a schema loads the tables of an inherited definition.
 #[derive(Clone, Copy)]
@@ -119,7 +119,7 @@ pub(crate) fn histories(
 ) -> Result<()> {
     for history in definition.histories(&connection.session, target) {
         let omitted = definition.omitted_columns(&history.name, mappings);
-        history::copy_from(connection, target, &history.name, &omitted, None)?;
+        history::rows::copy_from(connection, target, &history.name, &omitted, None)?;
     }
     Ok(())
 }

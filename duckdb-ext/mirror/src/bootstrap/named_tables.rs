@@ -16,9 +16,9 @@ use maniac_sqlite_format::{Schema, Table};
 use maniac_translate::{Outcome, Untranslatable};
 
 use super::reload::reject_empty_selection;
-use crate::apply::view_profiles::{ViewInputs, ViewProfiles};
-use crate::load::rejects::Rejects;
+use crate::convert::rejects::Rejects;
 use crate::options::MirrorOptions;
+use crate::source_views::profiles::{ViewInputs, ViewProfiles};
 
 /// Checks the selection and the mappings of an attach. `stored` is an existing mirror's selection.
 pub(crate) fn check_options(
@@ -213,7 +213,7 @@ impl ViewChecker<'_> {
             schema: self.schema,
             find: &find,
             rejects,
-            is_in_lake: false,
+            is_shared: false,
         };
         ViewProfiles::default().translate(statement, &inputs)?;
         Ok(())

@@ -24,16 +24,17 @@ use maniac_model::schema::{
 };
 use maniac_model::source::{Commit, Identity, Row};
 use maniac_sink::netting::{Net, Nets};
-use maniac_sink::repairs;
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Fork, Sink, delta, state};
+use maniac_sink::{Changes, Fork, OldRows, Operation, Sink, delta, repairs, sharing, state};
 use maniac_views::MaterializedViews;
 
-use crate::apply::applier::Applier;
-use crate::load::rejects::Rejects;
-use crate::load::stats::WriteStats;
-use crate::load::transform::transform;
-use crate::load::whole_rows::complete;
+use crate::applier::Applier;
+use crate::convert::rejects::Rejects;
+use crate::convert::transform::transform;
+use crate::convert::whole_rows::complete;
+use crate::execute::context::Context;
+use crate::execute::stats::{LoadedTable, WriteStats};
+use crate::plan::Plan;
 
 /// If the branches differ in more bytes of pages than this, the tables are loaded in full.
 const MAX_DIFFERING_BYTES: u64 = 64 << 20;
@@ -90,7 +91,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         state::write_version(cx.sink.connection(), cx.state.version)?;
         let mut forks = Vec::new();
         for table in &tables {
-            let fork = cx.sink.fork(table, reader, &pin)?;
+            let fork = sharing(cx.sink)?.fork(table, reader, &pin)?;
             forks.push((table.clone(), fork));
         }
         cx.set_commit_message(&format!("forked for {reader}"))?;
@@ -100,7 +101,6 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         applier.mark_in_doubt();
     }
     let tables = forked?;
-    applier.committed_schema_change();
 
     Ok(ForkedMirror {
         of: applier.source().identity(),
@@ -186,8 +186,28 @@ impl Overlay {
         self.differing.version
     }
 
+    /// Creates those tables of a new mirror that can be overlays, and takes their loads out of its
+    /// plan.
+    pub(crate) fn share_tables(
+        &self,
+        cx: &mut Context,
+        plan: &mut Plan<'_>,
+    ) -> Result<Vec<LoadedTable>> {
+        let mut shared = Vec::new();
+        for load in std::mem::take(&mut plan.writes) {
+            match self.create_table(cx.sink, &mut plan.tables, cx.rejects, load.index)? {
+                Some(copied) => {
+                    let table = plan.tables[load.index].name.clone();
+                    shared.push(LoadedTable { table, copied });
+                }
+                None => plan.writes.push(load),
+            }
+        }
+        Ok(shared)
+    }
+
     /// Creates a table as an overlay. Returns `None` if the base mirror has no compatible table.
-    pub(crate) fn create_table(
+    fn create_table(
         &self,
         sink: &mut dyn Sink,
         tables: &mut Tables,
@@ -247,7 +267,7 @@ impl Overlay {
         let table = tables.table(index);
         table.columns = base.columns.clone();
         table.projection = base.projection.clone();
-        sink.create_overlay(fork, table)?;
+        sharing(sink)?.create_overlay(fork, table)?;
         let mapped = transform(
             sink.connection(),
             table,
@@ -258,12 +278,12 @@ impl Overlay {
         )?;
         // If the rows cannot be written, drop the overlay, so that the caller loads the table in
         // full.
-        let outcome = sink.write(table, &changes)?;
+        let outcome = sink.write(table, Changes::All(&changes))?;
         if outcome == Outcome::Diverged {
             repairs::report(sink.target(), &table.name, "its base mirror has wrong rows");
         }
         if outcome != Outcome::Applied {
-            sink.drop_table(&table.name, false)?;
+            sink.execute(Operation::Drop(&table.name, OldRows::Invalid))?;
             return Ok(None);
         }
 

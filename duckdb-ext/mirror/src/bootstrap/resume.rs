@@ -22,24 +22,28 @@ use std::sync::Arc;
 
 use maniac_base::{Kind, Presence, Version};
 use maniac_model::error::{Error, Result};
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
 use maniac_model::sql::literal;
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
-use maniac_sink::{Connection, Drift, MaintenanceChange, Owner, Target, indexes, is_alive, upsert};
+use maniac_sink::{
+    Connection, Drift, DuckLakeSink, MaintenanceChange, Operation, Owner, Target, downcast_mut,
+    indexes, is_alive, upsert,
+};
 use maniac_views::Functions;
 
-use crate::apply::applier::Applier;
-use crate::apply::context::table_filter;
-use crate::apply::loader::LoadObserver;
-use crate::apply::{remap, repair};
+use crate::applier::{Applier, change_mappings};
 use crate::bootstrap::salvage::{self, Inspection};
 use crate::bootstrap::summary::count_rows;
 use crate::bootstrap::{reload, upgrade};
-use crate::load::expressions::form;
-use crate::load::rejects::Rejects;
-use crate::load::stats::LoadedTable;
+use crate::convert::expressions::form;
+use crate::convert::rejects::Rejects;
+use crate::execute;
+use crate::execute::load::LoadObserver;
+use crate::execute::stats::LoadedTable;
+use crate::read::table_filter;
 
 /// How often a takeover is tried while batches of the previous owner commit first.
 const TAKEOVER_ATTEMPTS: u32 = 10;
@@ -92,14 +96,17 @@ pub(crate) fn resume(
             Presence::Absent { common } => Some(common),
             _ => None,
         };
-        return reload::start_over(applier, common, progress);
+        return reload::start_over(applier, common, ReloadReason::Resync, progress);
     }
-    // In a lake, another process may have advanced the mirror until it was fenced, so read again.
-    if applier.sink().target().has_lake {
+    // Another process may have advanced the mirror until it was fenced, so read again.
+    let capabilities = applier.sink().target().capabilities();
+    if capabilities.is_shared || capabilities.is_cache {
         match applier.reread_state() {
             // The snapshots that recorded the applied version are gone, so only a reload gives a
             // known state.
-            Err(Error::Expired(_)) => return reload::start_over(applier, None, progress),
+            Err(Error::Expired(_)) => {
+                return reload::start_over(applier, None, ReloadReason::MissedCommits, progress);
+            }
             outcome => outcome?,
         }
     }
@@ -128,15 +135,19 @@ pub(crate) fn resume(
     let version = applier.version();
     match applier.context().selected_tables(version) {
         // The mirror was detached for longer than the store's retention.
-        Err(Error::HistoryPruned(_)) => return reload::start_over(applier, None, progress),
+        Err(Error::HistoryPruned(_)) => {
+            return reload::start_over(applier, None, ReloadReason::MissedCommits, progress);
+        }
         // A tag or a checkpoint has kept the version, but it may be that of a restored store.
         Ok(_) if presence == Presence::Unknown => {
-            return reload::start_over(applier, None, progress);
+            return reload::start_over(applier, None, ReloadReason::MissedCommits, progress);
         }
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
     let cx = applier.context();
-    cx.sink.restore_layouts(&cx.state.tables, version)?;
+    if let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
+        lake.restore_layouts(&cx.state.tables, version)?;
+    }
 
     // Create the missing indexes, and load the tables that are selected but absent.
     let tables = applier.state().tables.clone();
@@ -144,7 +155,7 @@ pub(crate) fn resume(
         .iter()
         .filter(|table| !indexes::are_present(table, &trusted_indexes))
     {
-        applier.transaction(|cx| cx.sink.reindex(table))?;
+        applier.transaction(|cx| cx.sink.execute(Operation::Reindex(table)))?;
     }
     if has_new_selection {
         applier
@@ -256,7 +267,7 @@ fn claim(applier: &mut Applier, state: &StateRow) -> Result<()> {
         if state.open_since.is_some() {
             session.with_writers_paused(|session| fence_tables(session, target))?;
         }
-        cx.sink.set_commit_message("attached", None)
+        cx.sink.execute(Operation::Label("attached", None))
     })
 }
 
@@ -287,9 +298,14 @@ fn validate_tables(
     // mapping that fails during the repair only stops its table too.
     if !drifted.is_empty() || cx.state.tables.len() < tables_before {
         applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
-            repair::on_attach(cx, &drifted, failed_mappings, &stored, progress)
+            let mut plan = cx.plan(|planner| planner.repair(&drifted, failed_mappings));
+            // The definitions and the stops above have changed the state outside a transaction.
+            plan.stored_tables = Some(stored.clone());
+            if !plan.mapper.stopped().is_empty() {
+                plan.mapper.mark_changed();
+            }
+            execute::run(cx, plan, progress)
         })?;
-        applier.committed_schema_change();
     }
     Ok(())
 }
@@ -303,7 +319,7 @@ fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
             .mappings()
             .iter()
             .any(|(_, mapping)| !mapping.indexes.is_empty());
-    if may_have_any && applier.sink().target().has_indexes() {
+    if may_have_any && applier.sink().target().capabilities().has_indexes {
         indexes::drop_untrusted(applier.connection(), &views)
     } else {
         Ok(Vec::new())
@@ -381,7 +397,7 @@ pub(crate) fn configure_ahead(
         has(&unchanged, source) && mappings.get(source) != before.get(source)
     };
     applier.reconfigure(&is_required, |cx, failed_mappings| {
-        remap::apply_mappings(cx, mappings.clone(), failed_mappings, progress)
+        change_mappings(cx, mappings.clone(), failed_mappings, progress)
     })
 }
 

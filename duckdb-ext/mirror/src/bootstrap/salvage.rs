@@ -18,21 +18,25 @@ use std::sync::Arc;
 use maniac_base::Kind;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Mappings, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE,
 };
 use maniac_model::sql::sql;
 use maniac_sink::state::{self, StateRow};
-use maniac_sink::{Connection, Continuity, DEFINITION_TABLES, MissingFiles, Target, repairs};
+use maniac_sink::{
+    Connection, Continuity, DEFINITION_TABLES, MissingFiles, OldRows, Operation, Target, repairs,
+};
 use maniac_views::Functions;
 
-use crate::apply::applier::Applier;
-use crate::apply::loader::LoadObserver;
-use crate::apply::repair;
+use crate::applier::Applier;
 use crate::bootstrap::reload;
 use crate::definition::Definition;
-use crate::load::stats::LoadedTable;
+use crate::execute::context::Context;
+use crate::execute::load::LoadObserver;
+use crate::execute::stats::LoadedTable;
 use crate::options::MirrorOptions;
+use crate::plan::OnFailedMapping;
 
 /// The table that holds the rows of a view has one of these before the view's name.
 const VIEW_PREFIXES: [&str; 4] = [
@@ -64,6 +68,7 @@ impl Inspection {
         is_running: bool,
     ) -> Result<Inspection> {
         let mut inspection = Inspection::default();
+        let can_lose_files = continuity.is_some();
         if let Some(files) = continuity.map(Continuity::files) {
             // First restore the missing files of which the mirror has kept a spare copy.
             files.check_working_directory(session)?;
@@ -143,7 +148,7 @@ impl Inspection {
             }
             // Only a lake can lose the state row. If the row may exist, the error has another
             // cause.
-            Err(error) if !target.lake || state::has_row(session, target).unwrap_or(true) => {
+            Err(error) if !can_lose_files || state::has_row(session, target).unwrap_or(true) => {
                 return Err(error);
             }
             Err(_) if options.resync || is_running => {
@@ -154,7 +159,7 @@ impl Inspection {
         }
 
         // A resync also recreates a metadata table that has been dropped.
-        if options.resync && target.lake {
+        if options.resync && can_lose_files {
             let mut absent = Vec::new();
             for table in [STATE_TABLE, COLUMNS_TABLE] {
                 if !state::has_table(session, target, table)? {
@@ -215,18 +220,37 @@ pub(crate) fn rebuild(
     };
 
     // No mapping is required to work, so one that fails only stops its table.
-    let loaded = applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
-        repair::recreate_internal_tables(cx)?;
+    applier.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
+        recreate_internal_tables(cx)?;
+        let head = cx.source.head()?;
         // Without the column metadata, assume the tables that the source has now, so that they are
         // replaced.
         if !knows_tables {
-            // The `false` lets a failing mapping stop its table instead of failing the rebuild.
-            cx.state.tables = reload::plan_tables(cx, cx.source.head()?, failed_mappings, false)?;
+            let plan =
+                cx.plan(|planner| planner.initial_load(head, None, OnFailedMapping::Continue))?;
+            cx.state.tables = plan.tables;
         }
-        reload::replace_tables(cx, cx.source.head()?, None, failed_mappings, progress)
-    })?;
-    applier.committed_schema_change();
-    Ok(loaded)
+        reload::replace_tables(
+            cx,
+            head,
+            None,
+            ReloadReason::Drift,
+            failed_mappings,
+            progress,
+        )
+    })
+}
+
+/// Recreates the internal tables. The caller must refill the columns table.
+fn recreate_internal_tables(cx: &Context) -> Result<()> {
+    let Connection {
+        session, target, ..
+    } = cx.sink.connection();
+    repairs::report(target, STATE_TABLE, "the mirror's metadata is incomplete");
+    for table in [STATE_TABLE, COLUMNS_TABLE, REJECTS_TABLE] {
+        session.run(&sql!("DROP TABLE IF EXISTS {}", target.table(table)))?;
+    }
+    state::create(cx.sink.connection(), cx.state.version, cx.options)
 }
 
 /// Drops the auxiliary tables that lack files, such as those of views. They are computed again.
@@ -247,7 +271,7 @@ pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles)
         for table in &tables {
             // `clear` has dropped the tables of views already.
             if !views.contains(table) {
-                cx.sink.drop_table(table, false)?;
+                cx.sink.execute(Operation::Drop(table, OldRows::Invalid))?;
             }
         }
         Ok(())

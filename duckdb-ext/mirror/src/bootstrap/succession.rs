@@ -9,9 +9,9 @@ use maniac_sink::Target;
 
 use crate::bootstrap::salvage::Inspection;
 use crate::bootstrap::{discard, suitability};
+use crate::definition::predecessor::Predecessor;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
-use crate::predecessor::Predecessor;
 
 /// What an attach has found in the other databases.
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Succession {
             .filter(|schema| !schema.is_in(&newest.target))
         {
             let is_hot_tier = hot.is_some_and(|hot| schema.is_in(hot));
-            let is_cache = !schema.target.lake
+            let is_cache = !schema.target.capabilities().is_shared
                 && (is_hot_tier || (newest.is_lake_tier && schema.attachment.may_be_tier()));
             if is_cache || schema.generation() < newest.generation() {
                 check_not_diverged(schema, newest)?;
@@ -101,7 +101,8 @@ impl Succession {
         let was_tier = schemas
             .iter()
             .any(|schema| schema.is_in(target) && schema.is_lake_tier);
-        let leaves_hot_tier = !is_new && was_tier && !newest.target.lake && !is_target(newest);
+        let leaves_hot_tier =
+            !is_new && was_tier && !newest.target.capabilities().is_shared && !is_target(newest);
         Ok(Succession {
             predecessor: is_new.then(|| newest.clone()),
             former_hot_tier: leaves_hot_tier.then(|| newest.target.clone()),

@@ -13,12 +13,12 @@ use maniac_sink::{Connection, Locators, Target, new_owner, state};
 use maniac_views::references::references;
 use maniac_views::{Functions, MaterializedViews};
 
-use crate::apply::mapper::Stage;
+use crate::convert::expressions::project;
 use crate::definition::RecordedHistory;
-use crate::load::expressions::project;
+use crate::definition::predecessor::Predecessor;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
-use crate::predecessor::Predecessor;
+use crate::state::evolution::Stage;
 use crate::tiers::planner::check_rules;
 
 /// Fails if the definition of `old` does not fit the mirror's target. For a lake tier, this covers
@@ -58,7 +58,7 @@ pub(crate) fn check(
             .lineage
             .check_renames(&old.definition.mappings, given)?;
     }
-    if mirror.target.lake && !old.is_in(&mirror.target) {
+    if mirror.target.capabilities().stores_files && !old.is_in(&mirror.target) {
         session
             .with_lakes_paused(|session| check_histories(session, options, old))
             .map_err(refusal)?;
@@ -100,11 +100,7 @@ fn home_of(old: &Predecessor) -> Target {
     if !old.is_lake_tier && !old.attachment.options.is_tiered() {
         return old.target.clone();
     }
-    Target {
-        lake: false,
-        has_lake: true,
-        ..old.target.clone()
-    }
+    old.target.as_hot_tier()
 }
 
 /// Checks the mappings, and those that evolutions are about to give to their tables.
@@ -209,11 +205,7 @@ fn check_views(
         Ok(session.with_lakes_paused(|_| views.unplannable(&connection, tables)))
     };
     let stopped = unplannable_in(home_of(old))?;
-    let restricted = Target {
-        lake: new.lake,
-        has_lake: new.has_lake,
-        ..old.target.clone()
-    };
+    let restricted = old.target.with_capabilities_of(new);
     for (name, reason) in unplannable_in(restricted)? {
         if stopped.iter().all(|(other, _)| *other != name) {
             return Err(Error::input(format!("view {name}: {reason}")));

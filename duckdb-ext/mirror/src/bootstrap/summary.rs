@@ -10,7 +10,7 @@ use maniac_model::schema::Tables;
 use maniac_sink::Target;
 use maniac_sink::state::{self, StateRow};
 
-use crate::load::stats::{LoadedTable, WriteStats};
+use crate::execute::stats::{LoadedTable, WriteStats};
 
 /// A consistent snapshot of a mirror's stored options, version and table sizes.
 pub struct MirrorSummary {

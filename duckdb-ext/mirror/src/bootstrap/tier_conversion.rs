@@ -2,13 +2,16 @@
 //! lake, which hands the histories over together with the version that they have reached.
 
 use maniac_model::error::Result;
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::BACKUP_TABLE;
+use maniac_sink::{OldRows, Operation};
 
-use crate::apply::applier::Applier;
-use crate::apply::loader::LoadObserver;
-use crate::apply::{evolution_records, remap};
+use crate::applier::{Applier, change_mappings};
 use crate::bootstrap::{inherit, reload};
 use crate::definition::Definition;
+use crate::evolution::driver::drop_shadow;
+use crate::execute;
+use crate::execute::load::LoadObserver;
 
 /// Makes a lake store its definition for a hot tier, which continues its histories and evolutions.
 /// Does nothing if it has one already.
@@ -22,13 +25,13 @@ pub(crate) fn add_tiers(applier: &mut Applier, progress: LoadObserver) -> Result
         definition.write_for_tiers(cx.sink.connection())?;
 
         for evolution in &definition.evolutions {
-            evolution_records::drop_shadow(cx.sink, cx.state, cx.rejects, &evolution.table)?;
+            drop_shadow(cx, &evolution.table)?;
         }
         if !definition.evolutions.is_empty() {
             cx.state.mapper.clear_evolutions(cx.sink.connection())?;
         }
         let mappings = definition.mappings.without_histories();
-        remap::apply_mappings(cx, mappings, failed_mappings, progress)?;
+        change_mappings(cx, mappings, failed_mappings, progress)?;
         Ok(())
     })
 }
@@ -50,7 +53,8 @@ pub(crate) fn leave_tiers(applier: &mut Applier, progress: LoadObserver) -> Resu
 
     applier.reconfigure(&|_, _| false, |cx, failed_mappings| {
         lake_views.clone().clear(&mut *cx.sink)?;
-        cx.sink.drop_table(BACKUP_TABLE, true)?;
+        cx.sink
+            .execute(Operation::Drop(BACKUP_TABLE, OldRows::Valid))?;
         cx.state.views.create_catalog(&mut *cx.sink)?;
         if !lake_views.tables().is_empty() {
             cx.state.views.write(&mut *cx.sink)?;
@@ -62,11 +66,19 @@ pub(crate) fn leave_tiers(applier: &mut Applier, progress: LoadObserver) -> Resu
         }
 
         if keeps_tables {
-            remap::reload_changed_tables(cx, &lake_mapper, failed_mappings, progress)?;
+            let plan = cx.plan(|planner| planner.follow_mapper(&lake_mapper, failed_mappings))?;
+            execute::run(cx, plan, progress)?;
         } else {
             // The histories decide from which version the mirror continues.
             cx.state.version = start.inherited_at;
-            reload::replace_tables(cx, start.at, start.common, failed_mappings, progress)?;
+            reload::replace_tables(
+                cx,
+                start.at,
+                start.common,
+                ReloadReason::MissedCommits,
+                failed_mappings,
+                progress,
+            )?;
         }
         // The lake tier's own number says nothing about the definition.
         cx.state

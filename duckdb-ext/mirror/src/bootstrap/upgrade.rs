@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 use maniac_model::error::Result;
 use maniac_model::sql::sql;
-use maniac_sink::{Connection, upgrade};
+use maniac_sink::{Connection, Operation, state, upgrade};
 
-use crate::apply::applier::Applier;
+use crate::applier::Applier;
 use crate::tiers::lake_definition;
 
 /// Replaces each history, view and metadata table that has inlined rows with a copy in files.
@@ -41,7 +41,7 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
     let copied: Vec<String> = inlined.extract_if(.., needs_copy).collect();
 
     applier.transaction(|cx| {
-        cx.sink.check_owner()?;
+        state::check_owner(cx.sink.connection())?;
         let connection @ Connection {
             session, target, ..
         } = cx.sink.connection();
@@ -55,8 +55,7 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
             ))?;
         }
         cx.sink
-            .set_commit_message("inlined rows written to files", None)
+            .execute(Operation::Label("inlined rows written to files", None))
     })?;
-    applier.committed_schema_change();
     Ok(inlined)
 }

@@ -77,7 +77,7 @@ impl Directory {
     /// Records a schema in which this process creates a mirror or a set of tenants.
     pub fn add(&self, target: &Target) {
         // A lake's schemas are read from its catalog each time, so they need no record.
-        if !target.lake {
+        if !target.capabilities().is_shared {
             self.native.lock().add(&target.catalog, &target.schema);
         }
     }
@@ -90,7 +90,7 @@ impl Directory {
     pub fn scan_new_files(&self, session: &Lease) -> Result<()> {
         let mut files = databases(session)?;
         // A database in memory starts empty, so `add` has recorded all its mirrors.
-        files.retain(|database| !database.is_lake && !database.is_in_memory);
+        files.retain(|database| !database.is_lake() && !database.is_in_memory);
         let is_listed = |file: &Database| self.native.lock().listed.contains(&file.oid);
         if files.iter().all(is_listed) {
             return Ok(());
@@ -126,7 +126,7 @@ impl Directory {
         self.scan_new_files(&session)?;
         let (lakes, files): (Vec<_>, Vec<_>) = databases(&session)?
             .into_iter()
-            .partition(|database| database.is_lake);
+            .partition(|database| database.is_lake());
 
         let mut listing = Listing::default();
         let schemas = self.native.lock().schemas.clone();
@@ -225,7 +225,10 @@ impl Directory {
             }
         };
         self.lakes.lock().insert(lake.oid.clone(), target.clone());
-        let catalog = target.metadata();
+        let catalog = target
+            .as_lake()
+            .expect("its type is that of a lake")
+            .metadata();
         let rows = session.query(&sql!(
             "SELECT DISTINCT schema_name FROM {catalog}.ducklake_table AS tables \
              JOIN {catalog}.ducklake_schema AS schemas USING (schema_id) \

@@ -10,8 +10,9 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session, table_exists};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
-use maniac_sink::Target;
+use maniac_model::sql::sql;
 use maniac_sink::state::{self, StateRow};
+use maniac_sink::{DATABASE_TYPES, Target};
 use parking_lot::Mutex;
 
 /// An attached database or lake that can hold mirrors.
@@ -21,8 +22,8 @@ pub struct Database {
     pub name: String,
     /// Distinguishes it from a database that was attached under this name before.
     pub(super) oid: String,
-    /// True for a DuckLake.
-    pub is_lake: bool,
+    /// Its type in `duckdb_databases()`.
+    kind: String,
     /// True if it is attached with `READ_ONLY`.
     pub is_read_only: bool,
     /// True if it was empty when it was attached, because it has no file.
@@ -31,7 +32,12 @@ pub struct Database {
 
 impl Database {
     pub(super) fn schema(&self, schema: &str) -> Target {
-        Target::for_reading(&self.name, schema, self.is_lake)
+        Target::for_reading(&self.name, schema, &self.kind)
+    }
+
+    /// Returns true for a DuckLake.
+    pub fn is_lake(&self) -> bool {
+        self.schema("").as_lake().is_some()
     }
 
     pub(super) fn has_table(&self, session: &Session, schema: &str, table: &str) -> bool {
@@ -55,11 +61,11 @@ impl Database {
 pub fn databases(session: &Session) -> Result<Vec<Database>> {
     // DuckLake attaches its catalog as a database named `__ducklake_metadata_...`, which holds no
     // mirrors.
-    let rows = session.query(
+    let rows = session.query(&sql!(
         "SELECT database_name, database_oid::VARCHAR, type, readonly::VARCHAR, path FROM duckdb_databases() \
-         WHERE NOT internal AND type IN ('duckdb', 'ducklake') \
-         AND NOT starts_with(database_name, '__ducklake_metadata_') ORDER BY type, database_name",
-    )?;
+         WHERE NOT internal AND type IN ({DATABASE_TYPES}) \
+         AND NOT starts_with(database_name, '__ducklake_metadata_') ORDER BY type, database_name"
+    ))?;
     let mut databases = Vec::new();
     for mut row in rows.into_iter().map(Row::from) {
         let name = row.get()?;
@@ -70,7 +76,7 @@ pub fn databases(session: &Session) -> Result<Vec<Database>> {
         databases.push(Database {
             name,
             oid,
-            is_lake: kind == "ducklake",
+            kind,
             is_read_only,
             is_in_memory: path.is_none(),
         });

@@ -72,7 +72,7 @@ pub fn mark_moved_sets(session: &Lease, target: &Target, generation: u32) -> Res
 /// a commit there. Without the mark, a process that has only that lake can resume the old schema,
 /// which is still a correct mirror.
 fn commit_mark(session: &Lease, old: &Target, write: impl Fn() -> Result<()>) -> Result<()> {
-    if !old.lake {
+    if old.as_lake().is_none() {
         return write();
     }
     session.run("SET SESSION ducklake_max_retry_count = 0")?;

@@ -75,10 +75,10 @@ pub fn write_tenants(
 ) -> Result<()> {
     let document = serde_json::to_string(definition).map_err(Error::source)?;
     let table = target.table(TENANTS_TABLE);
-    let lake_lock = match session.pool().upgrade() {
-        Some(sessions) if target.lake => Some(sessions.lake(&target.catalog)),
-        _ => None,
-    };
+    let lake_lock = session
+        .pool()
+        .upgrade()
+        .and_then(|sessions| target.lock(&sessions));
     let _lake = lake_lock.as_deref().map(Mutex::lock);
 
     if state::has_table(session, target, TENANTS_TABLE)? {

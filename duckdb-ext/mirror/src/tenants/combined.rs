@@ -19,7 +19,7 @@ use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use maniac_sink::{SchemaPin, Target, state};
 use parking_lot::Mutex;
 
-use crate::apply::mapper::Mapper;
+use crate::state::mapper::Mapper;
 use crate::tenants::common_type::common_type;
 
 const TENANT_COLUMN: &str = "tenant";
@@ -154,8 +154,7 @@ impl CombinedViews {
         // All tenants of a set are in the same database.
         let lake = members
             .first()
-            .filter(|member| member.target.lake)
-            .map(|first| sessions.lake(&first.target.catalog));
+            .and_then(|first| first.target.lock(&sessions));
         // A lake must not be read while one of its mirrors changes a schema
         // (docs/design/lakes.md#schema-pins), so all work below takes the lake's lock.
         let with_duckdb = |work: &mut dyn FnMut() -> Result<()>| {

@@ -23,7 +23,7 @@ use maniac_sink::Target;
 use parking_lot::{Condvar, Mutex};
 
 use crate::mirror::Mirror;
-use crate::report::{MirrorState, TABLE_CHANGES};
+use crate::status::report::{RunState, TABLE_CHANGES};
 use crate::tenants::combined::{CombinedViews, Member};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ pub struct Tenant {
 impl Tenant {
     fn has_running_mirror(&self) -> bool {
         match &self.mirror {
-            TenantMirror::Attached(mirror) => mirror.report().state != MirrorState::Detached,
+            TenantMirror::Attached(mirror) => mirror.report().state != RunState::Detached,
             _ => false,
         }
     }
@@ -350,7 +350,7 @@ impl TenantSet {
         for tenant in self.tenants() {
             if let TenantMirror::Attached(mirror) = &tenant.mirror
                 && let report = mirror.report()
-                && (report.state == MirrorState::Detached || report.has_given_up())
+                && (report.state == RunState::Detached || report.has_given_up())
             {
                 drop(self.attach(&tenant, false, &CatalogCache::default()));
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use maniac_model::error::{Error, Result};
 
-use crate::apply::applier::Applier;
+use crate::applier::Applier;
 use crate::mirror::Mirror;
 use crate::pipeline::Pipeline;
 

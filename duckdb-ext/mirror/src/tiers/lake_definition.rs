@@ -12,11 +12,12 @@ use maniac_model::schema::BACKUP_TABLE;
 use maniac_sink::{Connection, Target, state};
 use maniac_views::Functions;
 
-use crate::apply::applier::Applier;
-use crate::apply::context::Context;
-use crate::apply::history::{self, ChangesSince};
-use crate::apply::remap;
+use crate::applier::Applier;
 use crate::definition::Definition;
+use crate::execute;
+use crate::execute::context::Context;
+use crate::history;
+use crate::history::rows::ChangesSince;
 
 /// The result of an attempt to store the hot tier's definition.
 #[derive(Clone, Copy, PartialEq)]
@@ -39,8 +40,7 @@ pub(crate) fn store(applier: &mut Applier, hot: &Target) -> Result<StoreOutcome>
         adopt_partitioned_views(applier, &cached)?;
     }
 
-    let mut has_written = false;
-    let outcome = applier.transaction(|cx| {
+    applier.transaction(|cx| {
         // The definition is read again, so that it is of the same moment as the histories.
         let current = Definition::current(cx.sink.session(), hot)?;
         let stored = Definition::of_tiers(cx.sink.session(), cx.sink.target())?.unwrap_or_default();
@@ -50,13 +50,9 @@ pub(crate) fn store(applier: &mut Applier, hot: &Target) -> Result<StoreOutcome>
         if !is_adopted && !current.declares_same(&stored) {
             return Ok(StoreOutcome::Deferred);
         }
-        has_written = write_changes(cx, hot, &current, &stored)?;
+        write_changes(cx, hot, &current, &stored)?;
         Ok(StoreOutcome::Stored(current.number))
-    })?;
-    if has_written {
-        applier.committed_schema_change();
-    }
-    Ok(outcome)
+    })
 }
 
 /// Stores the definition and the histories of a hot tier that the mirror is leaving. The lake's
@@ -66,9 +62,7 @@ pub(crate) fn store_last(applier: &mut Applier, hot: &Target) -> Result<()> {
         let current = Definition::current(cx.sink.session(), hot)?;
         let stored = Definition::of_tiers(cx.sink.session(), cx.sink.target())?.unwrap_or_default();
         write_changes(cx, hot, &current, &stored)
-    })?;
-    applier.committed_schema_change();
-    Ok(())
+    })
 }
 
 /// Returns true if the source has the same tables at the lake's version as at the definition's.
@@ -108,7 +102,8 @@ fn adopt_mappings(applier: &mut Applier, definition: &Definition) -> Result<()> 
         }
         *cx.state.mapper.mappings_mut() = mappings;
         cx.state.mapper.set_lineage(lineage.clone());
-        remap::reload_changed_tables(cx, &former_mapper, failed_mappings, &|_, _| ())?;
+        let plan = cx.plan(|planner| planner.follow_mapper(&former_mapper, failed_mappings))?;
+        execute::run(cx, plan, &|_, _| ())?;
         // The loads have recorded their tables, which must not make the two lineages differ.
         cx.state.mapper.set_lineage(lineage);
         Ok(())
@@ -135,13 +130,12 @@ fn adopt_partitioned_views(applier: &mut Applier, definition: &Definition) -> Re
 }
 
 /// Replaces the `stored` definition with the hot tier's `current` one, and copies the histories.
-/// Returns true if the lake has changed.
 fn write_changes(
     cx: &mut Context,
     hot: &Target,
     current: &Definition,
     stored: &Definition,
-) -> Result<bool> {
+) -> Result<()> {
     if current.number < stored.number {
         return Err(Error::input(format!(
             "{} has a newer definition than {}: detach the mirror and attach it again, which rebuilds the latter",
@@ -151,7 +145,7 @@ fn write_changes(
     }
     // A hot tier that has just been created may be behind the lake's histories.
     if current.number == stored.number && current.version < stored.version {
-        return Ok(false);
+        return Ok(());
     }
     let has_same_content = *current
         == Definition {
@@ -167,10 +161,10 @@ fn write_changes(
     let is_copied = |name: &str| cx.sink.connection().has_table(name);
     if has_same_content && !has_new_rows && histories.iter().all(|history| is_copied(&history.name))
     {
-        return Ok(false);
+        return Ok(());
     }
 
-    cx.sink.check_owner()?;
+    state::check_owner(cx.sink.connection())?;
     let connection = cx.sink.connection();
     let tables = state::read_tables(&connection.session, hot)?;
     // Otherwise, old rows may have changed too.
@@ -202,11 +196,10 @@ fn write_changes(
             _ => None,
         };
         let omitted = current.omitted_columns(name, &current.mappings);
-        history::copy_from(connection, hot, name, &omitted, changes)?;
+        history::rows::copy_from(connection, hot, name, &omitted, changes)?;
     }
     current.write_for_tiers(connection)?;
-    cx.set_commit_message("hot tier backed up")?;
-    Ok(true)
+    cx.set_commit_message("hot tier backed up")
 }
 
 /// Fails if the copy of a history would replace one of the lake's own tables.

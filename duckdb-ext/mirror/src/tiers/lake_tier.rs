@@ -16,7 +16,7 @@ use maniac_model::error::Result;
 use maniac_sink::tiered::{LakeInventory, LakeTable, StoredDefinition, TierLink};
 use maniac_sink::{CatalogFiles, Connection, Target, snapshot_at_version};
 
-use crate::apply::applier::Applier;
+use crate::applier::Applier;
 use crate::tiers::lake_definition::{self, StoreOutcome};
 use crate::tiers::planner::TierPlanner;
 

@@ -13,17 +13,18 @@ pub(crate) mod planner;
 
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
+use maniac_sink::downcast_mut;
+use maniac_sink::tiered::TieredSink;
 
 pub use self::commit::{change_definition, commit_definition};
 pub use self::planner::check_table_names;
-use crate::apply::applier::Applier;
-use crate::apply::context::Context;
+use crate::applier::Applier;
+use crate::execute::context::Context;
 
 /// Returns true if the hot tier may have rows to move to or from the lake now.
 pub fn has_move(applier: &Applier) -> bool {
     applier
-        .sink()
-        .tier()
+        .hot_tier()
         .is_some_and(|tier| tier.has_unchecked_loss() || tier.has_move(applier.version()))
 }
 
@@ -31,8 +32,7 @@ pub fn has_move(applier: &Applier) -> bool {
 pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
     // The lake has lost commits or files, so the hot tables that read them must be repaired first.
     if applier
-        .sink()
-        .tier()
+        .hot_tier()
         .is_some_and(|tier| tier.has_unchecked_loss())
     {
         applier.repair_drift()?;
@@ -43,13 +43,13 @@ pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
         state,
         ..
     } = applier.context();
-    let Some(tier) = sink.tier_mut() else {
+    let Some(tier) = downcast_mut::<TieredSink>(sink) else {
         return Ok(());
     };
     let moved = tier.make_move(&state.tables, source, state.version);
     if moved.is_err() {
         // A failed move may have committed, so make the sink read its tables again.
-        sink.reload(&state.tables)?;
+        sink.refresh(&state.tables)?;
     }
     moved
 }
@@ -58,7 +58,7 @@ pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
 /// part and its delta. The hot part has the rows that stay in native tables, and the delta the
 /// changes to the rows in the lake.
 pub fn native_parts(applier: &Applier) -> Vec<(MirrorTable, Option<[String; 2]>)> {
-    let parts = |table: &MirrorTable| applier.sink().tier()?.native_parts(&table.name);
+    let parts = |table: &MirrorTable| applier.hot_tier()?.native_parts(&table.name);
     applier
         .state()
         .tables

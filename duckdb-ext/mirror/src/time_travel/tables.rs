@@ -22,8 +22,8 @@ use maniac_model::sql::Sql;
 use maniac_sink::{Target, state};
 use parking_lot::Mutex;
 
-use crate::load::copy::{CopyJob, widen};
-use crate::load::expressions::form;
+use crate::convert::expressions::form;
+use crate::execute::copy::{CopyJob, widen};
 use crate::mirror::Mirror;
 use crate::time_travel::history;
 

@@ -17,7 +17,7 @@ use maniac_duckdb_host::sessions::Sessions;
 use maniac_model::error::Result;
 use maniac_sink::{Wal, indexes};
 
-use crate::apply::applier::Applier;
+use crate::applier::Applier;
 use crate::mirror::Mirror;
 
 /// A checkpoint is overdue when the log exceeds DuckDB's threshold by this factor.

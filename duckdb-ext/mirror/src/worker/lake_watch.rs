@@ -10,10 +10,10 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_sink::Discontinuity;
 
-use crate::apply::state::MirrorState;
 use crate::bootstrap::attach::reattach;
 use crate::mirror::Mirror;
 use crate::pipeline::Pipeline;
+use crate::state::MirrorState;
 
 /// The least time between two checks without a cause. An idle worker wakes a little less often.
 const PERIOD: Duration = Duration::from_secs(4);

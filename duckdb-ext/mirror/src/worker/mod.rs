@@ -1,10 +1,10 @@
 //! Runs a mirror's worker, on its own thread or in a pool: the scheduler decides, and the worker
 //! acts and reports.
 
-mod batch_reader;
 mod checkpoints;
 mod lake_watch;
 mod launch;
+pub mod overdue;
 mod pool;
 pub(crate) mod scheduler;
 mod thread;

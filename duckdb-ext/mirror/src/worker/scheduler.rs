@@ -15,7 +15,7 @@ use maniac_base::{Backoff, Version};
 use maniac_model::error::Error;
 
 use crate::options::MAX_BATCH_INTERVAL;
-use crate::report::MirrorState;
+use crate::status::report::RunState;
 
 /// The longest time for which a worker does not poll its source. Commits and commands wake it at
 /// once, except on a file system that does not share memory between machines.
@@ -37,7 +37,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The part of a mirror's status that affects scheduling.
 #[derive(Clone, Copy)]
 pub(crate) struct Health {
-    pub state: MirrorState,
+    pub state: RunState,
     /// The number of consecutive failures that are being retried.
     pub failures: u32,
     /// The next commit is unreadable, and only a later commit can change that.
@@ -53,7 +53,7 @@ pub(crate) struct PendingWork {
     pub flush_in: Option<Duration>,
     /// The time until a view is refreshed, a stopped table is restarted, or the audit continues.
     pub refresh_in: Option<Duration>,
-    pub has_migration_step: bool,
+    pub has_evolution_step: bool,
     /// Batches have left enough small files to make further batches expensive.
     pub needs_compaction: bool,
 }
@@ -119,7 +119,7 @@ impl Scheduler {
 
         // A lake tier that has caught up ignores commits until its flush is due, unless a caller is
         // waiting.
-        let may_sleep = !health.is_urgent && health.state == MirrorState::Streaming;
+        let may_sleep = !health.is_urgent && health.state == RunState::Streaming;
         if let Some(left) = work.flush_in
             && may_sleep
             && !left.is_zero()
@@ -130,7 +130,7 @@ impl Scheduler {
         // Do not wait for a new commit if a flush, a retry or a step of an evolution is due. A
         // stuck mirror has met an unreadable commit, and can flush only after a later one.
         let flushes = work.flush_in.is_some() && !health.is_stuck;
-        let timeout = if flushes || health.failures > 0 || work.has_migration_step {
+        let timeout = if flushes || health.failures > 0 || work.has_evolution_step {
             Duration::ZERO
         } else {
             work.refresh_in
@@ -146,11 +146,11 @@ impl Scheduler {
     /// `interval` is the batch interval of the user or of a lake.
     pub(crate) fn batch_deadline(
         &self,
-        state: MirrorState,
+        state: RunState,
         interval: Option<Duration>,
         now: Instant,
     ) -> Option<Instant> {
-        if state == MirrorState::CatchingUp {
+        if state == RunState::CatchingUp {
             return None;
         }
         // The first batch never waits.
@@ -260,7 +260,7 @@ mod tests {
     use crate::fixtures::interrupt_error;
 
     const STREAMING: Health = Health {
-        state: MirrorState::Streaming,
+        state: RunState::Streaming,
         failures: 0,
         is_stuck: false,
         is_urgent: false,
@@ -268,7 +268,7 @@ mod tests {
     const NO_WORK: PendingWork = PendingWork {
         flush_in: None,
         refresh_in: None,
-        has_migration_step: false,
+        has_evolution_step: false,
         needs_compaction: false,
     };
 
@@ -300,7 +300,7 @@ mod tests {
             ..NO_WORK
         };
         let migrating = PendingWork {
-            has_migration_step: true,
+            has_evolution_step: true,
             ..NO_WORK
         };
         let failing = Health {
@@ -330,11 +330,11 @@ mod tests {
             ..STREAMING
         };
         let catching_up = Health {
-            state: MirrorState::CatchingUp,
+            state: RunState::CatchingUp,
             ..STREAMING
         };
         let stuck = Health {
-            state: MirrorState::Error,
+            state: RunState::Error,
             is_stuck: true,
             ..STREAMING
         };
@@ -375,21 +375,21 @@ mod tests {
     fn commits_accumulate_only_after_a_recent_batch() {
         let (mut scheduler, now) = at_version_7(0);
         assert_eq!(
-            scheduler.batch_deadline(MirrorState::Streaming, None, now),
+            scheduler.batch_deadline(RunState::Streaming, None, now),
             None
         );
 
         scheduler.record_batch(now, ms(10));
         assert_eq!(
-            scheduler.batch_deadline(MirrorState::Streaming, None, now),
+            scheduler.batch_deadline(RunState::Streaming, None, now),
             Some(now + ms(60))
         );
         assert_eq!(
-            scheduler.batch_deadline(MirrorState::Streaming, None, now + ms(60)),
+            scheduler.batch_deadline(RunState::Streaming, None, now + ms(60)),
             None
         );
         assert_eq!(
-            scheduler.batch_deadline(MirrorState::CatchingUp, None, now),
+            scheduler.batch_deadline(RunState::CatchingUp, None, now),
             None
         );
         assert_eq!(

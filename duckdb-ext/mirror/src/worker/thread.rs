@@ -28,22 +28,23 @@ use maniac_duckdb_host::busy;
 use maniac_duckdb_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Commit, now_ms};
-use maniac_sink::{Continuity, LoadSource, MaintenanceRequest, MaintenanceStep, Wal};
+use maniac_sink::tiered::LoadSource;
+use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, Wal};
 use parking_lot::Mutex;
 
-use crate::apply::applier::Applier;
+use crate::applier::Applier;
 use crate::bootstrap::reload;
-use crate::maintenance;
-use crate::migration::driver::Migration;
+use crate::evolution::driver::Evolver;
+use crate::lake::maintenance;
 use crate::mirror::{DesiredState, Mirror};
-use crate::overdue;
 use crate::pipeline::Pipeline;
-use crate::report::{MirrorState, OverdueWork, Retry, report_tables};
+use crate::read::batch_reader::BatchReader;
+use crate::status::report::{OverdueWork, Retry, RunState, report_tables};
 use crate::tiers;
 use crate::tiers::lake_tier::InventoryTrigger;
-use crate::worker::batch_reader::BatchReader;
 use crate::worker::checkpoints;
 use crate::worker::lake_watch::LakeWatch;
+use crate::worker::overdue;
 use crate::worker::scheduler::{
     Action, LAKE_POLL_INTERVAL, MAX_POLL_INTERVAL, PendingWork, Reaction, Scheduler,
 };
@@ -306,13 +307,13 @@ impl Worker {
         };
 
         self.pipeline
-            .migration
+            .evolver
             .discard_obsolete_shadow(&self.pipeline.applier);
         match outcome {
             // The commits that the mirror needs are gone, or cost more to download than a reload.
             Err(Abort::Failed(Error::HistoryPruned(_))) => self.reload()?,
             // An evolution advances by one step between two batches.
-            Ok(()) if Migration::is_due(&self.pipeline.applier) => self.migrate()?,
+            Ok(()) if Evolver::is_due(&self.pipeline.applier) => self.migrate()?,
             outcome => outcome?,
         }
 
@@ -340,11 +341,8 @@ impl Worker {
         PendingWork {
             flush_in,
             refresh_in: timers.into_iter().flatten().min(),
-            has_migration_step: Migration::is_due(applier),
-            needs_compaction: applier
-                .sink()
-                .maintenance()
-                .is_some_and(|sink| sink.needs_compaction()),
+            has_evolution_step: Evolver::is_due(applier),
+            needs_compaction: applier.lake().is_some_and(|lake| lake.needs_compaction()),
         }
     }
 
@@ -391,7 +389,7 @@ impl Worker {
         self.report_reload();
         if !self.is_paused {
             self.mirror
-                .update(|report| report.record_success(MirrorState::CatchingUp));
+                .update(|report| report.record_success(RunState::CatchingUp));
         }
         Ok(true)
     }
@@ -430,7 +428,7 @@ impl Worker {
         // Log the stop only once, and not for each retry.
         let has_stopped = match reaction {
             Reaction::AwaitCommit(_) => !mirror.health().is_stuck,
-            Reaction::RetryAfter(_) => failures == crate::report::TOLERATED_FAILURES,
+            Reaction::RetryAfter(_) => failures == crate::status::report::TOLERATED_FAILURES,
             Reaction::GiveUp => true,
             Reaction::RetryNow => false,
         };
@@ -453,7 +451,7 @@ impl Worker {
                     if report.stuck.replace(seen).is_none() {
                         report.errors += 1;
                     }
-                    report.state = MirrorState::Error;
+                    report.state = RunState::Error;
                     report.set_last_error(error);
                 });
             }
@@ -525,8 +523,8 @@ impl Worker {
             .scheduler
             .batch_deadline(state, interval, Instant::now())
         {
-            // Migrations and moves between tiers use the time until the next batch.
-            if (Migration::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
+            // Evolutions and moves between tiers use the time until the next batch.
+            if (Evolver::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
                 return Ok(());
             }
             // So does overdue work, for which an attach may be waiting.
@@ -549,7 +547,7 @@ impl Worker {
         let batch = self.reader.read(
             &self.pipeline.applier,
             mirror.settings().batch_size,
-            state == MirrorState::CatchingUp,
+            state == RunState::CatchingUp,
         );
         if mirror.source.timeline() != self.timeline {
             return self.reload();
@@ -627,7 +625,7 @@ impl Worker {
             return Ok(());
         };
         if reported == OverdueWork::CatchUp {
-            if self.mirror.health().state != MirrorState::Streaming {
+            if self.mirror.health().state != RunState::Streaming {
                 return Ok(());
             }
             let age = self.with_duckdb(|pipeline| overdue::schedule(&mut pipeline.applier))?;
@@ -651,7 +649,7 @@ impl Worker {
         self.scheduler.record_seen(head);
         mirror.update(|report| {
             report.complete = report.complete.max(head);
-            report.record_success(MirrorState::Streaming);
+            report.record_success(RunState::Streaming);
         });
         if self.scheduler.is_idle(Instant::now()) {
             self.has_idle_work = false;
@@ -748,9 +746,9 @@ impl Worker {
                 stats,
             );
             report.record_success(if has_more {
-                MirrorState::CatchingUp
+                RunState::CatchingUp
             } else {
-                MirrorState::Streaming
+                RunState::Streaming
             });
         });
         Ok(())
@@ -784,7 +782,7 @@ impl Worker {
     fn migrate(&mut self) -> ActionResult {
         // The outer `None` means that nothing was swapped.
         let swapped = self.with_duckdb(|pipeline| {
-            let has_swapped = pipeline.migration.step(&mut pipeline.applier)?;
+            let has_swapped = pipeline.evolver.step(&mut pipeline.applier)?;
             if !has_swapped {
                 return Ok(None);
             }
@@ -845,10 +843,10 @@ impl Worker {
 
     /// Runs scheduled maintenance. After a transient failure, batches continue until the next run.
     fn maintain(&mut self) -> ActionResult {
-        let Some(sink) = self.pipeline.applier.sink().maintenance() else {
+        let Some(lake) = self.pipeline.applier.lake() else {
             return Ok(());
         };
-        let request = sink.due();
+        let request = lake.due_maintenance();
         let outcome = self.with_duckdb(|pipeline| {
             // Publish the inventory even if the maintenance has failed.
             let maintained = pipeline.maintain(&request);
@@ -937,7 +935,7 @@ impl Worker {
         drop(lake);
 
         mirror.update(|report| {
-            report.state = MirrorState::Detached;
+            report.state = RunState::Detached;
             if has_panicked {
                 report.record_error(&Error::source(
                     "the mirror's thread panicked; this is a defect",

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use maniac_base::{Kind, Version};
 use maniac_model::error::Result;
-use maniac_sink::LoadSource;
+use maniac_sink::downcast_mut;
+use maniac_sink::tiered::{LoadSource, TieredSink};
 
-use crate::apply::applier::Applier;
+use crate::applier::Applier;
 use crate::mirror::{DesiredState, Mirror};
 use crate::tiers::lake_tier::InventoryTrigger;
 
@@ -22,7 +23,7 @@ pub(crate) fn with_load_source<T>(
     work: impl FnOnce(&mut Applier) -> T,
 ) -> T {
     let set = |applier: &mut Applier, source| {
-        if let Some(tier) = applier.context().sink.tier_mut() {
+        if let Some(tier) = downcast_mut::<TieredSink>(applier.context().sink) {
             tier.set_load_source(source);
         }
     };

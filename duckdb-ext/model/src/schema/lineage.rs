@@ -41,6 +41,9 @@ pub struct Lineage {
     /// mirror without mappings has these too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     renamed_exclusions: BTreeMap<String, String>,
+    /// The [`Mapping::appended_columns`] of the tables that have any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    appended: BTreeMap<String, usize>,
 }
 
 /// How the mapping that a table has differs from the one that the user has written.
@@ -85,18 +88,22 @@ impl Lineage {
     /// Records that a table is mirrored with these columns, under [`Lineage::mapping_for`].
     pub fn accept(&mut self, mappings: &Mappings, table: &SourceTable) {
         let withholding = self.withholding(mappings, table);
-        self.record(table, withholding);
+        self.record(mappings, table, withholding);
     }
 
     /// Records a table for which the user has just written the mappings. Unlike
     /// [`Lineage::accept`], it withholds no column merely for its name.
     pub fn trust(&mut self, mappings: &Mappings, table: &SourceTable) {
         let withholding = self.own_withholding(mappings.get(&table.name), table);
-        self.record(table, withholding);
+        self.record(mappings, table, withholding);
     }
 
-    fn record(&mut self, table: &SourceTable, withholding: Withholding) {
+    fn record(&mut self, mappings: &Mappings, table: &SourceTable, withholding: Withholding) {
         let name = lower(&table.name);
+        match self.appended_columns(mappings, table) {
+            0 => self.appended.remove(&name),
+            count => self.appended.insert(name.clone(), count),
+        };
         self.suspects.remove(&name);
         self.lost.remove(&name);
         self.tables.insert(name.clone(), columns_of(table));
@@ -115,22 +122,55 @@ impl Lineage {
         self.tables.remove(&name);
         self.types.remove(&name);
         self.withholdings.remove(&name);
+        self.appended.remove(&name);
         self.lost.remove(&name);
     }
 
     /// Returns the mapping under which a table with these columns is mirrored: the user's, with the
     /// withheld columns excluded. Returns `None` if the table is shown as it is.
     pub fn mapping_for(&self, mappings: &Mappings, table: &SourceTable) -> Option<Mapping> {
-        self.withholding(mappings, table)
-            .apply(mappings.get(&table.name))
+        let withholding = self.withholding(mappings, table);
+        let mut mapping = withholding.apply(mappings.get(&table.name))?;
+        mapping.appended_columns = self.appended_columns(mappings, table);
+        Some(mapping)
     }
 
     /// Like [`Lineage::mapping_for`], for a table that has the columns of its record.
     pub fn recorded_mapping(&self, mappings: &Mappings, table: &str) -> Option<Mapping> {
-        match self.withholdings.get(&lower(table)) {
-            Some(withholding) => withholding.apply(mappings.get(table)),
-            None => mappings.get(table).cloned(),
+        let name = lower(table);
+        let mut mapping = match self.withholdings.get(&name) {
+            Some(withholding) => withholding.apply(mappings.get(table))?,
+            None => mappings.get(table)?.clone(),
+        };
+        mapping.appended_columns = self.appended.get(&name).copied().unwrap_or(0);
+        Some(mapping)
+    }
+
+    /// Counts a table's last columns that it has gained while its mapping had computed columns.
+    fn appended_columns(&self, mappings: &Mappings, table: &SourceTable) -> usize {
+        let name = lower(&table.name);
+        let has_computed = mappings
+            .get(&name)
+            .is_some_and(|mapping| !mapping.computed.is_empty());
+        if !has_computed {
+            return 0;
         }
+        let Some(former) = self.tables.get(&name) else {
+            return 0;
+        };
+        let recorded = self.appended.get(&name).copied().unwrap_or(0);
+
+        // A renamed column keeps its position.
+        let columns = columns_of(table);
+        let keeps_position = |(old, new): (&String, &String)| old == new || !former.contains(new);
+        if former.len() == columns.len() && former.iter().zip(&columns).all(keeps_position) {
+            return recorded;
+        }
+        let leading = &former[..former.len().saturating_sub(recorded)];
+        let last_first = columns.iter().rev();
+        last_first
+            .take_while(|column| !leading.contains(column))
+            .count()
     }
 
     /// Returns the lower-case names of the columns that a recorded table withholds.
@@ -544,10 +584,14 @@ impl Lineage {
                 let columns = self.tables.remove(&from);
                 let types = self.types.remove(&from);
                 let withholding = self.withholdings.remove(&from);
-                moved.push((columns, types, withholding, from, to));
+                let appended = self.appended.remove(&from);
+                moved.push((columns, types, withholding, appended, from, to));
             }
         }
-        for (columns, types, withholding, from, to) in moved {
+        for (columns, types, withholding, appended, from, to) in moved {
+            if let Some(count) = appended {
+                self.appended.entry(to.clone()).or_insert(count);
+            }
             if let Some(Withholding { columns, dropped }) = withholding {
                 let merged = self.withholdings.entry(to.clone()).or_default();
                 merged.columns.extend(columns);

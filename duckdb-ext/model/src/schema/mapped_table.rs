@@ -213,7 +213,10 @@ fn columns(
         }
     }
 
-    // A computed column replaces the source column that has its name, and is appended otherwise.
+    // A computed column replaces the source column that has its name. Otherwise it follows the
+    // source's columns, except those that were added later, since ALTER TABLE can only append.
+    let first_appended = inputs.len().saturating_sub(mapping.appended_columns);
+    let mut next_position = columns.partition_point(|column| column.index < Some(first_appended));
     for (name, expression) in &mapping.computed.0 {
         let named_by = Some(format!("computed.{name}"));
         let column = DraftColumn {
@@ -237,7 +240,10 @@ fn columns(
                 return Err(MappingError::new(format!("computed.{name}"), message));
             }
             Some(at) => columns[at] = column,
-            None => columns.push(column),
+            None => {
+                columns.insert(next_position, column);
+                next_position += 1;
+            }
         }
     }
     Ok(columns)

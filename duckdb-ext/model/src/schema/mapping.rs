@@ -68,6 +68,10 @@ pub struct Mapping {
     /// column of the primary key cannot be replaced. If an expression fails, the value is NULL.
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     pub computed: Pairs,
+    /// The number of the source's last columns that follow the computed ones. This is not an
+    /// option: [`Lineage::mapping_for`](super::Lineage::mapping_for) sets it.
+    #[serde(skip)]
+    pub appended_columns: usize,
 }
 
 impl Mapping {

@@ -297,8 +297,8 @@ impl MirrorTable {
             .collect()
     }
 
-    /// The names in use in the table.
-    pub(crate) fn column_names(&self, reserved: &Names) -> Names {
+    /// Returns the `reserved` names, and those of the table's columns.
+    pub fn column_names(&self, reserved: &Names) -> Names {
         let mut names = reserved.clone();
         for column in &self.columns {
             names.claim(&column.name);
@@ -327,4 +327,70 @@ pub(crate) fn metadata_names() -> Names {
         names.claim(name);
     }
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::SourceColumn;
+
+    fn table(name: &str, columns: &[&str]) -> SourceTable {
+        let column = |name: &&str| SourceColumn {
+            name: name.to_string(),
+            declared: String::new(),
+            default: None,
+        };
+        SourceTable {
+            name: name.to_string(),
+            columns: columns.iter().map(column).collect(),
+            key: vec![0],
+            key_is_rowid: true,
+            is_virtual: false,
+        }
+    }
+
+    #[test]
+    fn own_tables_keep_their_names() {
+        let source = table(STATE_TABLE, &["id"]);
+
+        let table = MirrorTable::of_source(&source, &mut metadata_names(), &Names::default());
+
+        assert_eq!(table.name, "_maniac_state_2");
+    }
+
+    #[test]
+    fn names_that_differ_in_the_case_of_other_letters_are_kept() {
+        let sources = [table("É", &["id", "Ä", "ä"]), table("é", &["id"])];
+        let mut names = Names::default();
+
+        let tables =
+            sources.map(|source| MirrorTable::of_source(&source, &mut names, &Names::default()));
+
+        assert_eq!(tables[0].name, "É");
+        assert_eq!(tables[1].name, "é");
+        assert_eq!(tables[0].columns[2].name, "ä");
+    }
+
+    #[test]
+    fn steps_are_read_back() {
+        let mut column = MirrorColumn {
+            column_type: ColumnType::BigInt,
+            ..MirrorColumn::default()
+        };
+        assert_eq!(
+            MirrorColumn::parse_steps(&column.steps()),
+            Some((vec![], ColumnType::BigInt))
+        );
+        column.widen(ColumnType::Decimal {
+            width: 20,
+            scale: 1,
+        });
+        column.widen(ColumnType::Varchar);
+        assert_eq!(column.steps(), "BIGINT -> DECIMAL(20,1) -> VARCHAR");
+        assert_eq!(
+            MirrorColumn::parse_steps(&column.steps()),
+            Some((column.narrower, ColumnType::Varchar))
+        );
+        assert_eq!(MirrorColumn::parse_steps("BIGINT -> TINYINT"), None);
+    }
 }

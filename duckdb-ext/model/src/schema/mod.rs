@@ -1,4 +1,4 @@
-//! Converts source names, types and values to DuckDB's, and plans schema changes.
+//! Converts source names, types and values to DuckDB's, and resolves mappings.
 
 mod conversion;
 mod layout;
@@ -9,10 +9,10 @@ mod mapping;
 mod mirror_table;
 mod mismatch;
 mod names;
-mod plan;
 mod projection;
 mod representation;
 mod selection;
+mod step;
 mod tables;
 mod time_format;
 mod widen;
@@ -34,10 +34,10 @@ pub use mirror_table::{
 };
 pub use mismatch::{OnMismatch, class, reason};
 pub use names::Names;
-pub use plan::{Step, keep_widened, plan, renew};
 pub use projection::{KEY_COLUMN, OutputColumn, Projection, null_on_error};
 pub use representation::{ColumnProfile, Representation};
 pub use selection::Selection;
+pub use step::{Step, keep_widened, renew};
 pub use tables::Tables;
 pub use time_format::TimeFormat;
 pub use widen::ValueProfile;

@@ -48,8 +48,6 @@ pub use contention::starvation_advice;
 pub use files::CatalogFiles;
 pub use metadata::AUTHOR;
 pub use pins::Pins;
-#[cfg(test)]
-pub(crate) use sink::COSTS;
-pub(crate) use sink::DuckLakeSink;
+pub use sink::DuckLakeSink;
 pub use snapshots::snapshot_at_version;
 pub use sqlite_catalog::prepare_catalog;

@@ -52,7 +52,7 @@ impl ColumnDefinition {
 /// # Errors
 /// Fails if the catalog or the lake's storage cannot be read.
 pub fn is_reusable(connection: &Connection, table: &str) -> Result<bool> {
-    if !connection.target.lake || !connection.has_table(table) {
+    if !connection.target.is_lake() || !connection.has_table(table) {
         return Ok(false);
     }
     // Only a connection to a lake has a `Continuity`, which knows the lake's files.

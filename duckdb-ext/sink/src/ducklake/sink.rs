@@ -1,14 +1,7 @@
 //! Writes batches into a lake.
 //!
-//! The terms of this file:
-//! - A *tiered* mirror keeps recent rows in native tables, and its *lake tier* has all rows.
-//! - A *fork* is a frozen version of a table, which the mirror of another branch reads. An
-//!   *overlay* is that mirror's table: a view of the fork and of a *delta* with its own changes.
-//! - A *retired* table is due to be dropped at the commit. If the transaction creates it again, it
-//!   is emptied and reused instead, so that DuckLake's change feed continues.
-//! - A *layout* is the partitioning and sort order that a table's mapping declares.
-//! - A *placeholder* is a text such as `{DATA_PATH}`, which DuckLake expands in its own SQL.
-//! - A large transaction's changes to one table are written in several *pieces*.
+//! A table that a transaction retires and creates again is emptied and reused, so that DuckLake's
+//! change feed continues.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -28,16 +21,16 @@ use crate::netting::{Net, NetTable};
 use crate::ranges::{Ranges, rowid};
 use crate::state::{self, VersionChange};
 use crate::tiered::TierLink;
-use crate::traits::{Maintain, RowWriter, SchemaWriter, Sink, Transactional};
 use crate::upsert::{self, Outcome, Search};
 use crate::{
-    Batch, Capabilities, Connection, Costs, Drift, Fork, Locators, MaintenanceRequest,
-    MaintenanceSettings, StepReport,
+    Batch, Changes, Connection, Drift, Locators, MaintenanceRequest, MaintenanceSettings, OldRows,
+    Operation, Sharing, Sink, StepReport, Storage,
 };
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, Tables};
-use maniac_model::source::{TableScan, Value};
+use maniac_model::source::Value;
 use maniac_model::sql::{Sql, sql};
 
 /// Deletes the rows with some keys, and returns their number.
@@ -46,21 +39,8 @@ type DeleteKeys<'f> = &'f mut dyn FnMut(&Connection, &[&[Value]]) -> Result<u64>
 /// The interval between checks of forks and overlays, each of which takes milliseconds in a lake.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) const COSTS: Costs = Costs {
-    decode: 1_000,
-    write: 4_500,
-    copy: 300,
-    clear: 700,
-    table: 100_000_000,
-};
-/// A rename in DuckLake 1.5.5 loses earlier alterations of the same transaction (its issue 1332).
-static CAPABILITIES: Capabilities = Capabilities {
-    costs: &COSTS,
-    renames_altered: false,
-};
-
 /// The sink for a DuckLake, including the lake tier of a tiered mirror.
-pub(crate) struct DuckLakeSink {
+pub struct DuckLakeSink {
     lake: LakeConnection,
     maintenance: MaintenanceState,
     shared: SharedTables,
@@ -156,8 +136,9 @@ impl DuckLakeSink {
     fn prepare_commit(&mut self) -> Result<()> {
         self.drop_retired()?;
         for table in std::mem::take(&mut self.losing_partitions) {
-            let name = self.target().table(&table);
-            self.session()
+            let name = self.connection().target.table(&table);
+            self.connection()
+                .session
                 .run(&sql!("ALTER TABLE {name} RESET PARTITIONED BY"))?;
         }
         Ok(())
@@ -166,8 +147,7 @@ impl DuckLakeSink {
     /// Drops a retired table that has this name in any case of its letters.
     fn release_name(&mut self, name: &str) -> Result<()> {
         if self.is_retired(name) {
-            // The `true` says that its rows are valid, so its forks are preserved.
-            self.drop_table(name, true)?;
+            self.drop_table(name, OldRows::Valid)?;
         }
         Ok(())
     }
@@ -237,34 +217,11 @@ impl DuckLakeSink {
         self.shared.forks = forks;
         Ok(())
     }
-}
-
-impl SchemaWriter for DuckLakeSink {
-    fn connection(&self) -> &Connection {
-        &self.lake.connection
-    }
-
-    fn session_mut(&mut self) -> &mut Lease {
-        &mut self.lake.connection.session
-    }
-
-    fn is_intact(&self, table: &MirrorTable) -> bool {
-        !self.with_placeholders.contains(&table.name)
-            && self.shared.is_intact(&self.lake.connection, table)
-    }
-
-    fn can_alter(&self, table: &str) -> bool {
-        !self.shared.is_overlay(table)
-    }
-
-    fn is_composite(&self, table: &str) -> bool {
-        self.shared.is_overlay(table)
-    }
 
     fn alter(&mut self, step: &Step) -> Result<()> {
         match step {
             // A drop is postponed, because the transaction may create the table again.
-            Step::Drop { table } => return self.retire_table(table, true),
+            Step::Drop { table } => return self.retire_table(table, OldRows::Valid),
             // A retired table may still occupy the new name.
             Step::RenameTable { to, .. } => self.release_name(to)?,
             _ => {}
@@ -272,24 +229,23 @@ impl SchemaWriter for DuckLakeSink {
         self.shared.alter(&self.lake.connection, step)
     }
 
-    fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+    fn drop_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
         self.retired
             .retain(|name| !name.eq_ignore_ascii_case(table));
         self.losing_partitions.retain(|name| name != table);
-        self.shared
-            .drop_table(&self.lake.connection, table, is_valid)
+        self.shared.drop_table(&self.lake.connection, table, rows)
     }
 
-    fn retire_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+    fn retire_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
         let connection = &self.lake.connection;
         // Deletions that earlier pieces have postponed are void once the table's rows are replaced.
         self.postponed_deletions.clear();
         // An overlay is a view, and a table with missing files or inlined rows cannot be emptied.
         if self.shared.is_overlay(table) || !is_reusable(connection, table)? {
-            return self.drop_table(table, is_valid);
+            return self.drop_table(table, rows);
         }
         // The forks must stop reading the table, whose rows are about to be replaced.
-        self.shared.forks.detach(connection, table, is_valid)?;
+        self.shared.forks.detach(connection, table, rows)?;
         self.retired.push(table.to_string());
         Ok(())
     }
@@ -302,51 +258,30 @@ impl SchemaWriter for DuckLakeSink {
 
     fn drop_retired(&mut self) -> Result<()> {
         while let Some(table) = self.retired.pop() {
-            self.drop_table(&table, true)?;
+            self.drop_table(&table, OldRows::Valid)?;
         }
         Ok(())
     }
 
+    /// Copies the rows instead of renaming the table, so that the change feeds of both names
+    /// continue.
     fn move_rows(&mut self, table: &MirrorTable, to: &str) -> Result<()> {
         let copy = MirrorTable {
             name: to.to_string(),
             ..table.clone()
         };
         self.create_or_reuse(&copy)?;
-        let target = self.target();
+        let target = &self.connection().target;
         let insert = sql!(
             "INSERT INTO {} FROM {}",
             target.table(to),
             target.table(&table.name)
         );
         self.fill(&copy, &insert)?;
-        self.retire_table(&table.name, true)
+        self.retire_table(&table.name, OldRows::Valid)
     }
 
-    fn create_table(&mut self, table: &MirrorTable, _: &Arc<dyn TableScan>) -> Result<()> {
-        self.create_or_reuse(table)
-    }
-}
-
-impl RowWriter for DuckLakeSink {
-    fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
-        // A lake tier sorts the rows so that its files cover separate ranges. A layout has its own
-        // order.
-        let order = match &self.maintenance.link {
-            Some(link) if !has_layout(table) => order_by(&link.rules, table),
-            _ => Sql::default(),
-        };
-        // The load may take minutes without being reported as stuck.
-        let _bulk = self.session().activity().bulk_work();
-        self.session().run(&sql!("{statement}{order}"))
-    }
-
-    fn is_bloated(&mut self, table: &MirrorTable, _: &NetTable) -> Result<bool> {
-        self.shared
-            .is_worth_copying(&self.lake.connection, &table.name)
-    }
-
-    fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+    fn upsert(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         self.write_with(table, changes, &mut |connection, keys| {
             // A single integer key is found through the files' statistics. Other keys are first
             // translated to rowids by an index in memory.
@@ -369,7 +304,7 @@ impl RowWriter for DuckLakeSink {
     fn write_piece(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         // A column named `rowid` hides the rowids by which deletions are postponed.
         if Locators::is_rowid_shadowed(table) {
-            return self.write(table, changes);
+            return self.upsert(table, changes);
         }
         let mut rowids = Vec::new();
         let outcome = self.write_with(table, changes, &mut |connection, keys| {
@@ -402,53 +337,11 @@ impl RowWriter for DuckLakeSink {
             Ok(Outcome::Diverged)
         }
     }
-}
 
-impl Transactional for DuckLakeSink {
-    fn begin(&mut self) -> Result<()> {
-        self.shared_before = self.shared.clone();
-        self.with_placeholders.clear();
-        self.retired.clear();
-        self.losing_partitions.clear();
-        self.postponed_deletions.clear();
-        self.has_deleted = false;
-        self.lake.begin()
-    }
-
-    fn end(&mut self, commit: bool) -> Result<()> {
-        let prepared = if commit {
-            self.prepare_commit()
-        } else {
-            Ok(())
-        };
-        let ended = self.lake.end(commit && prepared.is_ok()).and(prepared);
-
-        if !commit || ended.is_err() {
-            self.shared = std::mem::take(&mut self.shared_before);
-        } else if self.has_deleted {
-            self.maintenance.deleting_batches += 1;
-        }
-        // A placeholder matters only if it may have made the commit fail.
-        let has_commit_failed = commit && ended.is_err();
-        if !has_commit_failed {
-            self.with_placeholders.clear();
-        }
-        self.maintenance.is_due = true;
-        ended
-    }
-
-    fn mark_insert_only(&mut self) {
-        self.lake.is_insert_only = true;
-    }
-
-    fn check_owner(&mut self) -> Result<()> {
-        state::check_owner(&self.lake.connection)
-    }
-
-    fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()> {
+    fn advance(&mut self, change: VersionChange) -> Result<()> {
         // Without a schema change, the state table is the only metadata table that a batch writes,
         // so the commit need not look for new files of the others.
-        if !altered {
+        if !change.is_altered {
             self.lake
                 .connection
                 .with_continuity(|continuity| continuity.files().writes_only(STATE_TABLE));
@@ -456,29 +349,21 @@ impl Transactional for DuckLakeSink {
         state::advance_in_lake(&self.lake.connection, change)
     }
 
-    fn set_commit_message(&self, description: &str, version: Option<Version>) -> Result<()> {
-        self.lake.set_commit_message(description, version)
-    }
-
-    /// A failure is only logged, because the mirror's own change has already been committed.
-    fn committed_schema_change(&mut self) {
-        if let Err(error) = self.lake.repair_misplaced_tables() {
-            tracing::warn!(kind = ?error.kind(), "could not check for misplaced tables");
+    pub(crate) fn sharing(&mut self) -> Sharing<'_> {
+        Sharing {
+            connection: &self.lake.connection,
+            tables: &mut self.shared,
         }
     }
 }
 
-impl Sink for DuckLakeSink {
-    fn capabilities(&self) -> &Capabilities {
-        &CAPABILITIES
-    }
-
-    fn reload(&mut self, _: &Tables) -> Result<()> {
-        self.maintenance.expiry = Default::default();
-        self.shared.read(&self.lake.connection)
-    }
-
-    fn reset(&mut self) -> Result<()> {
+/// The work that only a lake needs. Apart from `mark_insert_only`, it runs between transactions.
+impl DuckLakeSink {
+    /// Discards everything that the sink knows about its target, which may have gone back.
+    ///
+    /// # Errors
+    /// Fails if a lake's catalog cannot be read, or if its format or settings make writing unsafe.
+    pub fn reset(&mut self) -> Result<()> {
         self.lake.reset();
         self.shared = SharedTables::default();
         self.last_check = None;
@@ -494,8 +379,12 @@ impl Sink for DuckLakeSink {
         self.shared.read(connection)
     }
 
-    /// Uses a separate transaction, because DuckLake cannot set options on an uncommitted schema.
-    fn create_schema(&mut self) -> Result<bool> {
+    /// Creates the mirror's schema in a transaction of its own, because DuckLake cannot set options
+    /// on an uncommitted schema.
+    ///
+    /// # Errors
+    /// Fails if the schema exists already, or if its options cannot be set.
+    pub fn create_schema(&mut self) -> Result<()> {
         let Connection {
             session, target, ..
         } = &self.lake.connection;
@@ -510,17 +399,22 @@ impl Sink for DuckLakeSink {
             {
                 tracing::warn!(kind = ?error.kind(), "could not set parquet_version");
             }
-            settings::configure_schema(&self.lake.connection, self.is_tiered())?;
-            Ok(true)
+            settings::configure_schema(&self.lake.connection, self.is_tiered())
         })
     }
 
-    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
-        self.shared.batch_version = batch.commits.last().map(|last| last.version);
-        Ok(())
+    /// Declares that the transaction deletes no committed rows. DuckLake may then retry its commit
+    /// after a conflict, which saves the caller from repeating it.
+    pub fn mark_insert_only(&mut self) {
+        self.lake.is_insert_only = true;
     }
 
-    fn restore_layouts(&mut self, tables: &Tables, version: Version) -> Result<()> {
+    /// Gives the tables the partitions and the sort order of their mappings, if they lack
+    /// them. Call it between transactions. `version` is the applied version.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be read or written.
+    pub fn restore_layouts(&mut self, tables: &Tables, version: Version) -> Result<()> {
         let mut with_layouts = Vec::new();
         for table in tables.iter() {
             // An overlay is a view, which has no files.
@@ -531,55 +425,29 @@ impl Sink for DuckLakeSink {
         layout::restore(&mut self.lake, &with_layouts, version)
     }
 
-    fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
-        match self.last_check {
-            Some(last_check) if last_check.elapsed() < FORK_CHECK_INTERVAL => {
-                return Ok(Drift::default());
-            }
-            Some(_) => {}
-            // The first check also repairs the tables that DuckLake may have put into another
-            // schema before this attach.
-            None => self.lake.repair_misplaced_tables()?,
-        }
-        self.last_check = Some(Instant::now());
-        self.remove_idle_forks(version)?;
-        // The `true` also reports the overlays whose views can no longer be read.
-        self.shared.lost(&self.lake.connection, tables, true)
-    }
-
-    fn maintenance(&self) -> Option<&dyn Maintain> {
-        Some(self)
-    }
-
-    fn maintenance_mut(&mut self) -> Option<&mut dyn Maintain> {
-        Some(self)
-    }
-
-    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
-        self.shared
-            .forks
-            .add(&self.lake.connection, table, reader, guard)
-    }
-
-    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
-        self.shared.overlays.add(&self.lake.connection, table, fork)
-    }
-}
-
-impl Maintain for DuckLakeSink {
-    fn due(&self) -> MaintenanceRequest {
+    /// Returns the steps that scheduled maintenance should run now.
+    pub fn due_maintenance(&self) -> MaintenanceRequest {
         self.maintenance.due()
     }
 
-    fn needs_compaction(&self) -> bool {
+    /// Returns true if files should be compacted before the next scheduled maintenance.
+    pub fn needs_compaction(&self) -> bool {
         self.maintenance.needs_compaction()
     }
 
-    fn time_since_maintenance(&self, settings: MaintenanceSettings) -> Result<Duration> {
+    /// Estimates from the stored state how long ago maintenance has last run, in any process.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn time_since_maintenance(&self, settings: MaintenanceSettings) -> Result<Duration> {
         super::expiry::time_since_maintenance(self.connection(), settings.keep)
     }
 
-    fn maintain(
+    /// Runs the requested steps on the mirrored tables and the named auxiliary tables.
+    ///
+    /// # Errors
+    /// The error names the first step that failed. The other steps still run.
+    pub fn run_maintenance(
         &mut self,
         request: &MaintenanceRequest,
         settings: MaintenanceSettings,
@@ -603,6 +471,135 @@ impl Maintain for DuckLakeSink {
             version,
         )
     }
+}
+
+impl Sink for DuckLakeSink {
+    fn connection(&self) -> &Connection {
+        &self.lake.connection
+    }
+
+    fn session_mut(&mut self) -> &mut Lease {
+        &mut self.lake.connection.session
+    }
+
+    fn storage(&self, table: &str) -> Storage {
+        Storage {
+            is_retired: self.is_retired(table),
+            ..self.shared.storage(table)
+        }
+    }
+
+    fn is_intact(&self, table: &MirrorTable) -> bool {
+        !self.with_placeholders.contains(&table.name)
+            && self.shared.is_intact(&self.lake.connection, table)
+    }
+
+    fn advise(&mut self, table: &MirrorTable, _: &NetTable) -> Result<Option<ReloadReason>> {
+        self.shared.advise(&self.lake.connection, &table.name)
+    }
+
+    fn find_drift(&mut self, tables: &Tables, version: Version) -> Result<Drift> {
+        match self.last_check {
+            Some(last_check) if last_check.elapsed() < FORK_CHECK_INTERVAL => {
+                return Ok(Drift::default());
+            }
+            Some(_) => {}
+            // The first check also repairs the tables that DuckLake may have put into another
+            // schema before this attach.
+            None => self.lake.repair_misplaced_tables()?,
+        }
+        self.last_check = Some(Instant::now());
+        self.remove_idle_forks(version)?;
+        // The `true` also reports the overlays whose views can no longer be read.
+        self.shared.lost(&self.lake.connection, tables, true)
+    }
+
+    fn begin(&mut self) -> Result<()> {
+        self.shared_before = self.shared.clone();
+        self.with_placeholders.clear();
+        self.retired.clear();
+        self.losing_partitions.clear();
+        self.postponed_deletions.clear();
+        self.has_deleted = false;
+        self.lake.begin()
+    }
+
+    fn execute(&mut self, operation: Operation<'_>) -> Result<()> {
+        match operation {
+            Operation::Create(table, _) => self.create_or_reuse(table),
+            // A lake has no indexes.
+            Operation::FinishLoad(..) | Operation::Reindex(_) => Ok(()),
+            Operation::Alter(step) => self.alter(step),
+            Operation::Move(table, to) => self.move_rows(table, to),
+            Operation::Drop(table, rows) => self.drop_table(table, rows),
+            Operation::Retire(table, rows) => self.retire_table(table, rows),
+            Operation::DropRetired => self.drop_retired(),
+            Operation::Advance(change) => self.advance(change),
+            Operation::Label(message, version) => self.lake.set_commit_message(message, version),
+        }
+    }
+
+    fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
+        // A lake tier sorts the rows so that its files cover separate ranges. A layout has its own
+        // order.
+        let order = match &self.maintenance.link {
+            Some(link) if !has_layout(table) => order_by(&link.rules, table),
+            _ => Sql::default(),
+        };
+        // The load may take minutes without being reported as stuck.
+        let _bulk = self.connection().session.activity().bulk_work();
+        self.connection().session.run(&sql!("{statement}{order}"))
+    }
+
+    fn write(&mut self, table: &MirrorTable, changes: Changes<'_>) -> Result<Outcome> {
+        match changes {
+            Changes::All(changes) => self.upsert(table, changes),
+            Changes::Piece(changes) => self.write_piece(table, changes),
+            Changes::EndOfPieces => self.finish_pieces(table),
+        }
+    }
+
+    fn end(&mut self, commit: bool) -> Result<()> {
+        let prepared = if commit {
+            self.prepare_commit()
+        } else {
+            Ok(())
+        };
+        let has_run_ddl = self.connection().session.has_guarded_ddl();
+        let ended = self.lake.end(commit && prepared.is_ok()).and(prepared);
+
+        if !commit || ended.is_err() {
+            self.shared = std::mem::take(&mut self.shared_before);
+        } else if self.has_deleted {
+            self.maintenance.deleting_batches += 1;
+        }
+        // A placeholder matters only if it may have made the commit fail.
+        let has_commit_failed = commit && ended.is_err();
+        if !has_commit_failed {
+            self.with_placeholders.clear();
+        }
+        self.maintenance.is_due = true;
+
+        // A failure is only logged, because the mirror's own change has already been committed.
+        let has_changed_schema = has_run_ddl && commit && ended.is_ok();
+        if has_changed_schema && let Err(error) = self.lake.repair_misplaced_tables() {
+            tracing::warn!(kind = ?error.kind(), "could not check for misplaced tables");
+        }
+        ended
+    }
+
+    fn refresh(&mut self, _: &Tables) -> Result<()> {
+        self.maintenance.expiry = Default::default();
+        self.shared.read(&self.lake.connection)
+    }
+
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
+        self.shared.batch_version = batch.commits.last().map(|last| last.version);
+        Ok(())
+    }
+
+    /// Does nothing, because a lake's maintenance has a schedule. See `run_maintenance`.
+    fn maintain(&mut self, _: &Tables, _: &(dyn Fn() -> bool + Sync)) {}
 }
 
 /// Returns true if a commit of DuckLake 1.5.5 may fail because this value is the minimum or the

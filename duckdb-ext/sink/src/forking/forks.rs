@@ -15,6 +15,7 @@
 
 use std::sync::{Arc, Weak};
 
+use crate::OldRows;
 use crate::forking::Fork;
 use crate::netting::{Net, NetTable};
 use crate::{Connection, Locators, delta, upsert};
@@ -231,19 +232,19 @@ impl Forks {
     }
 
     /// Makes the forks independent of a table that is about to be dropped or altered. If its rows
-    /// cannot be trusted (`is_valid` is false), removes the forks instead.
+    /// are invalid, removes the forks instead.
     pub(crate) fn detach(
         &mut self,
         connection: &Connection,
         table: &str,
-        is_valid: bool,
+        rows: OldRows,
     ) -> Result<()> {
         let mut remaining = Vec::new();
         for mut entry in std::mem::take(&mut self.list) {
             if entry.table.as_deref() == Some(table) {
                 // A fork that cannot be preserved is removed, and its reader then reloads the
                 // table.
-                if !is_valid || !entry.materialize(connection)? {
+                if rows == OldRows::Invalid || !entry.materialize(connection)? {
                     entry.remove(connection)?;
                     continue;
                 }

@@ -13,3 +13,4 @@ mod tables;
 pub use fork::Fork;
 pub(crate) use overlays::catalog_fingerprint;
 pub(crate) use tables::SharedTables;
+pub use tables::Sharing;

@@ -5,16 +5,44 @@
 //! fork and of its own changes.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
+use super::Fork;
 use super::forks::Forks;
 use super::overlays::{self, Overlays};
-use crate::Connection;
 use crate::netting::NetTable;
 use crate::upsert::{self, Outcome};
+use crate::{Connection, OldRows, Storage};
 use maniac_base::Version;
 use maniac_model::error::Result;
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::sql::sql;
+
+/// Creates forks and overlays inside the transaction of a sink.
+pub struct Sharing<'s> {
+    pub(crate) connection: &'s Connection,
+    pub(crate) tables: &'s mut SharedTables,
+}
+
+impl Sharing<'_> {
+    /// Preserves the current rows of a table for the mirror in the schema `reader`. The fork is
+    /// kept while that mirror uses it, and at least until `guard` is dropped.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects a statement.
+    pub fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
+        self.tables.forks.add(self.connection, table, reader, guard)
+    }
+
+    /// Creates `table` as a writable overlay that starts with the rows of `fork`.
+    ///
+    /// # Errors
+    /// Fails if the fork no longer exists, or if DuckDB rejects another statement.
+    pub fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
+        self.tables.overlays.add(self.connection, table, fork)
+    }
+}
 
 /// The tables that a mirror shares with the mirrors of other branches, in either direction.
 #[derive(Clone, Default)]
@@ -34,6 +62,16 @@ impl SharedTables {
 
     pub(crate) fn is_overlay(&self, table: &str) -> bool {
         self.overlays.fork(table).is_some()
+    }
+
+    /// An overlay is a view, which cannot be altered.
+    pub(crate) fn storage(&self, table: &str) -> Storage {
+        let is_overlay = self.is_overlay(table);
+        Storage {
+            can_alter: !is_overlay,
+            is_composite: is_overlay,
+            ..Storage::TABLE
+        }
     }
 
     /// Returns true if the table is an overlay, or if a fork depends on it.
@@ -71,12 +109,17 @@ impl SharedTables {
             .collect())
     }
 
-    /// Returns true if the table is an overlay that a full copy should replace.
-    pub(crate) fn is_worth_copying(&self, connection: &Connection, table: &str) -> Result<bool> {
-        match self.overlays.fork(table) {
-            Some(fork) => overlays::is_worth_copying(connection, fork),
-            None => Ok(false),
-        }
+    /// Advises a reload if the table is an overlay that a full copy should replace.
+    pub(crate) fn advise(
+        &self,
+        connection: &Connection,
+        table: &str,
+    ) -> Result<Option<ReloadReason>> {
+        let Some(fork) = self.overlays.fork(table) else {
+            return Ok(None);
+        };
+        let is_large = overlays::is_worth_copying(connection, fork)?;
+        Ok(is_large.then_some(ReloadReason::LargeOverlay))
     }
 
     /// Executes a schema change step, whether or not the table is shared.
@@ -84,14 +127,12 @@ impl SharedTables {
         // The cached index from keys to rowids may not survive the change.
         connection.locators.forget(step.table());
         match step {
-            // The `true` here and below says that the table's rows are valid, so its forks are
-            // preserved.
-            Step::Drop { table } => return self.drop_table(connection, table, true),
+            Step::Drop { table } => return self.drop_table(connection, table, OldRows::Valid),
             Step::RenameTable { from: table, .. }
             | Step::RenameColumn { table, .. }
             | Step::DropColumn { table, .. } => {
                 // The forks' views use the old names, so each gets a copy of its rows first.
-                self.forks.detach(connection, table, true)?;
+                self.forks.detach(connection, table, OldRows::Valid)?;
             }
             // Forks list their columns explicitly, so a new column does not affect them.
             Step::AddColumn { .. } => {}
@@ -102,15 +143,15 @@ impl SharedTables {
         Ok(())
     }
 
-    /// Drops a table or overlay. Its forks survive only if `is_valid` is true.
+    /// Drops a table or overlay. Its forks survive only if its rows are valid.
     pub(crate) fn drop_table(
         &mut self,
         connection: &Connection,
         table: &str,
-        is_valid: bool,
+        rows: OldRows,
     ) -> Result<()> {
         connection.locators.forget(table);
-        self.forks.detach(connection, table, is_valid)?;
+        self.forks.detach(connection, table, rows)?;
         let was_overlay = self.overlays.remove(connection, table)?;
         if !was_overlay {
             // A user may have dropped the table already, hence IF EXISTS.

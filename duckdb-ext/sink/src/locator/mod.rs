@@ -103,7 +103,7 @@ impl Locators {
         table: &MirrorTable,
         keys: &[&[Value]],
     ) -> Result<u64> {
-        if target.lake {
+        if target.is_lake() {
             // `MayBeAbsent` has every candidate's key compared, because the table may lack some
             // keys.
             let rowids = self
@@ -138,7 +138,7 @@ impl Locators {
             session.run(&sql!("CREATE OR REPLACE TEMP TABLE {LOCATED} AS {rows}"))?;
             Ok(())
         };
-        if target.lake {
+        if target.is_lake() {
             let rowids = self
                 .lake
                 .find(session, target, table, keys, Keys::MayBeAbsent)?;

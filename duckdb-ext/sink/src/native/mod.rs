@@ -16,6 +16,4 @@ mod primary_key;
 mod sink;
 mod triggers;
 
-#[cfg(test)]
-pub(crate) use sink::COSTS;
 pub(crate) use sink::NativeSink;

@@ -1,10 +1,4 @@
 //! Writes batches into tables of a DuckDB database.
-//!
-//! The terms of this file:
-//! - A table is *bloated* if its deleted rows take more space than its live ones.
-//! - A *fork* is a frozen version of a table, which the mirror of another branch reads. An
-//!   *overlay* is that mirror's table: a view of the fork and of its own changes.
-//! - A *projection* is the mapping that computes a table's columns from those of the source.
 
 use std::sync::Arc;
 
@@ -16,27 +10,15 @@ use super::primary_key::PrimaryKeys;
 use super::triggers::Triggers;
 use crate::forking::{SharedTables, catalog_fingerprint};
 use crate::netting::NetTable;
-use crate::state::{self, VersionChange};
-use crate::traits::{RowWriter, SchemaWriter, Sink, Transactional};
+use crate::state;
 use crate::upsert::{self, Outcome};
-use crate::{Batch, Capabilities, Connection, Costs, Drift, Fork};
+use crate::{Batch, Changes, Connection, Drift, OldRows, Operation, Sharing, Sink, Storage};
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::TableScan;
 use maniac_model::sql::{Sql, sql};
-
-pub(crate) const COSTS: Costs = Costs {
-    decode: 1_000,
-    write: 3_500,
-    copy: 350,
-    clear: 0,
-    table: 10_000_000,
-};
-static CAPABILITIES: Capabilities = Capabilities {
-    costs: &COSTS,
-    renames_altered: true,
-};
 
 /// The sink for a DuckDB database.
 pub(crate) struct NativeSink {
@@ -90,7 +72,7 @@ impl NativeSink {
         tracing::info!(table = table.name, rows, "rebuilding a bloated table");
         self.rewrite(table, None)?;
         // The copy has no primary key or indexes yet.
-        self.filled(table, rows)
+        self.finish_load(table, rows)
     }
 
     /// Replaces a table with a copy without indexes. The ORDER BY clause defaults to the key.
@@ -103,30 +85,8 @@ impl NativeSink {
         ))?;
         self.connection.comment_on_table(&table.name)
     }
-}
 
-impl SchemaWriter for NativeSink {
-    fn connection(&self) -> &Connection {
-        &self.connection
-    }
-
-    fn session_mut(&mut self) -> &mut Lease {
-        &mut self.connection.session
-    }
-
-    fn is_intact(&self, table: &MirrorTable) -> bool {
-        self.state.shared.is_intact(&self.connection, table)
-    }
-
-    fn can_alter(&self, table: &str) -> bool {
-        !self.state.shared.is_overlay(table)
-    }
-
-    fn is_composite(&self, table: &str) -> bool {
-        self.state.shared.is_overlay(table)
-    }
-
-    fn alter(&mut self, step: &Step) -> Result<()> {
+    pub(crate) fn alter(&mut self, step: &Step) -> Result<()> {
         match step {
             // A rename to `None` records that the table is gone.
             Step::Drop { table } => self.state.keys.renamed(table, None),
@@ -139,12 +99,10 @@ impl SchemaWriter for NativeSink {
         self.state.shared.alter(&self.connection, step)
     }
 
-    fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
+    pub(crate) fn drop_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
         self.state.keys.renamed(table, None);
         self.triggers.suspend(&self.connection, table)?;
-        self.state
-            .shared
-            .drop_table(&self.connection, table, is_valid)
+        self.state.shared.drop_table(&self.connection, table, rows)
     }
 
     fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
@@ -160,14 +118,9 @@ impl SchemaWriter for NativeSink {
             .run(&self.connection.target.create_table(table, &fsst))?;
         self.connection.comment_on_table(&table.name)
     }
-}
 
-impl RowWriter for NativeSink {
-    fn fill(&mut self, _: &MirrorTable, statement: &Sql) -> Result<u64> {
-        self.connection.session.run(statement)
-    }
-
-    fn filled(&mut self, table: &MirrorTable, rows: u64) -> Result<()> {
+    /// Gives a loaded table its primary key and its indexes.
+    pub(crate) fn finish_load(&mut self, table: &MirrorTable, rows: u64) -> Result<()> {
         self.state.keys.filled(&self.connection, table, rows)?;
         indexes::create(&self.connection, table)
     }
@@ -184,20 +137,10 @@ impl RowWriter for NativeSink {
             .and_then(|projection| projection.order());
         self.rewrite(table, order)?;
         // The number of rows matters only for a table without indexes, so any number will do.
-        self.filled(table, 0)
+        self.finish_load(table, 0)
     }
 
-    fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
-        if self.state.shared.is_overlay(&table.name) {
-            self.state
-                .shared
-                .is_worth_copying(&self.connection, &table.name)
-        } else {
-            self.bloat.count(&self.connection, table, changes)
-        }
-    }
-
-    fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+    fn upsert(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
         let TableState { keys, shared } = &mut self.state;
         // A table without a primary key is checked by a query for inserted keys that it already
         // has.
@@ -220,12 +163,89 @@ impl RowWriter for NativeSink {
         }
         upsert::apply(&self.connection, table, search, changes)
     }
+
+    pub(crate) fn sharing(&mut self) -> Sharing<'_> {
+        Sharing {
+            connection: &self.connection,
+            tables: &mut self.state.shared,
+        }
+    }
 }
 
-impl Transactional for NativeSink {
+impl Sink for NativeSink {
+    fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    fn session_mut(&mut self) -> &mut Lease {
+        &mut self.connection.session
+    }
+
+    fn storage(&self, table: &str) -> Storage {
+        self.state.shared.storage(table)
+    }
+
+    fn is_intact(&self, table: &MirrorTable) -> bool {
+        self.state.shared.is_intact(&self.connection, table)
+    }
+
+    fn advise(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Option<ReloadReason>> {
+        if self.state.shared.is_overlay(&table.name) {
+            return self.state.shared.advise(&self.connection, &table.name);
+        }
+        let is_bloated = self.bloat.count(&self.connection, table, changes)?;
+        Ok(is_bloated.then_some(ReloadReason::DeadRows))
+    }
+
+    /// Reports the overlays whose forks are missing.
+    fn find_drift(&mut self, tables: &Tables, _: maniac_base::Version) -> Result<Drift> {
+        if self.state.shared.overlays.is_empty() {
+            return Ok(Drift::default());
+        }
+        // Binding a view takes a millisecond, so it is skipped while the catalog is unchanged.
+        let fingerprint = catalog_fingerprint(&self.connection.session)?;
+        let bind_views = fingerprint != self.checked_fingerprint;
+        let drift = self
+            .state
+            .shared
+            .lost(&self.connection, tables, bind_views)?;
+        // Keep no fingerprint if there is drift, so that a failed repair is retried.
+        self.checked_fingerprint = if drift.is_empty() { fingerprint } else { None };
+        Ok(drift)
+    }
+
     fn begin(&mut self) -> Result<()> {
         self.before = self.state.clone();
         self.connection.begin()
+    }
+
+    fn execute(&mut self, operation: Operation<'_>) -> Result<()> {
+        match operation {
+            Operation::Create(table, scan) => self.create_table(table, scan),
+            Operation::FinishLoad(table, rows) => self.finish_load(table, rows),
+            Operation::Reindex(table) => self.reindex(table),
+            Operation::Alter(step) => self.alter(step),
+            Operation::Move(table, to) => self.alter(&Step::RenameTable {
+                from: table.name.clone(),
+                to: to.to_string(),
+            }),
+            Operation::Drop(table, rows) | Operation::Retire(table, rows) => {
+                self.drop_table(table, rows)
+            }
+            Operation::Advance(change) => state::advance(&self.connection, change),
+            Operation::DropRetired | Operation::Label(..) => Ok(()),
+        }
+    }
+
+    fn fill(&mut self, _: &MirrorTable, statement: &Sql) -> Result<u64> {
+        self.connection.session.run(statement)
+    }
+
+    fn write(&mut self, table: &MirrorTable, changes: Changes<'_>) -> Result<Outcome> {
+        match changes {
+            Changes::All(changes) | Changes::Piece(changes) => self.upsert(table, changes),
+            Changes::EndOfPieces => Ok(Outcome::Applied),
+        }
     }
 
     fn end(&mut self, commit: bool) -> Result<()> {
@@ -237,17 +257,7 @@ impl Transactional for NativeSink {
         ended
     }
 
-    fn advance(&mut self, change: VersionChange, _: bool) -> Result<()> {
-        state::advance(&self.connection, change)
-    }
-}
-
-impl Sink for NativeSink {
-    fn capabilities(&self) -> &Capabilities {
-        &CAPABILITIES
-    }
-
-    fn reload(&mut self, tables: &Tables) -> Result<()> {
+    fn refresh(&mut self, tables: &Tables) -> Result<()> {
         let TableState { keys, shared } = &mut self.state;
         shared.read(&self.connection)?;
         let stored_tables: Vec<&MirrorTable> = tables
@@ -273,40 +283,10 @@ impl Sink for NativeSink {
         Ok(())
     }
 
-    fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
+    /// Builds the primary keys that have become worthwhile.
+    fn maintain(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
         self.state
             .keys
             .add_due(&self.connection, tables, is_cancelled);
-    }
-
-    /// Reports the overlays whose forks are missing.
-    fn find_drift(&mut self, tables: &Tables, _: maniac_base::Version) -> Result<Drift> {
-        if self.state.shared.overlays.is_empty() {
-            return Ok(Drift::default());
-        }
-        // Binding a view takes a millisecond, so it is skipped while the catalog is unchanged.
-        let fingerprint = catalog_fingerprint(&self.connection.session)?;
-        let bind_views = fingerprint != self.checked_fingerprint;
-        let drift = self
-            .state
-            .shared
-            .lost(&self.connection, tables, bind_views)?;
-        // Keep no fingerprint if there is drift, so that a failed repair is retried.
-        self.checked_fingerprint = if drift.is_empty() { fingerprint } else { None };
-        Ok(drift)
-    }
-
-    fn fork(&mut self, table: &MirrorTable, reader: &str, guard: &Arc<()>) -> Result<Fork> {
-        self.state
-            .shared
-            .forks
-            .add(&self.connection, table, reader, guard)
-    }
-
-    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
-        self.state
-            .shared
-            .overlays
-            .add(&self.connection, table, fork)
     }
 }

@@ -35,5 +35,5 @@ pub(crate) use key::{time_position, time_within};
 pub use link::{READ_FILTER, ReadCounter, StoredDefinition, TierLink};
 pub(crate) use merged::MergedTable;
 pub use merged::PROBE;
-pub(crate) use sink::TieredSink;
+pub use sink::{LoadSource, TieredSink};
 pub use temperature::AccessStats;

@@ -26,16 +26,15 @@ use crate::native::NativeSink;
 use crate::netting::{Net, NetTable};
 use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::ranges::{Ranges, rowid};
-use crate::state::VersionChange;
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
-use crate::traits::{LoadSource, RowWriter, SchemaWriter, Sink, Tier, Transactional};
 use crate::upsert::{Outcome, Search};
-use crate::{Batch, Capabilities, Connection, Drift, Fork, delta};
+use crate::{Batch, Changes, Connection, Drift, OldRows, Operation, Sink, Storage, delta};
 use maniac_duckdb_host::Handle;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables, fit};
-use maniac_model::source::{Commit, Row, RowChange, Source, TableScan, now_ms};
+use maniac_model::source::{Commit, Row, RowChange, Source, now_ms};
 use maniac_model::sql::{Sql, sql};
 
 /// Says whether a table needs another step of moving rows.
@@ -45,8 +44,20 @@ enum MoveProgress {
     MayHaveMore,
 }
 
+/// Says where a hot tier gets the rows of a large table that it loads.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum LoadSource {
+    /// From the lake, but only once that has the version to load.
+    AwaitLake,
+    /// From the lake as it is.
+    #[default]
+    Lake,
+    /// From the store, because the lake is failing.
+    Store,
+}
+
 /// The sink for a hot tier. Tables that are not merged with the lake are plain native tables.
-pub(crate) struct TieredSink {
+pub struct TieredSink {
     native: NativeSink,
     link: Arc<TierLink>,
     /// The merged tables by mirror name. `before` is the value to restore on rollback.
@@ -150,7 +161,7 @@ impl TieredSink {
         };
         self.reads.remove(&merged.number());
         MergedTable::drop_view(self.native.connection(), name)?;
-        self.native.drop_table(&merged.delta(), true)?;
+        self.native.drop_table(&merged.delta(), OldRows::Valid)?;
         Ok(Some(merged.hot()))
     }
 
@@ -378,6 +389,74 @@ impl TieredSink {
             }
         }
     }
+
+    fn alter(&mut self, step: &Step) -> Result<()> {
+        let name = step.table();
+        self.recent.forget(name);
+        let Some(mut merged) = self.merged.get(name).cloned() else {
+            return self.native.alter(step);
+        };
+        // The new view has no read counter until the next flush.
+        match step {
+            Step::Drop { .. } => self.drop_table(name, OldRows::Valid),
+            Step::RenameTable { to, .. } => {
+                MergedTable::drop_view(self.connection(), name)?;
+                Arc::make_mut(&mut self.merged).remove(name);
+                self.create_view(to, None, merged)
+            }
+            _ => {
+                for step in &merged.alter(step) {
+                    self.native.alter(step)?;
+                }
+                self.create_view(name, None, merged)
+            }
+        }
+    }
+
+    fn drop_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
+        self.recent.forget(table);
+        let hot = self.unmerge(table)?;
+        self.native
+            .drop_table(hot.as_deref().unwrap_or(table), rows)
+    }
+
+    fn upsert(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
+        // The lake may be at a version inside this batch, and so hold rows that the batch inserts
+        // and deletes again. Those keys are therefore written as deletions.
+        let transient = transient(table, changes);
+        for changes in [&transient, changes] {
+            self.record_changes(table, changes);
+        }
+        let Some(merged) = self.merged.get(&table.name) else {
+            return self.native.write(table, Changes::All(changes));
+        };
+
+        // Write the changes that concern the lake's rows to the delta. For a table without a rowid
+        // key, that covers the hot table too.
+        let connection = self.native.connection();
+        let hot = merged.hot_table(table);
+        let delta = merged.delta();
+        for changes in [&transient, changes] {
+            let outcome = if !table.key_is_rowid {
+                marks::write(connection, &hot, &delta, changes, self.at)?
+            } else if let Some(in_lake) = merged.ranges.part_of(table, changes) {
+                delta::write(connection, table, &delta, Search::Recurring, &in_lake)?
+            } else {
+                Outcome::Applied
+            };
+            if outcome != Outcome::Applied {
+                return Ok(outcome);
+            }
+        }
+
+        // The changes outside the lake's ranges go to the hot table.
+        if table.key_is_rowid
+            && let Some(hot_changes) = merged.ranges.complement().part_of(table, changes)
+        {
+            return self.native.write(&hot, Changes::All(&hot_changes));
+        }
+        Ok(Outcome::Applied)
+    }
 }
 
 /// Returns the first slice of `ranges`, or all of them if the table cannot be divided into slices.
@@ -434,13 +513,20 @@ fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
     one.key_is_rowid == other.key_is_rowid && (are_alike || one.has_same_output(other))
 }
 
-impl SchemaWriter for TieredSink {
+impl Sink for TieredSink {
     fn connection(&self) -> &Connection {
         self.native.connection()
     }
 
     fn session_mut(&mut self) -> &mut Lease {
         self.native.session_mut()
+    }
+
+    fn storage(&self, table: &str) -> Storage {
+        Storage {
+            is_composite: self.merged.contains_key(table),
+            ..Storage::TABLE
+        }
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {
@@ -450,66 +536,11 @@ impl SchemaWriter for TieredSink {
         }
     }
 
-    fn can_alter(&self, table: &str) -> bool {
-        self.native.can_alter(table)
-    }
-
-    fn is_composite(&self, table: &str) -> bool {
-        self.merged.contains_key(table)
-    }
-
-    fn alter(&mut self, step: &Step) -> Result<()> {
-        let name = step.table();
-        self.recent.forget(name);
-        let Some(mut merged) = self.merged.get(name).cloned() else {
-            return self.native.alter(step);
-        };
-        // The new view has no read counter until the next flush.
-        match step {
-            // The `true` says that the table's rows are valid.
-            Step::Drop { .. } => self.drop_table(name, true),
-            Step::RenameTable { to, .. } => {
-                MergedTable::drop_view(self.connection(), name)?;
-                Arc::make_mut(&mut self.merged).remove(name);
-                self.create_view(to, None, merged)
-            }
-            _ => {
-                for step in &merged.alter(step) {
-                    self.native.alter(step)?;
-                }
-                self.create_view(name, None, merged)
-            }
-        }
-    }
-
-    fn drop_table(&mut self, table: &str, is_valid: bool) -> Result<()> {
-        self.recent.forget(table);
-        let hot = self.unmerge(table)?;
-        self.native
-            .drop_table(hot.as_deref().unwrap_or(table), is_valid)
-    }
-
-    fn create_table(&mut self, table: &MirrorTable, scan: &Arc<dyn TableScan>) -> Result<()> {
-        self.recent.forget(&table.name);
-        self.unmarkable.remove(&table.name);
-        self.native.create_table(table, scan)
-    }
-}
-
-impl RowWriter for TieredSink {
-    fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
-        self.native.fill(table, statement)
-    }
-
-    fn filled(&mut self, table: &MirrorTable, rows: u64) -> Result<()> {
-        self.native.filled(table, rows)
-    }
-
     /// For a merged table, schedules a rebuild of only the hot table after the batch. A full reload
     /// is requested only for a key that cannot be marked.
-    fn is_bloated(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<bool> {
+    fn advise(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Option<ReloadReason>> {
         let Some(merged) = self.merged.get(&table.name) else {
-            return self.native.is_bloated(table, changes);
+            return self.native.advise(table, changes);
         };
         // Only the changes outside the lake's ranges reach the hot table of a rowid table.
         let hot = if table.key_is_rowid {
@@ -517,120 +548,18 @@ impl RowWriter for TieredSink {
         } else if changes_plain_keys(table, changes) {
             Some(Cow::Borrowed(changes))
         } else {
-            return Ok(true);
+            return Ok(Some(ReloadReason::AmbiguousKey));
         };
         if let Some(hot) = hot
-            && self.native.is_bloated(&merged.hot_table(table), &hot)?
+            && self
+                .native
+                .advise(&merged.hot_table(table), &hot)?
+                .is_some()
             && self.bloated.insert(table.name.clone())
         {
             self.due.push_back(table.source.clone());
         }
-        Ok(false)
-    }
-
-    fn write(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
-        // The lake may be at a version inside this batch, and so hold rows that the batch inserts
-        // and deletes again. Those keys are therefore written as deletions.
-        let transient = transient(table, changes);
-        for changes in [&transient, changes] {
-            self.record_changes(table, changes);
-        }
-        let Some(merged) = self.merged.get(&table.name) else {
-            return self.native.write(table, changes);
-        };
-
-        // Write the changes that concern the lake's rows to the delta. For a table without a rowid
-        // key, that covers the hot table too.
-        let connection = self.native.connection();
-        let hot = merged.hot_table(table);
-        let delta = merged.delta();
-        for changes in [&transient, changes] {
-            let outcome = if !table.key_is_rowid {
-                marks::write(connection, &hot, &delta, changes, self.at)?
-            } else if let Some(in_lake) = merged.ranges.part_of(table, changes) {
-                delta::write(connection, table, &delta, Search::Recurring, &in_lake)?
-            } else {
-                Outcome::Applied
-            };
-            if outcome != Outcome::Applied {
-                return Ok(outcome);
-            }
-        }
-
-        // The changes outside the lake's ranges go to the hot table.
-        if table.key_is_rowid
-            && let Some(hot_changes) = merged.ranges.complement().part_of(table, changes)
-        {
-            return self.native.write(&hot, &hot_changes);
-        }
-        Ok(Outcome::Applied)
-    }
-}
-
-impl Transactional for TieredSink {
-    fn begin(&mut self) -> Result<()> {
-        self.before = self.merged.clone();
-        self.native.begin()
-    }
-
-    fn end(&mut self, commit: bool) -> Result<()> {
-        let ended = self.native.end(commit);
-        let before = std::mem::take(&mut self.before);
-        if !commit || ended.is_err() {
-            self.merged = before;
-        } else if !Arc::ptr_eq(&before, &self.merged) {
-            self.publish_pinned_snapshots();
-        }
-        ended
-    }
-
-    fn advance(&mut self, change: VersionChange, altered: bool) -> Result<()> {
-        self.native.advance(change, altered)
-    }
-}
-
-impl Sink for TieredSink {
-    fn capabilities(&self) -> &Capabilities {
-        self.native.capabilities()
-    }
-
-    fn reload(&mut self, tables: &Tables) -> Result<()> {
-        self.merged = Arc::new(MergedTable::read(self.native.connection())?);
-        self.publish_pinned_snapshots();
-        self.native.reload(&self.native_tables(tables))
-    }
-
-    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
-        self.at = batch.commits.last().map_or(self.at, |last| last.version);
-        for commit in batch.commits {
-            // A commit may stand for several versions, at which the changed keys are then unknown.
-            self.recent.skip(commit.first..commit.version);
-        }
-
-        // Inventories use source names, which can change without a schema step in the mirror. So
-        // any schema change of a table in the source restarts its tracking.
-        let schema_changes = batch
-            .commits
-            .iter()
-            .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
-        for change in schema_changes {
-            if let Some(before) = &change.before
-                && let Some(index) = batch.tables.position(before)
-            {
-                self.recent.forget(&batch.tables[index].name);
-            }
-        }
-
-        self.count_changed_columns(batch.commits, batch.tables);
-        self.native.prepare(&Batch {
-            tables: &self.native_tables(batch.tables),
-            ..*batch
-        })
-    }
-
-    fn build_indexes(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
-        self.native
-            .build_indexes(&self.native_tables(tables), is_cancelled);
+        Ok(None)
     }
 
     /// After an attach or a loss in the lake, also reports the tables whose snapshots are unusable.
@@ -672,35 +601,111 @@ impl Sink for TieredSink {
         Ok(drift)
     }
 
-    fn fork(&mut self, _: &MirrorTable, _: &str, _: &Arc<()>) -> Result<Fork> {
-        Err(Error::input(
-            "base_mirror := ... can't name a tiered mirror: omit base_mirror to copy the tables",
-        ))
+    fn begin(&mut self) -> Result<()> {
+        self.before = self.merged.clone();
+        self.native.begin()
     }
 
-    fn create_overlay(&mut self, fork: &Fork, table: &MirrorTable) -> Result<()> {
-        self.native.create_overlay(fork, table)
+    fn execute(&mut self, operation: Operation<'_>) -> Result<()> {
+        match operation {
+            Operation::Create(table, _) => {
+                self.recent.forget(&table.name);
+                self.unmarkable.remove(&table.name);
+                self.native.execute(operation)
+            }
+            Operation::Alter(step) => self.alter(step),
+            Operation::Move(table, to) => self.alter(&Step::RenameTable {
+                from: table.name.clone(),
+                to: to.to_string(),
+            }),
+            Operation::Drop(table, rows) | Operation::Retire(table, rows) => {
+                self.drop_table(table, rows)
+            }
+            _ => self.native.execute(operation),
+        }
     }
 
-    fn tier(&self) -> Option<&dyn Tier> {
-        Some(self)
+    fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
+        self.native.fill(table, statement)
     }
 
-    fn tier_mut(&mut self) -> Option<&mut dyn Tier> {
-        Some(self)
+    fn write(&mut self, table: &MirrorTable, changes: Changes<'_>) -> Result<Outcome> {
+        match changes {
+            Changes::All(changes) | Changes::Piece(changes) => self.upsert(table, changes),
+            Changes::EndOfPieces => Ok(Outcome::Applied),
+        }
+    }
+
+    fn end(&mut self, commit: bool) -> Result<()> {
+        let ended = self.native.end(commit);
+        let before = std::mem::take(&mut self.before);
+        if !commit || ended.is_err() {
+            self.merged = before;
+        } else if !Arc::ptr_eq(&before, &self.merged) {
+            self.publish_pinned_snapshots();
+        }
+        ended
+    }
+
+    fn refresh(&mut self, tables: &Tables) -> Result<()> {
+        self.merged = Arc::new(MergedTable::read(self.native.connection())?);
+        self.publish_pinned_snapshots();
+        self.native.refresh(&self.native_tables(tables))
+    }
+
+    fn prepare(&mut self, batch: &Batch<'_>) -> Result<()> {
+        self.at = batch.commits.last().map_or(self.at, |last| last.version);
+        for commit in batch.commits {
+            // A commit may stand for several versions, at which the changed keys are then unknown.
+            self.recent.skip(commit.first..commit.version);
+        }
+
+        // Inventories use source names, which can change without a schema step in the mirror. So
+        // any schema change of a table in the source restarts its tracking.
+        let schema_changes = batch
+            .commits
+            .iter()
+            .flat_map(|commit| commit.schema.as_deref().unwrap_or_default());
+        for change in schema_changes {
+            if let Some(before) = &change.before
+                && let Some(index) = batch.tables.position(before)
+            {
+                self.recent.forget(&batch.tables[index].name);
+            }
+        }
+
+        self.count_changed_columns(batch.commits, batch.tables);
+        self.native.prepare(&Batch {
+            tables: &self.native_tables(batch.tables),
+            ..*batch
+        })
+    }
+
+    fn maintain(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync)) {
+        self.native
+            .maintain(&self.native_tables(tables), is_cancelled);
     }
 }
 
-impl Tier for TieredSink {
-    fn link(&self) -> &TierLink {
+/// Moves rows between the hot tier and the lake.
+impl TieredSink {
+    /// Returns the state that the two tiers share.
+    pub fn link(&self) -> &TierLink {
         &self.link
     }
 
-    fn set_load_source(&mut self, source: LoadSource) {
+    /// Sets where the following transactions get the rows of large tables that they load.
+    pub fn set_load_source(&mut self, source: LoadSource) {
         self.load_source = source;
     }
 
-    fn inventory_for_load(
+    /// Returns the inventory from which a table that is loaded at version `at` should get its rows,
+    /// or `None` if it should get them from the source.
+    ///
+    /// # Errors
+    /// Returns `LakeBehind` if [`LoadSource::AwaitLake`] is set, and the lake has yet to reach that
+    /// version. Also fails if the source cannot be read.
+    pub fn inventory_for_load(
         &self,
         table: &MirrorTable,
         source: &dyn Source,
@@ -732,7 +737,13 @@ impl Tier for TieredSink {
         Ok(inventory)
     }
 
-    fn load_from_lake(
+    /// Creates a table that shows the inventory's rows, inside the caller's transaction, and adopts
+    /// the lake's column types. The caller must then write the changes from the inventory's version
+    /// to `at`. Returns the row count, or `None` if the table must be loaded from the source.
+    ///
+    /// # Errors
+    /// Fails if the lake or the source cannot be read, or if DuckDB rejects a statement.
+    pub fn load_from_lake(
         &mut self,
         inventory: &LakeInventory,
         table: &mut MirrorTable,
@@ -783,25 +794,35 @@ impl Tier for TieredSink {
             inventory.snapshot
         );
         let rows = connection.session.count(&lake_table)?;
-        self.native.filled(&hot, fetched)?;
+        self.native.finish_load(&hot, fetched)?;
         // The keys that were recorded as changed belong to the table that this load replaces.
         self.recent.forget(&table.name);
         self.create_view(&table.name, Some(&table.source), merged)?;
         Ok(Some(rows))
     }
 
-    /// Compares the number of losses at the last check with the present one.
-    fn has_unchecked_loss(&self) -> bool {
+    /// Returns true if the lake has lost commits or files, and [`Sink::find_drift`] must run.
+    pub fn has_unchecked_loss(&self) -> bool {
         self.checked_at.unwrap_or(0) != self.link.losses().0
     }
 
-    fn has_move(&self, version: Version) -> bool {
+    /// Returns true if `make_move` may have work to do for a mirror at `version`.
+    pub fn has_move(&self, version: Version) -> bool {
         !self.has_unchecked_loss()
             && (!self.due.is_empty() || self.new_inventory(version).is_some())
     }
 
-    /// A table whose move fails is not retried until the next inventory.
-    fn make_move(&mut self, tables: &Tables, source: &dyn Source, version: Version) -> Result<()> {
+    /// Moves at most one slice of one table, in its own transaction. Call it after each batch. A
+    /// move that fails may have been committed, so call [`Sink::refresh`] after an error.
+    ///
+    /// # Errors
+    /// Fails if the lake or the source cannot be read, or if the transaction fails.
+    pub fn make_move(
+        &mut self,
+        tables: &Tables,
+        source: &dyn Source,
+        version: Version,
+    ) -> Result<()> {
         self.recent.watch(tables, version);
         // No rows may be fetched from a snapshot that the lake may have lost.
         if self.has_unchecked_loss() {
@@ -846,7 +867,8 @@ impl Tier for TieredSink {
         Ok(())
     }
 
-    fn native_parts(&self, table: &str) -> Option<[String; 2]> {
+    /// Returns the names of a merged table's hot table and delta table, or `None` for other tables.
+    pub fn native_parts(&self, table: &str) -> Option<[String; 2]> {
         self.merged
             .get(table)
             .map(|merged| [merged.hot(), merged.delta()])

@@ -42,7 +42,7 @@ pub(crate) fn fork_of(
         }
         if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
             let catalog = &base.target.catalog;
-            let parameter = if base.target.lake { "lake" } else { "database" };
+            let parameter = base.target.capabilities().option;
             return refuse(format!(
                 "it is in another database, {catalog}. {ADVICE}, or give {parameter} := '{catalog}'"
             ));

@@ -155,7 +155,7 @@ impl Existing {
         let mut attachment = origin.attachment.clone().unwrap_or_default();
         attachment.generation = last_generation;
         if let [_, lake] = candidates.as_slice()
-            && lake.database.is_lake
+            && lake.database.is_lake()
             && let Some(owned) = &lake.attachment
         {
             take_options(&mut attachment, owned);
@@ -170,7 +170,7 @@ impl Existing {
             attachment,
             homes: databases.map(|database| database.name.clone()).collect(),
             read_only_home: read_only.map(|database| database.name.clone()),
-            is_from_lake: origin.database.is_lake,
+            is_from_lake: origin.database.is_lake(),
             last_generation,
         }))
     }
@@ -244,8 +244,8 @@ fn is_one_mirror(candidates: &[Candidate]) -> bool {
     match candidates {
         [_] => true,
         [hot, lake] => {
-            !hot.database.is_lake
-                && lake.database.is_lake
+            !hot.database.is_lake()
+                && lake.database.is_lake()
                 && hot.may_be_tier()
                 && lake.may_be_tier()
         }
@@ -263,7 +263,7 @@ fn locate(options: &mut Options, candidates: &[Candidate]) {
     options.mirror.database = None;
     for candidate in candidates {
         let name = Some(candidate.database.name.clone());
-        if candidate.database.is_lake {
+        if candidate.database.is_lake() {
             options.mirror.lake = name;
         } else {
             options.mirror.database = name;
@@ -271,8 +271,8 @@ fn locate(options: &mut Options, candidates: &[Candidate]) {
     }
     // Two schemas are two tiers, even if their options were lost.
     if let [hot, lake] = candidates
-        && !hot.database.is_lake
-        && lake.database.is_lake
+        && !hot.database.is_lake()
+        && lake.database.is_lake()
     {
         options.tiers.tiered = Some(true);
     }

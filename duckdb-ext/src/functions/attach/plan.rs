@@ -398,7 +398,7 @@ fn resolve_target(
     if options.mirror.lake.is_none() {
         let target = find_database(options)?;
         options.mirror.database = None;
-        if target.lake {
+        if target.as_lake().is_some() {
             options.mirror.lake = Some(target.catalog.clone());
         } else {
             options.mirror.database = Some(target.catalog.clone());
@@ -410,7 +410,7 @@ fn resolve_target(
         .map_err(|error| call.refusal(&error))?;
     // That is the target, unless it is a lake that is to be the lower of two tiers.
     if let Some(target) = database
-        && !(target.lake && options.is_tiered())
+        && !(target.as_lake().is_some() && options.is_tiered())
     {
         return Ok((target, None));
     }
@@ -421,16 +421,15 @@ fn resolve_target(
         return Ok((lake, None));
     }
 
-    let mut hot = find_database(options)?;
-    if hot.lake {
+    let hot = find_database(options)?;
+    if hot.capabilities().stores_files {
         let message = format!(
             "{} is a DuckLake, and hot rows need native tables: give database := '...'",
             hot.catalog
         );
         return Err(Error::input(message));
     }
-    // The hot tier's rows reach a lake, so its tables must obey a lake's restrictions.
-    hot.has_lake = true;
+    let hot = hot.as_hot_tier();
     options.mirror.database = Some(hot.catalog.clone());
     let rules =
         TierRules::new(options, lake.batch_interval()).map_err(|error| call.refusal(&error))?;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use maniac_base::Kind;
-use maniac_mirror::{Mirror, MirrorState};
+use maniac_mirror::{Mirror, RunState};
 use maniac_model::config::Difference;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
@@ -21,7 +21,7 @@ use crate::instance::Instance;
 pub(crate) fn find(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>> {
     let mirror = instance.mirror(name).ok()?;
     let report = mirror.report();
-    if resync || report.has_given_up() || report.state == MirrorState::Detached {
+    if resync || report.has_given_up() || report.state == RunState::Detached {
         mirror.stop();
         instance.remove(&mirror);
         return None;

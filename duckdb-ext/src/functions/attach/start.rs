@@ -74,7 +74,7 @@ pub(crate) fn attach(
     }
     // Another process may change the catalog of a lake at any time, so that is never cached.
     if let Some(tenancy) = tenancy
-        && !plan.target.lake
+        && !plan.target.capabilities().is_shared
     {
         session.set_catalog_cache(Some(tenancy.cache.clone()));
     }
@@ -184,11 +184,7 @@ fn new_mirror(
     opener: &SourceOpener<'_>,
 ) -> Result<Arc<Mirror>> {
     let new = |target: &Target, settings, source, tier_role| {
-        let lake_lock = if target.lake {
-            Some(instance.sessions.lake(&target.catalog))
-        } else {
-            None
-        };
+        let lake_lock = target.lock(&instance.sessions);
         let attachment = plan.attachment.clone();
         Arc::new(Mirror::new(
             attachment,

@@ -10,7 +10,7 @@ use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
 use maniac_model::sql::{Joined, Sql, literal, sql};
-use maniac_sink::{RowWriter, Target, state};
+use maniac_sink::{Sink, Target, state};
 
 /// A row of the table of definitions.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -116,10 +116,10 @@ fn list_to_json<T: serde::Serialize>(list: &[T]) -> Option<String> {
 }
 
 /// Replaces all stored views.
-pub(crate) fn write(writer: &mut dyn RowWriter, views: &[StoredView]) -> Result<()> {
-    let table = writer.connection().target.table(VIEWS_TABLE);
-    let session = &writer.connection().session;
-    let columns = writer
+pub(crate) fn write(sink: &mut dyn Sink, views: &[StoredView]) -> Result<()> {
+    let table = sink.connection().target.table(VIEWS_TABLE);
+    let session = &sink.connection().session;
+    let columns = sink
         .target()
         .columns(session, VIEWS_TABLE)
         .unwrap_or_default();

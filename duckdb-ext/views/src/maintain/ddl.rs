@@ -24,7 +24,7 @@ use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
 use maniac_model::sql::{Joined, Sql, ident, sql};
-use maniac_sink::{Connection, RowWriter, Target};
+use maniac_sink::{Connection, Sink, Target};
 
 /// The status of a materialized view, as shown to users.
 #[derive(Clone, Debug, PartialEq)]
@@ -219,14 +219,14 @@ impl MaterializedViews {
     /// Fails if the table of view definitions cannot be created.
     pub fn add(
         &mut self,
-        writer: &mut dyn RowWriter,
+        sink: &mut dyn Sink,
         request: &ViewRequest<'_>,
         plan: ViewPlan,
     ) -> Result<()> {
-        if !writer.connection().has_table(VIEWS_TABLE) {
+        if !sink.connection().has_table(VIEWS_TABLE) {
             let Connection {
                 session, target, ..
-            } = writer.connection();
+            } = sink.connection();
             catalog::create(session, target)?;
         }
 
@@ -292,7 +292,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if another view reads it, or if a statement fails.
-    pub fn remove(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<bool> {
+    pub fn remove(&mut self, sink: &mut dyn Sink, name: &str) -> Result<bool> {
         let Some(index) = self.list.iter().position(|view| view.is_named(name)) else {
             return Ok(false);
         };
@@ -303,8 +303,8 @@ impl MaterializedViews {
                 reader.name
             )));
         }
-        self.list.remove(index).drop(writer)?;
-        self.write(writer)?;
+        self.list.remove(index).drop(sink)?;
+        self.write(sink)?;
         Ok(true)
     }
 
@@ -342,7 +342,7 @@ impl MaterializedViews {
     /// Fails if the view was dropped, or if a statement fails.
     pub fn backfill_slice(
         &mut self,
-        writer: &mut dyn RowWriter,
+        sink: &mut dyn Sink,
         tables: &Tables,
         name: &str,
     ) -> Result<()> {
@@ -359,10 +359,10 @@ impl MaterializedViews {
         }) = view.steps.last().cloned()
         else {
             // The step gets a new table, and has no precomputed rows.
-            return self.list[index].create_steps(writer, None, OwnTable::New);
+            return self.list[index].create_steps(sink, None, OwnTable::New);
         };
 
-        let connection = writer.connection();
+        let connection = sink.connection();
         let last = view.steps.len() - 1;
         if !slices.has_begun() {
             let tables = with_histories(connection, tables);
@@ -409,7 +409,7 @@ impl MaterializedViews {
     /// Fails if either view was dropped, if the result has a cycle, or if a statement fails.
     pub fn swap(
         &mut self,
-        writer: &mut dyn RowWriter,
+        sink: &mut dyn Sink,
         name: &str,
         shadow: &str,
         retain_as: Option<&str>,
@@ -428,18 +428,18 @@ impl MaterializedViews {
         // Only a working view is worth retaining.
         if let Some(retain_as) = retain_as
             && old.state == ViewState::Live
-            && old.is_intact(writer.connection())
+            && old.is_intact(sink.connection())
         {
-            old.rename(writer, retain_as)?;
+            old.rename(sink, retain_as)?;
             self.list.push(old);
         } else {
-            old.drop(writer)?;
+            old.drop(sink)?;
         }
-        new.rename(writer, &name)?;
+        new.rename(sink, &name)?;
         self.insert(index, new);
         // The views that read this name now have another input, and must be rebuilt.
         self.table_reloaded(&name);
-        self.write(writer)
+        self.write(sink)
     }
 
     /// Returns true if `view` reads `name`, directly or through other views.

@@ -9,7 +9,7 @@ use super::definitions::ViewDefinitions;
 use super::materialized_views::MaterializedViews;
 use super::view::{View, ViewState};
 use maniac_model::error::Result;
-use maniac_sink::RowWriter;
+use maniac_sink::Sink;
 
 impl ViewDefinitions {
     fn partitioned(&self) -> Vec<View> {
@@ -46,7 +46,7 @@ impl ViewDefinitions {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn adopt_in(&self, lake: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
+    pub fn adopt_in(&self, lake: &mut MaterializedViews, sink: &mut dyn Sink) -> Result<()> {
         let mut partitioned = self.partitioned();
         // Keep the views whose definition is unchanged.
         for mut existing in std::mem::take(&mut lake.list) {
@@ -56,7 +56,7 @@ impl ViewDefinitions {
             {
                 Some(view) if view.request() == existing.request() => *view = existing,
                 None if self.keeps_unpartitioned(&existing) => lake.list.push(existing),
-                _ => existing.drop(writer)?,
+                _ => existing.drop(sink)?,
             }
         }
         // The list is in dependency order, and a partitioned view reads no unpartitioned one.
@@ -65,9 +65,9 @@ impl ViewDefinitions {
         lake.needs_replan = true;
         // `create_catalog` does nothing without views, but the former ones must still be deleted.
         if lake.list.is_empty() {
-            lake.write(writer)
+            lake.write(sink)
         } else {
-            lake.create_catalog(writer)
+            lake.create_catalog(sink)
         }
     }
 }

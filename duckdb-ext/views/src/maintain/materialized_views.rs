@@ -23,7 +23,7 @@ use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
 use maniac_model::sql::{Sql, ident, sql};
-use maniac_sink::{Connection, RowWriter, Sink, Target, repairs};
+use maniac_sink::{Connection, Sink, Target, repairs};
 
 /// The materialized views of one mirror.
 ///
@@ -150,15 +150,15 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the metadata tables cannot be written.
-    pub fn create_catalog(&self, writer: &mut dyn RowWriter) -> Result<()> {
+    pub fn create_catalog(&self, sink: &mut dyn Sink) -> Result<()> {
         if self.list.is_empty() {
             return Ok(());
         }
-        catalog::create(&writer.connection().session, &writer.connection().target)?;
+        catalog::create(&sink.connection().session, &sink.connection().target)?;
         if *self.resolver.renames != Renames::default() {
-            self.resolver.renames.write(writer)?;
+            self.resolver.renames.write(sink)?;
         }
-        self.write(writer)
+        self.write(sink)
     }
 
     /// Reserves the names of the views and their backing tables, so that no source table gets one.
@@ -259,14 +259,9 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the rename cannot be stored.
-    pub fn table_renamed(
-        &mut self,
-        writer: &mut dyn RowWriter,
-        from: &str,
-        to: &str,
-    ) -> Result<()> {
+    pub fn table_renamed(&mut self, sink: &mut dyn Sink, from: &str, to: &str) -> Result<()> {
         if self.add_rename(from, to) {
-            self.resolver.renames.write(writer)?;
+            self.resolver.renames.write(sink)?;
         }
         Ok(())
     }
@@ -305,14 +300,14 @@ impl MaterializedViews {
     /// Fails if a statement fails.
     pub fn finish(
         &mut self,
-        writer: &mut dyn RowWriter,
+        sink: &mut dyn Sink,
         tables: &Tables,
         altered: bool,
         version: Version,
     ) -> Result<bool> {
         if std::mem::take(&mut self.needs_replan) || altered {
             self.resolver
-                .replan(&mut self.list, writer.connection(), tables);
+                .replan(&mut self.list, sink.connection(), tables);
         }
 
         let mut changed = false;
@@ -320,16 +315,16 @@ impl MaterializedViews {
             let name = self.list[index].name.clone();
             self.running = Some(name.clone());
             // This names the view as the session's current work.
-            let _announced = writer.connection().session.announce(&name);
+            let _announced = sink.connection().session.announce(&name);
             match self.list[index].state.clone() {
-                ViewState::Live => self.update(writer, index)?,
+                ViewState::Live => self.update(sink, index)?,
                 ViewState::NeedsRebuild => {
                     tracing::debug!(view = name, "rebuilding a materialized view");
                     // A view over stale views is only as new as the oldest of them.
                     let version = self.input_version(&self.list[index]).unwrap_or(version);
-                    self.list[index].rebuild(writer, version)?;
+                    self.list[index].rebuild(sink, version)?;
                     if std::mem::take(&mut self.list[index].has_failed_update) {
-                        repairs::report(writer.target(), &name, "its incremental update failed");
+                        repairs::report(sink.target(), &name, "its incremental update failed");
                     }
                     // A rebuild yields no delta, so the views that read this one are rebuilt too.
                     self.table_reloaded(&name);
@@ -340,7 +335,7 @@ impl MaterializedViews {
                         view = name,
                         "stopping a materialized view; maniac_views() has the reason"
                     );
-                    self.stop_view(writer, index, reason)?;
+                    self.stop_view(sink, index, reason)?;
                     changed = true;
                 }
                 ViewState::Stopped(_) => {}
@@ -350,20 +345,15 @@ impl MaterializedViews {
 
         if changed {
             self.costs.forget();
-            self.write(writer)?;
+            self.write(sink)?;
         }
         Ok(changed)
     }
 
     /// Drops the tables of a failed view and records the reason. The views that read it fail too.
-    fn stop_view(
-        &mut self,
-        writer: &mut dyn RowWriter,
-        index: usize,
-        reason: String,
-    ) -> Result<()> {
+    fn stop_view(&mut self, sink: &mut dyn Sink, index: usize, reason: String) -> Result<()> {
         let view = &mut self.list[index];
-        View::drop(view, writer)?;
+        View::drop(view, sink)?;
         view.state = ViewState::Stopped(reason);
         // No change of the mirror tells when an outside input is repaired, so schedule a restart
         // now.
@@ -436,9 +426,9 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the table of definitions cannot be written.
-    pub fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
+    pub fn write(&self, sink: &mut dyn Sink) -> Result<()> {
         let stored: Vec<_> = self.list.iter().map(View::stored).collect();
-        catalog::write(writer, &stored)
+        catalog::write(sink, &stored)
     }
 
     /// Returns true if the statement that failed belongs to this view.
@@ -489,13 +479,13 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn clear(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
+    pub fn clear(&mut self, sink: &mut dyn Sink) -> Result<()> {
         for view in &mut self.list {
-            view.drop(writer)?;
+            view.drop(sink)?;
             view.state = ViewState::NeedsRebuild;
         }
         if !self.list.is_empty() {
-            self.write(writer)?;
+            self.write(sink)?;
         }
         Ok(())
     }
@@ -524,15 +514,15 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn replace(&mut self, writer: &mut dyn RowWriter, other: &MaterializedViews) -> Result<()> {
-        self.clear(writer)?;
+    pub fn replace(&mut self, sink: &mut dyn Sink, other: &MaterializedViews) -> Result<()> {
+        self.clear(sink)?;
         *self = other.clone();
-        if !writer.connection().has_table(VIEWS_TABLE) {
-            self.create_catalog(writer)?;
+        if !sink.connection().has_table(VIEWS_TABLE) {
+            self.create_catalog(sink)?;
         }
         // The copied views describe the other mirror's tables, so they are reset too.
-        self.clear(writer)?;
-        self.write(writer)
+        self.clear(sink)?;
+        self.write(sink)
     }
 
     /// Returns true if any view has stopped.

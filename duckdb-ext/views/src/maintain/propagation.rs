@@ -21,7 +21,7 @@ use maniac_model::schema::MirrorTable;
 use maniac_model::source::Value;
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::netting::{Net, NetTable};
-use maniac_sink::{Connection, RowWriter, upsert};
+use maniac_sink::{Connection, Sink, upsert};
 
 /// Identifies a step within [`MaterializedViews`].
 #[derive(Clone, Copy)]
@@ -298,12 +298,12 @@ impl MaterializedViews {
     }
 
     /// Applies the pending deltas of a view's steps in order, and propagates the result of each.
-    pub(super) fn update(&mut self, writer: &mut dyn RowWriter, view: usize) -> Result<()> {
+    pub(super) fn update(&mut self, sink: &mut dyn Sink, view: usize) -> Result<()> {
         for index in 0..self.list[view].steps.len() {
             if !self.list[view].steps[index].has_changes {
                 continue;
             }
-            let _announced = writer.connection().session.announce(&self.list[view].name);
+            let _announced = sink.connection().session.announce(&self.list[view].name);
             let id = StepId { view, step: index };
             let is_read = self.is_read(id);
             let demand = self.demand(id);
@@ -318,9 +318,9 @@ impl MaterializedViews {
             };
             let can_replace =
                 self.costs
-                    .can_replace(writer.connection(), &steps[index].plan, is_read)?;
+                    .can_replace(sink.connection(), &steps[index].plan, is_read)?;
             let pending = pending_delta(view, index);
-            let has_changed = steps[index].update(writer, &pending, demand, can_replace)?;
+            let has_changed = steps[index].update(sink, &pending, demand, can_replace)?;
             if !has_changed {
                 continue;
             }
@@ -333,13 +333,13 @@ impl MaterializedViews {
             } else {
                 let table = plan.as_table(name);
                 // This turns the step's delta into the view's, and returns false if it is empty.
-                if is_read && !project_delta(writer.connection(), name, plan)? {
+                if is_read && !project_delta(sink.connection(), name, plan)? {
                     continue;
                 }
                 let readers = self.dependents(&table.name);
                 (table, readers)
             };
-            self.propagate(writer.connection(), &table, &readers, None)?;
+            self.propagate(sink.connection(), &table, &readers, None)?;
         }
         Ok(())
     }

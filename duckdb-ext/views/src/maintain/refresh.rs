@@ -20,7 +20,7 @@ use maniac_duckdb_host::BackgroundStatement;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Tables, VIEWS_TABLE};
 use maniac_model::sql::{Joined, Sql, literal, sql};
-use maniac_sink::{Connection, RowWriter};
+use maniac_sink::{Connection, Sink};
 
 /// The refresh interval of a deferred view that has none, and the delay after a transient error.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
@@ -322,7 +322,7 @@ impl Refresh {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn apply(&self, views: &mut MaterializedViews, writer: &mut dyn RowWriter) -> Result<()> {
+    pub fn apply(&self, views: &mut MaterializedViews, sink: &mut dyn Sink) -> Result<()> {
         // The view may have been dropped, replaced or stopped while its query ran.
         let Some(index) = self.position(views) else {
             return Ok(());
@@ -353,11 +353,11 @@ impl Refresh {
                 pending_delta(index, 0),
                 self.result
             );
-            writer.connection().session.run(&stage)?;
+            sink.connection().session.run(&stage)?;
             return Ok(());
         }
         // Otherwise the table is replaced, and the views that read it are rebuilt.
-        view.create(writer, Some(&sql!("FROM {}", self.result)))?;
+        view.create(sink, Some(&sql!("FROM {}", self.result)))?;
         views.table_reloaded(&self.view);
         Ok(())
     }

@@ -12,7 +12,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::RENAMES_TABLE;
 use maniac_model::sql::{Sql, ident};
-use maniac_sink::{Connection, RowWriter, Target, state};
+use maniac_sink::{Connection, Sink, Target, state};
 
 /// The current names of mirror tables, by their former names in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -23,8 +23,8 @@ impl Renames {
         state::read_document(session, target, RENAMES_TABLE).map(Option::unwrap_or_default)
     }
 
-    pub(crate) fn write(&self, writer: &mut dyn RowWriter) -> Result<()> {
-        state::write_document(writer.connection(), RENAMES_TABLE, self)
+    pub(crate) fn write(&self, sink: &mut dyn Sink) -> Result<()> {
+        state::write_document(sink.connection(), RENAMES_TABLE, self)
     }
 
     /// Records a rename, and returns true if the map changed. `is_read` is true if a view reads the

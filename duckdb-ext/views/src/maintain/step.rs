@@ -16,7 +16,7 @@ use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident, sql};
 use maniac_sink::reuse::{ColumnDefinition, clear_table};
-use maniac_sink::{Connection, RowWriter, Sink};
+use maniac_sink::{Connection, OldRows, Operation, Sink};
 
 /// The name of a new backing table until it replaces the old one, in the same transaction.
 const REPLACEMENT: &str = "_maniac_replacement";
@@ -105,11 +105,11 @@ impl StepState {
     }
 
     /// Creates the backing table, and fills it from `rows` or else from the step's inputs.
-    pub(crate) fn create(&self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
+    pub(crate) fn create(&self, sink: &mut dyn Sink, rows: Option<&Sql>) -> Result<()> {
         let plan = self.initial_plan(rows);
         let Connection {
             session, target, ..
-        } = writer.connection();
+        } = sink.connection();
         let statements = Statements {
             target,
             name: &self.name,
@@ -126,7 +126,7 @@ impl StepState {
     /// need to know of the change.
     pub(crate) fn update(
         &mut self,
-        writer: &mut dyn RowWriter,
+        sink: &mut dyn Sink,
         changes: &Sql,
         demand: Demand,
         can_replace: bool,
@@ -134,7 +134,7 @@ impl StepState {
         let plan = &self.backfilled_plan();
         let Connection {
             session, target, ..
-        } = writer.connection();
+        } = sink.connection();
         let statements = Statements {
             target,
             name: &self.name,
@@ -156,7 +156,7 @@ impl StepState {
             && (self.is_stale || (has_partitions && is_worth_replacing(&table, changes)?));
         let changed = if is_replaced {
             let rows = table.statements.all_rows();
-            self.replace_table(writer, &rows)?;
+            self.replace_table(sink, &rows)?;
             self.bloat = Bloat::default();
             true
         } else {
@@ -194,7 +194,9 @@ impl StepState {
             plan: &self.plan,
         };
         // A lake's own maintenance compacts its tables.
-        if target.lake || !self.bloat.is_due(session, || statements.backing_table())? {
+        if target.capabilities().stores_files
+            || !self.bloat.is_due(session, || statements.backing_table())?
+        {
             return Ok(());
         }
         let rows = statements.sorted(&sql!("FROM {}", statements.backing_table()));
@@ -210,10 +212,10 @@ impl StepState {
     }
 
     /// Replaces the backing table with one that has the result of `rows`, and no index.
-    fn replace_table(&self, writer: &mut dyn RowWriter, rows: &Sql) -> Result<()> {
+    fn replace_table(&self, sink: &mut dyn Sink, rows: &Sql) -> Result<()> {
         let Connection {
             session, target, ..
-        } = writer.connection();
+        } = sink.connection();
         let new = target.table(REPLACEMENT);
         let name = self.plan.backing_table(&self.name, target);
         let statements = Statements {
@@ -224,10 +226,8 @@ impl StepState {
         for statement in statements.create_table(&new, rows) {
             session.run(&statement)?;
         }
-        // The `true` says that the table's rows are valid, which matters only to forks of it.
-        writer.drop_table(&name, true)?;
-        writer
-            .connection()
+        sink.execute(Operation::Drop(&name, OldRows::Valid))?;
+        sink.connection()
             .session
             .run(&sql!("ALTER TABLE {new} RENAME TO {}", ident(&name)))?;
         Ok(())

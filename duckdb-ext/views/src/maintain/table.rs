@@ -135,7 +135,10 @@ impl<'v> ViewTable<'v> {
         } else if different > 0 {
             // The comparison has noted the rowid of only one stored copy of each row. Deleting by
             // that is the shortcut for a native table whose delta need not be captured.
-            if removed_copies > 1 || self.needs_capture() || statements.target.lake {
+            if removed_copies > 1
+                || self.needs_capture()
+                || statements.target.capabilities().stores_files
+            {
                 self.apply_net()?;
             } else {
                 let deletion = (removed_copies > 0).then(|| statements.delete_by_rowid());
@@ -324,7 +327,7 @@ impl<'v> ViewTable<'v> {
         let Some(mut affected) = AffectedKeys::find_changed(self.session, changes, types)? else {
             return Ok(None);
         };
-        if self.statements.target.lake {
+        if self.statements.target.capabilities().stores_files {
             affected = affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys));
         }
         Ok(Some(affected))

@@ -20,7 +20,7 @@ use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
 use maniac_sink::reuse::is_reusable;
-use maniac_sink::{Connection, RowWriter, Target};
+use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
 
 /// The refresh interval of a plain view, which stores no rows.
 pub const ALWAYS: Duration = Duration::ZERO;
@@ -318,12 +318,12 @@ impl View {
     }
 
     /// Drops the tables and the SQL views that belong to this view.
-    pub(crate) fn drop(&mut self, writer: &mut dyn RowWriter) -> Result<()> {
-        self.drop_tables(writer, OwnTable::New)
+    pub(crate) fn drop(&mut self, sink: &mut dyn Sink) -> Result<()> {
+        self.drop_tables(sink, OwnTable::New)
     }
 
     /// With `OwnTable::Reused`, keeps the table that has the view's name.
-    fn drop_tables(&mut self, writer: &mut dyn RowWriter, own_table: OwnTable) -> Result<()> {
+    fn drop_tables(&mut self, sink: &mut dyn Sink, own_table: OwnTable) -> Result<()> {
         self.steps.clear();
         if self.backing_table.is_empty() {
             return Ok(());
@@ -335,12 +335,10 @@ impl View {
             .map(|step| (&step.name, &step.table));
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
             let is_kept = own_table == OwnTable::Reused && *table == self.name;
-            if !is_kept && writer.connection().has_table(table) {
-                // The `true` says that the table's rows are valid, which matters only to forks of
-                // it.
-                writer.drop_table(table, true)?;
+            if !is_kept && sink.connection().has_table(table) {
+                sink.execute(Operation::Drop(table, OldRows::Valid))?;
             }
-            let connection = writer.connection();
+            let connection = sink.connection();
             let Connection {
                 session, target, ..
             } = connection;
@@ -356,7 +354,7 @@ impl View {
 
     /// Recomputes the view from its inputs, which show `version`. A deferred view keeps its old
     /// rows until its next refresh.
-    pub(crate) fn rebuild(&mut self, writer: &mut dyn RowWriter, version: Version) -> Result<()> {
+    pub(crate) fn rebuild(&mut self, sink: &mut dyn Sink, version: Version) -> Result<()> {
         if self.is_deferred {
             self.steps.clear();
             self.state = ViewState::Live;
@@ -365,7 +363,7 @@ impl View {
             return Ok(());
         }
         self.computed_at = Some(Instant::now());
-        self.create(writer, None)?;
+        self.create(sink, None)?;
         let is_refreshed = self.is_whole() && self.stores_rows();
         self.freshness = Freshness::new(
             is_refreshed.then_some(version),
@@ -376,16 +374,16 @@ impl View {
     }
 
     /// Replaces the view's tables. `rows` is a query for the result, if that is already known.
-    pub(crate) fn create(&mut self, writer: &mut dyn RowWriter, rows: Option<&Sql>) -> Result<()> {
-        let own_table = self.own_table(writer.connection())?;
-        self.drop_tables(writer, own_table)?;
+    pub(crate) fn create(&mut self, sink: &mut dyn Sink, rows: Option<&Sql>) -> Result<()> {
+        let own_table = self.own_table(sink.connection())?;
+        self.drop_tables(sink, own_table)?;
         let Some(plan) = &self.plan else {
             return Ok(());
         };
-        let target = &writer.connection().target;
+        let target = &sink.connection().target;
         self.backing_table = plan.backing_table(&self.name, target);
         self.stored_steps = stored_steps(plan, target);
-        self.create_steps(writer, rows, own_table)?;
+        self.create_steps(sink, rows, own_table)?;
         self.state = ViewState::Live;
         self.restart = Backoff::default();
         Ok(())
@@ -411,7 +409,7 @@ impl View {
     /// Creates the missing steps. In a shadow, it returns after one that has to be backfilled.
     pub(crate) fn create_steps(
         &mut self,
-        writer: &mut dyn RowWriter,
+        sink: &mut dyn Sink,
         rows: Option<&Sql>,
         own_table: OwnTable,
     ) -> Result<()> {
@@ -429,9 +427,9 @@ impl View {
                 ..StepState::new(name, plan)
             };
             if own_table == OwnTable::Reused && *name == self.name {
-                step.refill(writer.connection(), rows)?;
+                step.refill(sink.connection(), rows)?;
             } else {
-                step.create(writer, rows)?;
+                step.create(sink, rows)?;
             }
             self.steps.push(step);
             if is_sliced {
@@ -442,7 +440,7 @@ impl View {
         // Once all steps exist, a SQL view presents the last one under the view's name.
         let Connection {
             session, target, ..
-        } = writer.connection();
+        } = sink.connection();
         if plan.projected_graph().is_some() && self.steps.len() == planned.len() {
             session.run(&sql!(
                 "CREATE VIEW {} AS {}",
@@ -454,13 +452,13 @@ impl View {
     }
 
     /// Renames a live view. Hidden steps keep their names.
-    pub(crate) fn rename(&mut self, writer: &mut dyn RowWriter, name: &str) -> Result<()> {
+    pub(crate) fn rename(&mut self, sink: &mut dyn Sink, name: &str) -> Result<()> {
         let Some(plan) = &self.plan else {
             return Ok(());
         };
         let Connection {
             session, target, ..
-        } = writer.connection();
+        } = sink.connection();
         let backing_table = plan.backing_table(name, target);
         let stores_rows = self.stores_rows();
 
@@ -471,8 +469,7 @@ impl View {
             step.name = name.to_string();
             if stores_rows {
                 // DuckDB cannot rename a table that has an index.
-                step.index
-                    .remove(writer.connection(), &self.backing_table)?;
+                step.index.remove(sink.connection(), &self.backing_table)?;
                 session.run(&sql!(
                     "ALTER TABLE {} RENAME TO {}",
                     target.table(&self.backing_table),

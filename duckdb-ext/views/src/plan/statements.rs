@@ -96,7 +96,9 @@ impl Statements<'_> {
         let create = match &self.plan.shape {
             // A lake must keep its schema cached during a DDL statement. To keep that statement
             // short, create an empty table and fill it afterwards.
-            _ if self.target.lake => sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0"),
+            _ if self.target.capabilities().stores_files => {
+                sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0")
+            }
             Shape::Aggregation(aggregation) => sql!(
                 "CREATE TABLE {table} ({})",
                 aggregation.definition(self.target)
@@ -114,7 +116,9 @@ impl Statements<'_> {
     /// Returns the clauses of ALTER TABLE that partition the backing table, if it is in a lake.
     pub(crate) fn lake_layout(&self) -> Vec<Sql> {
         match &self.plan.partitions {
-            Some(keys) if self.target.lake => vec![sql!("SET PARTITIONED BY ({keys})")],
+            Some(keys) if self.target.capabilities().has_layouts => {
+                vec![sql!("SET PARTITIONED BY ({keys})")]
+            }
             _ => Vec::new(),
         }
     }

@@ -1,5 +1,7 @@
 //! The rows that describe the mirrors of a DuckDB process.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// A row of `maniac_status`.
@@ -53,6 +55,10 @@ pub struct MirrorRow {
     pub running_view: Option<String>,
     /// The number of tables that were repaired.
     pub repaired_tables: Option<i64>,
+    /// The number of times that a table was written again, by reason, as a JSON object.
+    pub reloads: Option<String>,
+    /// The table that was written again last, and the reason.
+    pub last_reload: Option<String>,
     /// The number of errors, including those that a retry has overcome.
     pub errors: Option<i64>,
     /// The kind of `last_error`, as `docs/reference/errors.md` names it.
@@ -93,6 +99,14 @@ impl MirrorRow {
     /// Returns the mirror's name, or an empty string if the row has none.
     pub fn name(&self) -> &str {
         self.mirror.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the counts in `reloads`. A row without that column has none.
+    pub fn reload_counts(&self) -> BTreeMap<String, i64> {
+        let Some(json) = &self.reloads else {
+            return BTreeMap::new();
+        };
+        serde_json::from_str(json).unwrap_or_default()
     }
 }
 

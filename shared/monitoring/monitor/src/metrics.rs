@@ -124,6 +124,12 @@ const MIRROR: &[Definition<MirrorRow>] = &[
     },
 ];
 
+const RELOADS: &[Definition<i64>] = &[Definition {
+    name: "maniac_mirror_reloads_total",
+    description: "The times that a whole table was written again, by reason.",
+    value: |count| number(*count),
+}];
+
 const PUBLISHER: &[Definition<PublisherRow>] = &[
     Definition {
         name: "maniac_publisher_up",
@@ -376,6 +382,16 @@ pub fn samples(observation: &Observation) -> Vec<Sample> {
         .mirrors
         .iter()
         .map(|row| (vec![("mirror", row.name().to_owned())], row));
+    let mut reloads = Vec::new();
+    for row in &observation.mirrors {
+        for (reason, count) in row.reload_counts() {
+            let labels = vec![("mirror", row.name().to_owned()), ("reason", reason)];
+            reloads.push((labels, count));
+        }
+    }
+    let reloads = reloads
+        .iter()
+        .map(|(labels, count)| (labels.clone(), count));
     let publishers = observation
         .publishers
         .iter()
@@ -406,6 +422,7 @@ pub fn samples(observation: &Observation) -> Vec<Sample> {
     }
 
     let mut samples = evaluate(MIRROR, mirrors);
+    samples.extend(evaluate(RELOADS, reloads));
     samples.extend(evaluate(PUBLISHER, publishers));
     samples.extend(evaluate(VERIFICATION, verifications));
     samples.extend(evaluate(STORAGE, storage));

@@ -1,0 +1,79 @@
+//! Supplies a batch's old and new rows to materialized views from the source's pages. A lookup
+//! there takes microseconds, whereas the mirror's table would need a scan.
+//!
+//! - *Net changes* have one change for each key, which sums up all commits of a batch.
+//! - A *patch* is an update that has only the changed columns.
+//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
+//!   none.
+
+use std::sync::Arc;
+
+use maniac_base::Version;
+use maniac_duckdb_host::{Handle, Session};
+use maniac_model::schema::{MirrorTable, fit};
+use maniac_model::source::{Row, Source};
+use maniac_model::sql::Sql;
+use maniac_sink::RowsJob;
+use maniac_sink::netting::{Net, NetTable};
+
+use crate::convert::whole_rows::look_up;
+
+/// Returns FROM clauses for the old and the new rows, which are valid while their handles live. The
+/// table's columns must be unchanged since `before`. Returns `None` if the rows must be read from
+/// the mirror's table. `before` is the mirror's version before the batch.
+pub(crate) fn register(
+    session: &Session,
+    source: &dyn Source,
+    table: &MirrorTable,
+    changes: &NetTable,
+    before: Version,
+) -> Option<[(Handle, Sql); 2]> {
+    // A computed value would keep its collation, which the table's column does not have. So an
+    // expression that may have a collation rules out the source's rows.
+    let mut outputs = table
+        .projection
+        .iter()
+        .flat_map(|projection| &projection.outputs);
+    let may_collate = outputs
+        .any(|column| column.is_computed && column.expression.to_lowercase().contains("collate"));
+    // A patch lacks the unchanged columns of its new row.
+    if changes.changes.is_empty() || may_collate || changes.has_patches() {
+        return None;
+    }
+
+    let new: Vec<Row> = changes.rows().cloned().collect();
+    // Only the keys that existed before the batch have old rows.
+    let old = match look_up(source, table, &changes.keys(Net::was_there), before) {
+        Ok(rows) => rows,
+        Err(error) => {
+            tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
+            return None;
+        }
+    };
+    // Give up unless every row was found.
+    let old: Vec<Row> = old.into_iter().collect::<Option<_>>()?;
+
+    // The mirror has rounded or rejected any value that does not fit its column's type, so it holds
+    // another value than the source. Only the mirror's table has such an old row.
+    let fits = |row: &Row| {
+        row.iter()
+            .zip(&table.columns)
+            .all(|(value, column)| fit(value, column.column_type).is_some())
+    };
+    if !old.iter().all(fits) {
+        return None;
+    }
+
+    let register_rows = |rows: Vec<Row>| {
+        let job = Arc::new(RowsJob {
+            table: table.clone(),
+            rows,
+        });
+        let (handle, from) = job.register(session);
+        match &table.projection {
+            Some(projection) => (handle, projection.table_of(&from)),
+            None => (handle, from),
+        }
+    };
+    Some([register_rows(old), register_rows(new)])
+}

@@ -1,0 +1,68 @@
+//! Runs a sink's maintenance on all tables of a mirror.
+//!
+//! Only a lake (a DuckLake) needs maintenance: it compacts files, expires snapshots and deletes
+//! unused files.
+//!
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
+//!   with the new definition, and then swaps it with the live table.
+//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
+//!   committed.
+
+use maniac_model::error::Result;
+use maniac_sink::{Continuity, DuckLakeSink, MaintenanceRequest, StepReport, downcast_mut};
+
+use crate::applier::Applier;
+use crate::execute::context::Context;
+use crate::state::evolution::Evolution;
+use crate::tiers::lake_definition;
+
+/// Maintains the mirrored tables, and the tables of views, histories, shadows and backups.
+pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
+    applier.reconcile()?;
+    // Check that the lake's catalog has not lost any of the mirror's commits.
+    applier.connection().verify()?;
+    let Context {
+        sink,
+        state,
+        options,
+        ..
+    } = applier.context();
+    let mut shadows: Vec<String> = state
+        .mapper
+        .evolutions()
+        .iter()
+        .filter(|evolution| !evolution.is_view)
+        .map(Evolution::shadow_name)
+        .collect();
+    // The record of an evolution outlives its shadow, so keep only the tables that exist.
+    shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
+    let histories = [
+        state.history_names(),
+        lake_definition::table_names(sink.connection())?,
+    ]
+    .concat();
+    // The source cannot supply these tables again, so the lake must protect their files during
+    // commits.
+    sink.connection().with_continuity(|continuity| {
+        continuity.files().histories = histories.iter().cloned().collect()
+    });
+    let others = [state.views.tables(), histories, shadows].concat();
+
+    let Some(lake) = downcast_mut::<DuckLakeSink>(sink) else {
+        return Ok(Vec::new());
+    };
+    let outcome = lake.run_maintenance(
+        request,
+        options.maintenance,
+        (&state.tables, &others),
+        state.version,
+    );
+    // The connection to the catalog may have failed during a commit, so have the lake checked.
+    if outcome.is_err() {
+        applier
+            .connection()
+            .with_continuity(Continuity::mark_in_doubt);
+    }
+    outcome
+}

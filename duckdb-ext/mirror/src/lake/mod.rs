@@ -1,0 +1,4 @@
+//! Runs the work that only a mirror in a lake has.
+
+pub(crate) mod iceberg;
+pub(crate) mod maintenance;

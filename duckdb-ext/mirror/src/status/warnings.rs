@@ -1,0 +1,136 @@
+//! Describes where a mirror's values mean something other than their declarations suggest.
+//!
+//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
+//!   and lists them in `_maniac_rejects`.
+//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! - A *gap* is a range of versions of which a history has only the net change.
+
+use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, REJECTS_TABLE};
+
+use crate::applier::Applier;
+use crate::state::mapper::HistoryGap;
+
+/// A fact that the reader of a table must know. It contains no value of a row.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Warning {
+    /// The name of the mirrored table.
+    pub table: String,
+    /// The table that a query would read, which differs from `table` for a history.
+    pub subject: String,
+    /// One or two sentences that name the table.
+    pub message: String,
+}
+
+/// Returns the warnings about all tables, ordered by their names.
+pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    let lineage = applier.state().mapper.lineage();
+    for (name, former) in lineage.renamed_exclusions(&applier.options().selection) {
+        warnings.push(Warning {
+            table: name.clone(),
+            subject: name.clone(),
+            message: format!(
+                "{name} is not mirrored, because it is {former} under a new name or has its columns, and \
+                 exclude_tables has {former}. To mirror it, add '{name}' to tables (after '*' for all)"
+            ),
+        });
+    }
+    for name in lineage.lost(applier.mappings()) {
+        let history = applier.mappings().history_of(name);
+        warnings.push(Warning {
+            table: name.into(),
+            subject: history.map_or(name.into(), |history| history.name),
+            message: format!(
+                "the mapping of {name} has lost its table. If another table has replaced that, repeat the mapping \
+                 for it. To remove the mapping, call maniac_map for {name} without options"
+            ),
+        });
+    }
+    for table in applier.state().tables.iter() {
+        let warning = |subject: &str, message| Warning {
+            table: table.name.clone(),
+            subject: subject.into(),
+            message,
+        };
+        for column in &table.columns {
+            let has_rejects = applier.rejects().has(&table.name, &column.name);
+            for fact in facts(table, column, has_rejects) {
+                let message = format!("{}.{} {fact}", table.name, column.name);
+                warnings.push(warning(&table.name, message));
+            }
+        }
+
+        for column in lineage.withheld(&table.source) {
+            let message = format!(
+                "{}.{column} is withheld, because it may hold the values of an excluded column. To show it, \
+                 repeat the table's mapping with '{column}' in columns (after '*' for all), or else add it to \
+                 exclude_columns",
+                table.name
+            );
+            warnings.push(warning(&table.name, message));
+        }
+
+        let Some(name) = table.history().map(|history| &history.name) else {
+            continue;
+        };
+        let mut ranges = Vec::new();
+        for HistoryGap {
+            history,
+            after,
+            until,
+            ..
+        } in applier.state().mapper.gaps()
+        {
+            // A gap without an end belongs to a table that has stopped, which the status reports
+            // anyway.
+            if history == name
+                && let Some(until) = until
+            {
+                ranges.push(format!("{after} and {until}"));
+            }
+        }
+        if !ranges.is_empty() {
+            let ranges = ranges.join(", ");
+            let message = format!(
+                "the history {name} lacks the rows that came and went between the versions {ranges}"
+            );
+            warnings.push(warning(name, message));
+        }
+    }
+    warnings.sort_by(|one, other| one.table.cmp(&other.table));
+    warnings
+}
+
+/// Returns what a reader must know about a column. Each text continues a sentence that names it.
+fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<String> {
+    // A mapping may omit the column, or replace it by a value of another type.
+    let is_output = || {
+        table
+            .output_columns()
+            .iter()
+            .any(|(name, kind)| *name == column.name && *kind == "VARCHAR")
+    };
+
+    let mut facts = Vec::new();
+    // `narrower` lists the earlier types of a column that was widened.
+    if column.column_type == ColumnType::Varchar && !column.narrower.is_empty() && is_output() {
+        facts.push(
+            "has become VARCHAR to hold all its values, so it compares and sorts as text".into(),
+        );
+    }
+    if has_rejects {
+        facts.push(format!(
+            "has NULL in place of values that are no {}, which {REJECTS_TABLE} lists",
+            column.column_type
+        ));
+    }
+    if column.has_numeric_times {
+        let fact = if column.column_type == ColumnType::CoreDataTime {
+            "has times that are read from numbers, as Core Data's seconds since 2001"
+        } else {
+            "has times that are read from numbers, as seconds since 1970 or as Julian days"
+        };
+        facts.push(fact.into());
+    }
+    facts
+}
