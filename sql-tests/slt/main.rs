@@ -20,6 +20,8 @@ const CONFIGS: &[(Config, &[&str])] = &[
     (Config::SQLITE_CATALOG, &["lake"]),
     (Config::POSTGRES_CATALOG, &["lake"]),
     (Config::S3_DATA, &["lake"]),
+    (Config::LAKE_SINK, &["sinks"]),
+    (Config::TIERED_SINK, &["sinks"]),
 ];
 
 /// The files of `lake/` that are about what differs between catalogs. All catalogs run them.

@@ -31,6 +31,19 @@ pub struct Config {
     pub stock: bool,
     /// What `${LAKE}` attaches.
     pub lake: Lake,
+    /// The sink that the files of `slt/sinks` test.
+    pub sink: TestedSink,
+}
+
+/// The values of the variables by which one file tests any sink. Its mirror is called `shop`.
+#[derive(Debug, Clone, Copy)]
+pub struct TestedSink {
+    /// `${SINK}`: the options of `maniac_attach` that select the sink.
+    pub options: &'static str,
+    /// `${SCHEMA}`: the schema that has the mirror's tables.
+    pub schema: &'static str,
+    /// `${WAIT}`: the statements that wait until the sink has stored all commits.
+    pub wait: &'static str,
 }
 
 impl Config {
@@ -40,6 +53,30 @@ impl Config {
         labels: &[],
         stock: false,
         lake: Lake::File,
+        sink: TestedSink {
+            options: "database := 'olap'",
+            schema: "olap.shop",
+            wait: "CALL maniac_wait('shop')",
+        },
+    };
+    pub const LAKE_SINK: Self = Self {
+        name: "lake-sink",
+        sink: TestedSink {
+            options: "lake := 'lake'",
+            schema: "lake.shop",
+            ..Self::DEFAULT.sink
+        },
+        ..Self::DEFAULT
+    };
+    /// The old rows of the table `t` are read from the lake.
+    pub const TIERED_SINK: Self = Self {
+        name: "tiered-sink",
+        sink: TestedSink {
+            options: "lake := 'lake', tiered := true, hot_for := '1 day', age_column := {t: 'day'}",
+            wait: "CALL maniac_wait('shop'); CALL maniac_flush('shop')",
+            ..Self::DEFAULT.sink
+        },
+        ..Self::DEFAULT
     };
     pub const STOCK: Self = Self {
         name: "stock",
@@ -120,6 +157,9 @@ impl Script {
             ("DIST", tools.dist.display().to_string()),
             ("DUCKLAKE", tools.ducklake.display().to_string()),
             ("LAKE", lake),
+            ("SINK", config.sink.options.to_owned()),
+            ("SCHEMA", config.sink.schema.to_owned()),
+            ("WAIT", config.sink.wait.to_owned()),
         ];
         Self {
             sessions: Arc::new(Mutex::new(Sessions::new(
