@@ -378,13 +378,16 @@ def real_prometheus():
             # The manual lists exactly the metrics that exist, and the alerts use no others.
             manual = (ROOT / "docs/guides/monitoring.md").read_text()
             documented = set(re.findall(r"^\| `(maniac_\w+)` \|", manual, re.MULTILINE))
-            # Only a node other than the leader has a last contact. cluster_services.py has certificates.
+            # Only a node other than the leader has a last contact. cluster_services.py has
+            # certificates.
             expected = documented - {
                 "maniac_cluster_node_last_contact_seconds",
                 "maniac_cluster_certificate_expires_in_seconds",
             }
             # A write lock has a metric only while it is held.
             with contextlib.closing(connect("node.maniac?vfs=maniac")) as writer:
+                # The metric of reloads appears with the first one.
+                writer.execute("CREATE TABLE loaded_later(x)")
                 writer.execute("BEGIN IMMEDIATE")
                 eventually(lambda: scraped() >= expected)
             assert scraped() <= documented

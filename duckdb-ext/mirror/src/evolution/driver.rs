@@ -10,6 +10,7 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::PendingValue;
 use maniac_model::error::{Error, Result};
+use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mapping, Mappings, MirrorTable, Names, keep_widened};
 use maniac_model::source::now_ms;
 use maniac_sink::{Connection, Operation, indexes, state};
@@ -450,6 +451,12 @@ impl Evolver {
             schema::move_rows(cx, shadow, &table.name)?;
             cx.sink.execute(Operation::Reindex(&table))?;
             cx.state.views.table_reloaded(&table.name);
+            let reason = if evolution.is_copy {
+                ReloadReason::LargeOverlay
+            } else {
+                ReloadReason::MappingChange
+            };
+            cx.state.reloads.record(&table.name, reason);
             cx.state.tables.add(table);
             // The old mapping's history ends here, unless the new one continues it.
             cx.state.mapper.open_gap(source, at);

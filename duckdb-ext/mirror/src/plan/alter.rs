@@ -259,7 +259,7 @@ fn column_steps(
         if new.name == old.name {
             continue;
         }
-        if is_old_name(new.name) {
+        if is_old_name(new.name) && !new.name.eq_ignore_ascii_case(old.name) {
             return None;
         }
         steps.push(Step::RenameColumn {

@@ -165,6 +165,7 @@ fn a_mapped_table_follows_its_output_columns() {
         ("columns = ['n']", "t > t(id, n INTEGER, c=?)", ""),
         ("exclude_columns = ['a']", "t > t(id, a, n INTEGER, c)", "add t.c"),
         ("rename = { a = 'z' }", "t > t(id, a, n INTEGER, c)", "add t.c"),
+        ("sort_by = ['n']", "t > t(id, A, n INTEGER)", "rename t.a to A"),
         ("target = 'facts'", "t > v(id, a, n INTEGER, c)", "add facts.c"),
         // A column that is now excluded must leave the files too.
         ("exclude_columns = ['x*']", "t > t(id, x1, n INTEGER)", RELOADS_T),

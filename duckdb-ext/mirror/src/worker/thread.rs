@@ -254,9 +254,16 @@ impl Worker {
             command(pipeline);
             Ok(())
         })?;
+        self.report_reloads();
         // This also wakes the caller that waits for the command.
         report_views(&self.mirror, &self.pipeline.applier);
         Ok(())
+    }
+
+    /// Publishes the reloads of work outside a batch, such as a lake tier's adoption of a mapping.
+    fn report_reloads(&self) {
+        let reloads = self.pipeline.applier.state().reloads.clone();
+        self.mirror.update(|report| report.reloads = reloads);
     }
 
     /// Blocks until the mirror is resumed or stopped, or a command arrives.
@@ -386,7 +393,7 @@ impl Worker {
         // version seen.
         self.reader = BatchReader::default();
         self.scheduler.poll_at_once();
-        self.report_reload();
+        self.report_replaced_tables();
         if !self.is_paused {
             self.mirror
                 .update(|report| report.record_success(RunState::CatchingUp));
@@ -763,8 +770,11 @@ impl Worker {
 
         let is_lake_tier = mirror.lake_tier_link().is_some();
         match self.with_duckdb(|pipeline| Ok(pipeline.sync_tiers()))? {
-            // Wake the hot tier, so that it reads the new inventory.
-            Ok(()) if is_lake_tier => mirror.source.interrupt(),
+            Ok(()) if is_lake_tier => {
+                self.report_reloads();
+                // Wake the hot tier, so that it reads the new inventory.
+                mirror.source.interrupt();
+            }
             Ok(()) => {}
             Err(error) => {
                 tracing::warn!(kind = ?error.kind(), "tier synchronization failed");
@@ -817,7 +827,7 @@ impl Worker {
         }
 
         self.with_lake_tier(reload::catch_up)?;
-        self.report_reload();
+        self.report_replaced_tables();
         self.timeline = timeline;
         self.mirror.update(|report| {
             report.timeline = timeline;
@@ -828,7 +838,7 @@ impl Worker {
     }
 
     /// Publishes the tables, the views and the version after they have been replaced.
-    fn report_reload(&self) {
+    fn report_replaced_tables(&self) {
         let applier = &self.pipeline.applier;
         report_views(&self.mirror, applier);
         let version = applier.version();
