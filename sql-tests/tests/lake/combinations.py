@@ -456,10 +456,11 @@ class Life:
         is_shared = self.levels["catalog"] == "postgres"
         other = self.connect(maniac=False) if is_shared else self.duck
         other("SET GLOBAL ducklake_max_retry_count = 0")
-        for call in (
-            "merge_adjacent_files('lake')",
-            "rewrite_data_files('lake', delete_threshold => 0)",
-        ):
+        calls = ["rewrite_data_files('lake', delete_threshold => 0)"]
+        # See findings/ducklake-moved-file-stops-merges.sh.
+        if not {"tiers.cold_path", "mapping.partition_by"} <= self.levels.keys():
+            calls.insert(0, "merge_adjacent_files('lake')")
+        for call in calls:
             # The call is repeated if it loses to the mirror's maintenance.
             eventually(lambda call=call: other(f"CALL ducklake_{call}") is not None, 20)
         other("RESET GLOBAL ducklake_max_retry_count")
