@@ -384,10 +384,11 @@ def real_prometheus():
                 "maniac_cluster_node_last_contact_seconds",
                 "maniac_cluster_certificate_expires_in_seconds",
             }
+            # The metric of reloads appears with the first one.
+            with contextlib.closing(connect("shop.maniac?vfs=maniac")) as writer:
+                writer.execute("CREATE TABLE loaded_later(x)")
             # A write lock has a metric only while it is held.
             with contextlib.closing(connect("node.maniac?vfs=maniac")) as writer:
-                # The metric of reloads appears with the first one.
-                writer.execute("CREATE TABLE loaded_later(x)")
                 writer.execute("BEGIN IMMEDIATE")
                 eventually(lambda: scraped() >= expected)
             assert scraped() <= documented
