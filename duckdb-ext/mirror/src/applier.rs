@@ -518,6 +518,7 @@ impl Applier {
 
     /// Does the work that must precede a batch's transaction.
     fn prepare(&mut self, commits: &[Commit], changed: &[ChangedTable]) -> Result<()> {
+        self.connection().locators.begin_batch(self.state.version);
         // Freeing dead rows and building indexes for views must happen between transactions.
         self.state.views.maintain_tables(&mut *self.sink);
 

@@ -12,8 +12,8 @@ use super::Target;
 use super::key_filter::KeyFilter;
 use super::netting::{Net, NetTable};
 use super::rows_job::{fitted, register_rows};
+use crate::Connection;
 use crate::locator::Keys;
-use crate::{Connection, Locators};
 use maniac_duckdb_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, typed_literal};
@@ -269,8 +269,7 @@ pub(crate) fn delete_by(
     search: Search,
     keys: &[&[Value]],
 ) -> Result<u64> {
-    // A locator suits a table unless its key is a single integer, or a column is named `rowid`.
-    if !keys.is_empty() && Locators::suit(table) {
+    if !keys.is_empty() && locators.begin_search(table) {
         return locators.delete(session, target, table, keys);
     }
 
@@ -315,7 +314,7 @@ pub(crate) fn lake_rowids(
     if keys.is_empty() {
         return Ok(Vec::new());
     }
-    if Locators::suit(table) {
+    if locators.begin_search(table) {
         // A key that is known to exist is usually found without reading any key. A row filter may
         // have left it out of the mirror.
         let existence = if has_row_filter(table) {

@@ -1,10 +1,11 @@
 """A transaction costs a lake what it changes. The tests count bytes, files and rows."""
 
+import contextlib
 import pathlib
 import sys
 
 from feed_check import FeedCheck
-from lake_catalog import DuckDB, open_store
+from lake_catalog import DuckDB, SqlError, open_store
 
 SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
 TIERS = ", tiered := true, flush_interval := '1 hour'"
@@ -124,6 +125,70 @@ def the_index_is_kept_only_with_a_proof():
     assert reads_keys_after(
         f"{theirs}; CALL ducklake_expire_snapshots('lake', older_than => now())"
     )
+    shop.assert_equal()
+
+
+def a_backlog_builds_no_index():
+    """The first batch after an attach compares the keys, and the next one builds the index."""
+    shop = Shop(300_000, has_text_keys=True)
+    update = "UPDATE t SET n = -n WHERE rowid % 1500 = {}"
+    shop.duck("CALL maniac_detach('shop')")
+    shop.app.execute(update.format(0))
+    shop.duck("CALL maniac_attach('shop.maniac', lake := 'lake')")
+
+    key_bytes = shop.bytes_read_for(update.format(1))
+
+    assert shop.bytes_read_for(update.format(2)) < key_bytes / 20
+    assert shop.repaired_tables() == 0
+    shop.assert_equal()
+
+
+def an_update_opens_only_its_partition():
+    """That holds for columns and transforms. Rows that statistics cannot locate are found too."""
+    mappings = {
+        "by_day": "partition_by := ['day']",
+        "by_month": "partition_by := ['month(day)']",
+        "by_text": "partition_by := ['label'], computed := {label: 'day::VARCHAR'}",
+        "filtered": "partition_by := ['day'], filter := 'n <> 5'",
+    }
+    shop = Shop(1)
+    for table in mappings:
+        shop.app.execute(f"CREATE TABLE {table}(id TEXT PRIMARY KEY, day DATE, n INTEGER)")
+        shop.app.execute(
+            f"{SERIES.format(120)} INSERT INTO {table} "
+            "SELECT hex(randomblob(16)), date('2025-01-01', (i % 12) || ' months'), i FROM s"
+        )
+    shop.duck(WAIT)
+    for table, mapping in mappings.items():
+        shop.duck(f"CALL maniac_map('shop', '{table}', {mapping})")
+    # The shell warns that its own messages now go to that log too.
+    with contextlib.suppress(SqlError):
+        shop.duck("CALL enable_logging('FileSystem', storage := 'memory')")
+
+    def opened_partitions(table, sql):
+        shop.duck("CALL truncate_duckdb_logs()")
+        shop.commit(sql)
+        [(count,)] = shop.duck(
+            "SELECT count(DISTINCT parse_dirpath(path)) FROM duckdb_logs_parsed('FileSystem') "
+            f"WHERE op = 'OPEN' AND path LIKE '%/{table}/%=%.parquet'"
+        )
+        return count
+
+    for table in mappings:
+        update = f"UPDATE {table} SET n = n + 1200 WHERE n % 1200 = {{}}"
+        assert opened_partitions(table, update.format(1)) == 12, table
+        # The lookup also reads the row that the previous batch has written.
+        assert opened_partitions(table, update.format(2)) == 2, table
+        assert opened_partitions(table, update.format(2)) == 1, table
+
+        shop.commit(f"UPDATE {table} SET day = NULL WHERE n IN (3, 5)")
+        shop.commit(f"DELETE FROM {table} WHERE n IN (3, 5)")
+
+        # Another client's update keeps the rowid, and puts the row into a file for other rowids.
+        shop.duck(f"UPDATE lake.shop.{table} SET n = 7 WHERE n = 7")
+        shop.commit(update.format(8))
+        shop.commit(f"DELETE FROM {table} WHERE n = 7")
+    assert shop.repaired_tables() == 0
     shop.assert_equal()
 
 

@@ -12,6 +12,8 @@ fn rows_with_text_keys_are_deleted_by_position() {
             "text_keys_are_not_read",
             "foreign_writes_are_seen_by_the_index",
             "the_index_is_kept_only_with_a_proof",
+            "a_backlog_builds_no_index",
+            "an_update_opens_only_its_partition",
         ],
     );
 }

@@ -149,6 +149,7 @@ pub fn attach(
         .filter(|link| link.lake == target)
         .map(LakeTier::new);
     let locators = Locators::new(source.identity());
+    locators.expect_backlog(source.head()?);
     let connection = Connection {
         session,
         target,

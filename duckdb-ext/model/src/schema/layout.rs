@@ -59,6 +59,14 @@ impl Layout {
         Ok(layout)
     }
 
+    /// Returns the positions of the columns of which each partition has only a range of values.
+    /// That excludes a column whose hash chooses the partition.
+    pub fn range_partitioned(&self) -> BTreeSet<usize> {
+        let terms = self.partitions.iter();
+        let by_range = terms.filter(|term| !term.before.starts_with("bucket("));
+        by_range.map(|term| term.column).collect()
+    }
+
     /// Checks the layout against the names and types of the output columns.
     ///
     /// # Errors

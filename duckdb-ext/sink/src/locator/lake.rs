@@ -1,5 +1,5 @@
 //! Finds the rowids of keys in a lake's table, usually without reading any key
-//! (docs/design/lakes.md#finding-rows).
+//! (docs/design/lake-rows.md).
 //!
 //! The index of a table has an entry for every row that is live in the transaction's snapshot, and
 //! may have entries of deleted rows. That holds because the mirror only deletes and inserts rows,
@@ -21,11 +21,12 @@ use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::{Identity, Value};
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
 use super::keys::{ROW_FILTER, encode_keys, encoded};
 use super::lake_index::{KeyHash, LakeIndex, RowidSet};
 use super::lake_scan::{LakeScan, Purpose, ScannedRows};
+use super::partitions::{Partitions, SNAPSHOT_COLUMN};
 use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 
 use crate::lake_snapshots::{ForeignChanges, current_snapshot, foreign_changes};
@@ -40,11 +41,15 @@ pub(crate) struct LakeLocator {
     validated_until: Cell<i64>,
 }
 
-/// Says whether the caller knows that the table has a row for each key that it looks up.
+/// Says what the caller knows about the rows with the keys that it looks up.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Keys {
+    /// Each key has a row, which an earlier transaction has written.
     Exist,
+    /// A key may have no row, but this transaction has written none of them.
     MayBeAbsent,
+    /// A key may have no row, or one that this transaction has written.
+    MayBeNew,
 }
 
 /// A table at a snapshot of the lake.
@@ -64,6 +69,8 @@ struct IndexedTable {
     swept_len: usize,
     /// The rows that the current transaction has deleted. A rollback would bring them back.
     deleted: Vec<i64>,
+    /// The table's files at the last lookup.
+    partitions: Partitions,
 }
 
 impl LakeLocator {
@@ -153,7 +160,7 @@ impl LakeLocator {
         Ok(rowids)
     }
 
-    /// Deletes rows without reading any column, and returns their number.
+    /// Deletes rows without reading their keys, and returns their number.
     pub(crate) fn delete_rowids(
         &self,
         session: &Session,
@@ -161,18 +168,30 @@ impl LakeLocator {
         table: &str,
         rowids: Vec<i64>,
     ) -> Result<u64> {
+        let mut partitions = None;
         if let Some(indexed) = self.tables.borrow_mut().get_mut(table) {
             indexed.deleted.extend(&rowids);
+            partitions = indexed.partitions.containing(&rowids);
         }
+        let expected = rowids.len() as u64;
         // There is no filter if there are no rowids.
         let Some(filter) = KeyFilter::of_numbers(session, rowids) else {
             return Ok(0);
         };
-        let condition = filter.recurring(&Sql::new("rowid"));
-        target.change(
-            session,
-            &sql!("DELETE FROM {} WHERE {condition}", target.table(table)),
-        )
+        let name = target.table(table);
+        let is_wanted = filter.recurring(&Sql::new("t.rowid"));
+
+        // Try the partitions in which the rows should be, and all others only if one is missing.
+        let mut deleted = 0;
+        if let Some(partitions) = partitions {
+            let delete = sql!("DELETE FROM {name} AS t WHERE {partitions} AND {is_wanted}");
+            deleted = target.change(session, &delete)?;
+        }
+        if deleted < expected {
+            deleted +=
+                target.change(session, &sql!("DELETE FROM {name} AS t WHERE {is_wanted}"))?;
+        }
+        Ok(deleted)
     }
 }
 
@@ -218,14 +237,30 @@ impl Lookup<'_> {
                 unproven.extend(same_hash);
             }
         }
-        // There is no filter if no candidate is left to compare.
-        if let Some(filter) = KeyFilter::of_numbers(self.session, unproven) {
-            let compared = self.scan(&filter.recurring(&Sql::new("t.rowid")), Purpose::Compare)?;
-            rowids.extend(compared.matches);
-        }
+        rowids.extend(self.compare(&indexed.partitions, unproven)?);
         rowids.sort_unstable();
         rowids.dedup();
         Ok(rowids)
+    }
+
+    /// Reads the keys of candidates, and returns those that have a wanted one.
+    fn compare(&self, partitions: &Partitions, candidates: Vec<i64>) -> Result<Vec<i64>> {
+        let partitions = partitions.containing(&candidates);
+        let expected = candidates.len();
+        // There is no filter if there is no candidate.
+        let Some(filter) = KeyFilter::of_numbers(self.session, candidates) else {
+            return Ok(Vec::new());
+        };
+        let is_candidate = filter.recurring(&Sql::new("t.rowid"));
+
+        // Try the partitions in which the rows should be, and all others only if one is missing.
+        if let Some(partitions) = partitions {
+            let compared = self.scan(&sql!("{partitions} AND {is_candidate}"), Purpose::Compare)?;
+            if compared.count == expected {
+                return Ok(compared.matches);
+            }
+        }
+        Ok(self.scan(&is_candidate, Purpose::Compare)?.matches)
     }
 
     /// Adds the rows that were written after the indexed snapshot. Returns those of them, and of
@@ -238,16 +273,27 @@ impl Lookup<'_> {
         // The index stays valid only if the name still belongs to the same table.
         let is_continued =
             current.table_id.is_some() && current.table_id == indexed.indexed.table_id;
-        let condition = if is_continued {
-            // An uncommitted row has no snapshot id, and counts as new.
-            sql!(
-                "coalesce(t.snapshot_id > {}, true)",
-                indexed.indexed.snapshot
-            )
-        } else {
+        if !is_continued {
             *indexed = IndexedTable::default();
-            Sql::new("true")
+        }
+        indexed.partitions = match current.table_id {
+            Some(id) => {
+                Partitions::read(self.session, self.target, self.table, id, current.snapshot)?
+            }
+            None => Partitions::default(),
         };
+
+        let mut condition = Sql::new("true");
+        if is_continued {
+            let snapshot = indexed.indexed.snapshot;
+            // An uncommitted row has no snapshot id, and counts as new.
+            condition = sql!("coalesce(t.snapshot_id > {snapshot}, true)");
+            if self.existence != Keys::MayBeNew
+                && let Some(partitions) = indexed.partitions.written_after(snapshot)
+            {
+                condition = sql!("{partitions} AND {condition}");
+            }
+        }
         let _bulk = self.session.activity().bulk_work();
         let new_rows = self.scan(&condition, Purpose::Index)?;
 
@@ -291,25 +337,18 @@ impl Lookup<'_> {
 
     /// Reads the rows that meet a condition on the pseudocolumns of alias `t`.
     fn scan(&self, condition: &Sql, purpose: Purpose) -> Result<ScannedRows> {
-        // The aliases uncover DuckLake's pseudocolumns if the table has columns of those names.
+        // An alias uncovers DuckLake's pseudocolumn if the table has a column of that name.
         let columns = self
             .target
             .columns(self.session, &self.table.name)
             .unwrap_or_default();
-        let aliases = (0..columns.len())
-            .map(|index| sql!("c{index}"))
-            .joined(", ");
-        let mut key_columns = Vec::new();
-        for key in self.table.key_columns() {
-            let index = columns
-                .iter()
-                .position(|(name, _)| name.eq_ignore_ascii_case(&key.name));
-            // If another client has dropped the column, name an alias that does not exist, so that
-            // DuckDB reports an error.
-            key_columns.push(sql!("t.c{}", index.unwrap_or(columns.len())));
-        }
+        let aliases = columns.iter().map(|(name, _)| alias(name)).joined(", ");
+        let key_columns = self
+            .table
+            .key_columns()
+            .map(|key| sql!("t.{}", alias(&key.name)));
         let key = match purpose {
-            Purpose::Index | Purpose::Compare => encoded(key_columns.into_iter()),
+            Purpose::Index | Purpose::Compare => encoded(key_columns),
             Purpose::ListRowids => Sql::new("''::BLOB"),
         };
 
@@ -324,5 +363,14 @@ impl Lookup<'_> {
             self.target.table(&self.table.name)
         ))?;
         Ok(scan.finish())
+    }
+}
+
+/// Returns the name under which a scan reads a column.
+fn alias(column: &str) -> Sql {
+    if column.eq_ignore_ascii_case(SNAPSHOT_COLUMN) {
+        Sql::new("_maniac_own_snapshot_id")
+    } else {
+        ident(column)
     }
 }

@@ -23,6 +23,8 @@ pub(crate) enum Purpose {
 
 #[derive(Default)]
 pub(crate) struct ScannedRows {
+    /// The number of rows whose keys were read.
+    pub count: usize,
     /// The rows with wanted keys.
     pub matches: Vec<i64>,
     pub entries: NewEntries,
@@ -72,6 +74,7 @@ impl RowFilter for LakeScan {
         }
 
         let mut rows = self.rows.lock();
+        rows.count += rowids.len();
         rows.matches.append(&mut matches);
         for (rowid, hash) in rowids.iter().zip(hashes) {
             // An uncommitted row has a temporary rowid, which must not enter the index.

@@ -19,12 +19,14 @@ mod keys;
 mod lake;
 mod lake_index;
 mod lake_scan;
+mod partitions;
 mod probe;
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable};
@@ -54,7 +56,16 @@ enum RowAccess {
 /// An index must be discarded if its table is replaced, or if deleted rows return.
 pub struct Locators {
     indexes: RefCell<HashMap<String, RowIndex>>,
+    /// Is set until the mirror has applied the commits that were waiting when it was attached.
+    backlog: RefCell<Option<Backlog>>,
     pub(crate) lake: LakeLocator,
+}
+
+/// The commits that a process applies even if it exits as soon as it can.
+struct Backlog {
+    last: Version,
+    /// The tables in which changed rows have been looked up.
+    searched: HashSet<String>,
 }
 
 impl Locators {
@@ -62,6 +73,7 @@ impl Locators {
     pub fn new(branch: Identity) -> Locators {
         Locators {
             indexes: RefCell::default(),
+            backlog: RefCell::default(),
             lake: LakeLocator::new(branch),
         }
     }
@@ -73,6 +85,34 @@ impl Locators {
         let key_types = table.key_columns().map(|column| column.column_type);
         let is_single_integer = key_types.eq([ColumnType::BigInt]);
         !is_single_integer && !Locators::is_rowid_shadowed(table)
+    }
+
+    /// Declares that the commits up to `last` were waiting when the mirror was attached.
+    pub fn expect_backlog(&self, last: Version) {
+        let searched = HashSet::new();
+        self.backlog.replace(Some(Backlog { last, searched }));
+    }
+
+    /// Announces a batch that follows the version `applied`.
+    pub fn begin_batch(&self, applied: Version) {
+        self.backlog
+            .borrow_mut()
+            .take_if(|backlog| applied >= backlog.last);
+    }
+
+    /// Records a search for the changed rows of a table, and returns true if it should use a
+    /// locator.
+    ///
+    /// The first search in the backlog of an attach does not. Building an index costs more than
+    /// comparing the keys once, and a job that catches up and exits would never profit from it.
+    pub(crate) fn begin_search(&self, table: &MirrorTable) -> bool {
+        if !Locators::suit(table) {
+            return false;
+        }
+        match &mut *self.backlog.borrow_mut() {
+            Some(backlog) => !backlog.searched.insert(table.name.clone()),
+            None => true,
+        }
     }
 
     /// Returns true if the table has a column named `rowid`.
@@ -104,11 +144,11 @@ impl Locators {
         keys: &[&[Value]],
     ) -> Result<u64> {
         if target.is_lake() {
-            // `MayBeAbsent` has every candidate's key compared, because the table may lack some
+            // `MayBeNew` has every candidate's key compared, because the table may lack some
             // keys.
             let rowids = self
                 .lake
-                .find(session, target, table, keys, Keys::MayBeAbsent)?;
+                .find(session, target, table, keys, Keys::MayBeNew)?;
             return self
                 .lake
                 .delete_rowids(session, target, &table.name, rowids);
@@ -141,7 +181,7 @@ impl Locators {
         if target.is_lake() {
             let rowids = self
                 .lake
-                .find(session, target, table, keys, Keys::MayBeAbsent)?;
+                .find(session, target, table, keys, Keys::MayBeNew)?;
             match KeyFilter::of_numbers(session, rowids) {
                 Some(filter) => copy(&filter.recurring(&Sql::new("t.rowid")))?,
                 // No row has one of the keys, so the result is an empty table with the right
