@@ -254,16 +254,14 @@ impl Worker {
             command(pipeline);
             Ok(())
         })?;
-        self.report_reloads();
-        // This also wakes the caller that waits for the command.
-        report_views(&self.mirror, &self.pipeline.applier);
+        // This also wakes the caller that waits for the command, so it must be the only update.
+        let applier = &self.pipeline.applier;
+        let views = applier.materialized_views();
+        self.mirror.update(|report| {
+            report.materialized_views = views;
+            report.reloads.clone_from(&applier.state().reloads);
+        });
         Ok(())
-    }
-
-    /// Publishes the reloads of work outside a batch, such as a lake tier's adoption of a mapping.
-    fn report_reloads(&self) {
-        let reloads = self.pipeline.applier.state().reloads.clone();
-        self.mirror.update(|report| report.reloads = reloads);
     }
 
     /// Blocks until the mirror is resumed or stopped, or a command arrives.
@@ -771,7 +769,9 @@ impl Worker {
         let is_lake_tier = mirror.lake_tier_link().is_some();
         match self.with_duckdb(|pipeline| Ok(pipeline.sync_tiers()))? {
             Ok(()) if is_lake_tier => {
-                self.report_reloads();
+                // The tier may have adopted a mapping, which reloads its table.
+                let reloads = &self.pipeline.applier.state().reloads;
+                mirror.update(|report| report.reloads.clone_from(reloads));
                 // Wake the hot tier, so that it reads the new inventory.
                 mirror.source.interrupt();
             }
