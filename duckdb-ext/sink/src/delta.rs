@@ -125,7 +125,7 @@ pub(crate) fn add_keys(
     );
     // `run_recurring` caches the plan. That is impossible in a lake, and unsafe for a join, whose
     // plan depends on the statistics of the moment.
-    if target.is_lake() || !join.as_sql().is_empty() {
+    if target.capabilities().stores_files || !join.as_sql().is_empty() {
         session.run(&insert)?;
     } else {
         session.run_recurring(&insert)?;

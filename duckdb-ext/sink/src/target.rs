@@ -240,7 +240,8 @@ impl Target {
 
     /// Returns the lock with which the mirrors of this database take turns, if they must.
     pub fn lock(&self, sessions: &Sessions) -> Option<Arc<Mutex<()>>> {
-        self.is_lake().then(|| sessions.lake(&self.catalog))
+        let is_shared = self.capabilities().is_shared;
+        is_shared.then(|| sessions.lake(&self.catalog))
     }
 
     /// Returns true for a lake whose catalog is in PostgreSQL.
@@ -458,7 +459,7 @@ impl Target {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn change(&self, session: &Session, sql: &Sql) -> Result<u64> {
-        if self.is_lake() {
+        if self.capabilities().stores_files {
             session.run_on_files(sql)
         } else {
             session.run(sql)

@@ -167,5 +167,11 @@ fn may_run_elsewhere(mirror: &StoredMirror, state: &StateRow) -> bool {
         return false;
     };
     // A new owner token serves only to learn this machine's name.
-    mirror.database.is_lake() && (maniac_sink::is_alive(&owner) || owner.host != new_owner().host)
+    let may_be_alive = maniac_sink::is_alive(&owner) || owner.host != new_owner().host;
+    may_be_alive
+        && mirror
+            .database
+            .schema(&mirror.name)
+            .capabilities()
+            .is_shared
 }

@@ -548,12 +548,13 @@ pub(crate) fn drop_shadow(cx: &mut Context, table: &str) -> Result<()> {
     }
 }
 
-/// Returns true if a source table is mirrored as an overlay, the only kind that cannot be altered.
+/// Returns true if a source table is mirrored as an overlay, the only view that cannot be altered.
 fn is_overlay(applier: &Applier, source: &str) -> bool {
     let tables = &applier.state().tables;
     tables
         .position(source)
-        .is_some_and(|index| !applier.sink().storage(&tables[index].name).can_alter)
+        .map(|index| applier.sink().storage(&tables[index].name))
+        .is_some_and(|storage| storage.is_composite && !storage.can_alter)
 }
 
 /// Returns the first evolution that is being built, or whose old table has expired.

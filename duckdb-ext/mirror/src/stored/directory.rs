@@ -77,7 +77,7 @@ impl Directory {
     /// Records a schema in which this process creates a mirror or a set of tenants.
     pub fn add(&self, target: &Target) {
         // A lake's schemas are read from its catalog each time, so they need no record.
-        if !target.capabilities().is_shared {
+        if target.as_lake().is_none() {
             self.native.lock().add(&target.catalog, &target.schema);
         }
     }

@@ -31,7 +31,8 @@ pub struct Database {
 }
 
 impl Database {
-    pub(super) fn schema(&self, schema: &str) -> Target {
+    /// Returns a target that can name and read the tables of one of its schemas.
+    pub fn schema(&self, schema: &str) -> Target {
         Target::for_reading(&self.name, schema, &self.kind)
     }
 
