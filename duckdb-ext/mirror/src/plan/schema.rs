@@ -51,7 +51,9 @@ impl Planner<'_> {
         let mut changes = self.selected_changes(all_changes, previous)?;
         self.end_evolutions_of_renamed(&changes);
         let successors = self.move_mappings(&changes, previous, commit.version)?;
-        let tables_before = self.tables.clone();
+        // Keeping the former tables makes the next change copy them all, so only a rename does it.
+        let has_renames = successors.iter().any(|(old, new)| old != new);
+        let tables_before_renames = has_renames.then(|| self.tables.clone());
 
         // A table that one commit drops and recreates has two changes. The drop must come first.
         changes.sort_by_key(|change| change.after.is_some());
@@ -76,7 +78,9 @@ impl Planner<'_> {
             self.load_if_absent(redefinition);
         }
 
-        self.rename_in_views(&tables_before, &successors);
+        if let Some(before) = tables_before_renames {
+            self.rename_in_views(&before, &successors);
+        }
         Ok(())
     }
 
