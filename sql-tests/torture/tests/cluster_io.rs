@@ -33,6 +33,11 @@ fn cluster(count: usize, directory: &Path) -> (Vec<Node>, Vec<Faults>) {
     nodes[0].text("CREATE TABLE t(k INTEGER PRIMARY KEY, x)");
     unite(&mut nodes, STEADY);
     nodes[0].insert(0);
+    // The commit has needed only a majority. A node that is still behind would make its first read
+    // wait for its disk, and a leader whose own disk stalls for that long gives up the lead.
+    for node in &mut nodes {
+        node.comes_to("SELECT count(*) = 1 FROM t");
+    }
     (nodes, disks)
 }
 
