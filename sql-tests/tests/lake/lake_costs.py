@@ -2,6 +2,7 @@
 
 import contextlib
 import pathlib
+import random
 import sys
 
 from feed_check import FeedCheck
@@ -141,6 +142,87 @@ def a_backlog_builds_no_index():
     assert shop.bytes_read_for(update.format(2)) < key_bytes / 20
     assert shop.repaired_tables() == 0
     shop.assert_equal()
+
+
+def a_history_is_not_read():
+    """Once it is indexed, closing versions reads less than a twentieth of a history."""
+    shop = Shop(300_000, has_text_keys=True)
+    shop.duck("CALL maniac_map('shop', 't', history_table := 'h')")
+    update = "UPDATE t SET n = n + 1 WHERE rowid % 1500 = {};"
+    all_bytes = shop.bytes_read_for(update.format(0))
+
+    for sql in (
+        update.format(1),
+        update.format(1) + update.format(2),
+        "DELETE FROM t WHERE rowid % 1500 = 3",
+        f"{SERIES.format(200)} INSERT INTO t SELECT hex(randomblob(16)), i, 'b' FROM s",
+    ):
+        assert shop.bytes_read_for(sql) < all_bytes / 20, sql
+    counts = shop.duck("SELECT count(*), count(to_version) FROM lake.shop.h")
+    assert counts == [(300_000 + 5 * 200, 5 * 200)], counts
+
+
+def a_history_equals_a_native_one():
+    """The old values come from the source only if the history really has them."""
+    rng = random.Random(1)
+    shop = Shop(1)
+    shop.duck("CALL maniac_attach('shop.maniac', schema := 'native')")
+    mappings = {
+        "versions": "history_table := 'versions_h', computed := {loud: 'upper(body)'}",
+        "filtered": "history_table := 'filtered_h', filter := 'n % 4 <> 0'",
+        "deleted": "soft_delete_table := 'deleted_h'",
+    }
+
+    def run_everywhere(statements):
+        for table in mappings:
+            for sql in statements:
+                shop.app.execute(sql.format(table))
+        shop.duck(f"{WAIT}; CALL maniac_wait('native')")
+
+    def edit_histories(sql):
+        for table in mappings:
+            for schema in "lake.shop", "native":
+                shop.duck(sql.format(f"{schema}.{table}_h"))
+
+    def random_change():
+        key, n = f"k{rng.randrange(30)}", rng.randrange(8)
+        return rng.choice(
+            [
+                f"INSERT OR IGNORE INTO {{}}(id, n, body) VALUES ('{key}', {n}, 'b{n}')",
+                f"UPDATE {{}} SET n = {n} WHERE id >= '{key}' AND id < '{key}5'",
+                f"DELETE FROM {{}} WHERE id = '{key}'",
+            ]
+        )
+
+    run_everywhere(
+        [
+            "CREATE TABLE {}(id TEXT PRIMARY KEY, n INTEGER, body TEXT, extra TEXT)",
+            f"{SERIES.format(20)} INSERT INTO {{}} SELECT 'k' || i, i, 'a', 'e' || i FROM s",
+        ]
+    )
+    for table, mapping in mappings.items():
+        for mirror in "shop", "native":
+            shop.duck(f"CALL maniac_map('{mirror}', '{table}', {mapping})")
+
+    for number in range(12):
+        run_everywhere([random_change() for _ in range(rng.choice([1, 6]))])
+        if number == 2:
+            # Another client erases a value, which the source still has.
+            edit_histories("UPDATE {} SET body = 'erased' WHERE id LIKE 'k1%'")
+        elif number == 4:
+            shop.duck(MAINTAIN)
+        elif number == 6:
+            # The history keeps these values, which the source no longer has.
+            run_everywhere(["ALTER TABLE {} DROP COLUMN extra"])
+    run_everywhere(["UPDATE {} SET n = n + 1", "INSERT OR IGNORE INTO {}(id, n) VALUES ('k7', 1)"])
+    # The mirror has this key as 'k7' too.
+    run_everywhere(["INSERT INTO {}(id, n) VALUES (CAST('k7' AS BLOB), 2)"])
+
+    for table in mappings:
+        rows = "SELECT COLUMNS(lambda c: c NOT IN ('valid_from', 'valid_to', 'deleted_at')) FROM {} ORDER BY ALL"
+        in_lake = shop.duck(rows.format(f"lake.shop.{table}_h"))
+        assert in_lake == shop.duck(rows.format(f"native.{table}_h")), table
+        assert len(in_lake) > 20
 
 
 def an_update_opens_only_its_partition():

@@ -19,6 +19,14 @@ fn rows_with_text_keys_are_deleted_by_position() {
 }
 
 #[test]
+fn a_history_costs_what_changed() {
+    run_cases(
+        PROGRAM,
+        &["a_history_is_not_read", "a_history_equals_a_native_one"],
+    );
+}
+
+#[test]
 fn smoke_a_large_transaction_is_applied_in_pieces() {
     run_cases(PROGRAM, &["large_transactions_with_integer_keys"]);
 }

@@ -55,25 +55,33 @@ pub(crate) fn register(
 
     // The mirror has rounded or rejected any value that does not fit its column's type, so it holds
     // another value than the source. Only the mirror's table has such an old row.
-    let fits = |row: &Row| {
-        row.iter()
-            .zip(&table.columns)
-            .all(|(value, column)| fit(value, column.column_type).is_some())
-    };
-    if !old.iter().all(fits) {
+    if !old.iter().all(|row| fits(table, row)) {
         return None;
     }
+    Some([old, new].map(|rows| register_mapped(session, table, rows)))
+}
 
-    let register_rows = |rows: Vec<Row>| {
-        let job = Arc::new(RowsJob {
-            table: table.clone(),
-            rows,
-        });
-        let (handle, from) = job.register(session);
-        match &table.projection {
-            Some(projection) => (handle, projection.table_of(&from)),
-            None => (handle, from),
-        }
-    };
-    Some([register_rows(old), register_rows(new)])
+/// Returns true if each value of a source row fits the type of its column.
+pub(crate) fn fits(table: &MirrorTable, row: &Row) -> bool {
+    row.iter()
+        .zip(&table.columns)
+        .all(|(value, column)| fit(value, column.column_type).is_some())
+}
+
+/// Returns a FROM item that applies the table's mapping to source rows, which must [`fit`](fits).
+/// It is valid while the handle lives.
+pub(crate) fn register_mapped(
+    session: &Session,
+    table: &MirrorTable,
+    rows: Vec<Row>,
+) -> (Handle, Sql) {
+    let job = Arc::new(RowsJob {
+        table: table.clone(),
+        rows,
+    });
+    let (handle, from) = job.register(session);
+    match &table.projection {
+        Some(projection) => (handle, projection.table_of(&from)),
+        None => (handle, from),
+    }
 }

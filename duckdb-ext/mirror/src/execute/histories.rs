@@ -1,11 +1,12 @@
 //! Executes the parts of a plan that concern history tables.
 
 use maniac_base::Version;
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use maniac_model::source::Commit;
 
 use super::context::Context;
-use crate::history::{columns, commits as of_commits, rows};
+use crate::history::commits::{self as of_commits, Recorded};
+use crate::history::{columns, rows};
 use crate::plan::{HistoryEnd, HistoryWrite, TablePlan, TableWrite};
 
 /// Brings the histories to the version `at`, after their tables have been written.
@@ -32,20 +33,42 @@ pub(super) fn write(
         let index = table.index;
         for write in &table.history {
             match write {
-                HistoryWrite::EachCommit => {
-                    let on_mismatch = cx.options.on_mismatch;
-                    of_commits::record(cx.sink, cx.state, cx.rejects, on_mismatch, index, commits)?;
-                }
+                HistoryWrite::EachCommit => record_each_commit(cx, table, commits, at)?,
                 HistoryWrite::AddColumns => columns::create_or_alter(cx.sink, cx.state, index)?,
-                HistoryWrite::ChangedKeys => {
-                    if let TableWrite::Upsert(changes) = &table.write {
-                        let keys = changes.keys(|_| true);
-                        rows::record(cx.sink, cx.state, index, at, Some(&keys))?;
-                    }
-                }
+                HistoryWrite::ChangedKeys => compare_changed_keys(cx, table, at)?,
                 HistoryWrite::AllRows => rows::record(cx.sink, cx.state, index, at, None)?,
             }
         }
     }
     Ok(())
+}
+
+fn record_each_commit(
+    cx: &mut Context,
+    table: &TablePlan,
+    commits: &[Commit],
+    at: Version,
+) -> Result<()> {
+    let index = table.index;
+    let on_mismatch = cx.options.on_mismatch;
+    match of_commits::record(cx.sink, cx.state, cx.rejects, on_mismatch, index, commits)? {
+        Recorded::Done => Ok(()),
+        Recorded::Widened => rows::record(cx.sink, cx.state, index, at, None),
+        Recorded::KeysClash(_) if commits.len() == 1 => compare_changed_keys(cx, table, at),
+        // This error makes the applier split the batch into single commits.
+        Recorded::KeysClash(key) => Err(Error::Transform {
+            table: cx.state.tables[index].name.clone(),
+            column: "the key".into(),
+            key,
+            reason: "two source rows have this key in the mirror".into(),
+        }),
+    }
+}
+
+fn compare_changed_keys(cx: &mut Context, table: &TablePlan, at: Version) -> Result<()> {
+    let TableWrite::Upsert(changes) = &table.write else {
+        return Ok(());
+    };
+    let keys = changes.keys(|_| true);
+    rows::record(cx.sink, cx.state, table.index, at, Some(&keys))
 }

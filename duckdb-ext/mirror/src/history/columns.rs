@@ -13,7 +13,7 @@
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, Mapping, MirrorTable, Step, Tables, masks};
 use maniac_model::sql::{Joined, Sql, ident, sql};
-use maniac_sink::{Connection, Operation, Sink, reuse, state};
+use maniac_sink::{Connection, HistoryLayout, Operation, Sink, reuse, state};
 
 use crate::convert::expressions::bind;
 use crate::state::MirrorState;
@@ -351,6 +351,26 @@ impl<'a> HistoryColumns<'a> {
         columns.iter().joined(", ")
     }
 
+    /// Describes the history for a [`HistoryDraft`](maniac_sink::HistoryDraft).
+    pub(crate) fn layout(&self) -> HistoryLayout<'a> {
+        let metadata_columns = metadata_columns(self.history);
+        let is_metadata =
+            |(name, _): &(String, Sql)| metadata_columns.iter().any(|(other, _)| other == name);
+        let (metadata, values) = self.columns.iter().cloned().partition(is_metadata);
+        // A version that has a successor is final. A soft-deleted row may return.
+        let may_change = if self.history.has_versions {
+            "t.is_last"
+        } else {
+            "true"
+        };
+        HistoryLayout {
+            name: &self.history.name,
+            values,
+            metadata,
+            may_change: Sql::new(may_change),
+        }
+    }
+
     fn error(&self, message: String) -> Error {
         mapping_error(self.table, self.history, message)
     }
@@ -542,6 +562,8 @@ impl<'a> HistoryColumns<'a> {
         let session = &self.connection.session;
         let history = self.connection.target.table(&self.history.name);
         for column in &alteration.dropped {
+            // A column of this name may be added again, without the values that the index knows.
+            self.connection.locators.forget(&self.history.name);
             session.run(&sql!("ALTER TABLE {history} DROP COLUMN {}", ident(column)))?;
         }
         for (column, data_type) in &alteration.added {

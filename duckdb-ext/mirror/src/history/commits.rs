@@ -29,11 +29,12 @@ use maniac_model::schema::{
 use maniac_model::source::{Commit, Row, Source, Value};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
-use maniac_sink::{Connection, RowsJob, Sink, delta, upsert};
+use maniac_sink::{Connection, HistoryDraft, RowsJob, Sink, delta, upsert};
 
+use crate::convert::changed_rows::{fits, register_mapped};
 use crate::convert::rejects::{Rejects, make_fit};
 use crate::convert::transform::reject_failed_rows;
-use crate::convert::whole_rows::complete;
+use crate::convert::whole_rows::{complete, look_up};
 use crate::history::columns::HistoryColumns;
 use crate::history::rows::{end_of, has_same_key, repeats_values, run_all};
 use crate::state::MirrorState;
@@ -46,6 +47,17 @@ const CHANGES: &str = "temp.main._maniac_row_changes";
 /// The column that joins a changed key with its mapped row.
 const ORDINAL: &str = "_maniac_ordinal";
 
+/// The result of an attempt to record commits.
+pub(crate) enum Recorded {
+    Done,
+    /// The commits were recorded, but a column has become a text for them. The rows of other keys
+    /// may therefore differ from the table's now, as 2.0 does from 2.
+    Widened,
+    /// Nothing was written, because two source rows have this key in the mirror. Only a comparison
+    /// with the table can record that.
+    KeysClash(String),
+}
+
 /// Records the row versions of commits in a table's history, which must exist. None of the commits
 /// may [need a batch of its own](crate::plan::needs_own_batch).
 pub(crate) fn record(
@@ -55,14 +67,17 @@ pub(crate) fn record(
     on_mismatch: OnMismatch,
     index: usize,
     commits: &[Commit],
-) -> Result<()> {
+) -> Result<Recorded> {
     let table = state.tables[index].clone();
     let Some(history) = table.history() else {
-        return Ok(());
+        return Ok(Recorded::Done);
     };
-    let versions = RowVersions::read(&*sink.connection().source, &state.mapper, &table, commits)?;
+    let connection @ Connection {
+        session, target, ..
+    } = sink.connection();
+    let versions = RowVersions::read(&*connection.source, &state.mapper, &table, commits)?;
     if versions.keys.is_empty() {
-        return Ok(());
+        return Ok(Recorded::Done);
     }
 
     // Each entry begins with its key. Collect the distinct keys.
@@ -73,26 +88,68 @@ pub(crate) fn record(
         .map(|row| row[..table.key.len()].to_vec());
     let keys: Vec<Row> = keys.filter(|key| seen_keys.insert(Key::of(key))).collect();
     let keys: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
-    versions.write(
-        sink.connection(),
-        rejects,
-        on_mismatch,
-        &table,
-        &commits[commits.len() - 1],
-    )?;
-    let columns = HistoryColumns::read(sink.connection(), &table, history)?;
+    let last = &commits[commits.len() - 1];
+    versions.write(connection, rejects, on_mismatch, &table, last)?;
+    let mut columns = HistoryColumns::read(connection, &table, history)?;
+    let mut recorded = Recorded::Done;
     if columns.widen_for(&Sql::new(VERSIONS))? {
+        recorded = Recorded::Widened;
         state.views.history_reloaded(&history.name);
+        columns = HistoryColumns::read(connection, &table, history)?;
     }
-    find_changes(sink.connection(), &table, history, &keys)?;
 
-    let connection @ Connection {
-        session, target, ..
-    } = sink.connection();
-    let statements = statements(&table, history, &target.table(&history.name));
-    let write = || run_all(session, &statements);
+    // Each statement would read all of a lake's history, so run them on a copy of the keys' rows.
+    let mut draft = None;
+    if HistoryDraft::suits(target, &table) {
+        let (_handle, former) = former_rows(connection, &table, &keys, state.version)?;
+        draft = HistoryDraft::read(connection, &table, columns.layout(), &keys, &former)?;
+    }
+    let add_current = |rows: &Sql| add_current_rows(session, &table, history, rows);
+    let written_table = if let Some(draft) = &draft {
+        add_current(&sql!("{} AS t", draft.name()))?;
+        draft.name()
+    } else {
+        let history_table = MirrorTable {
+            name: history.name.clone(),
+            ..MirrorTable::clone(&table)
+        };
+        upsert::of_keys(session, target, &history_table, &keys, add_current)?;
+        target.table(&history.name)
+    };
+    if let Some(key) = clashing_key(session, &table)? {
+        return Ok(Recorded::KeysClash(key));
+    }
+    find_changes(session, &table)?;
+
+    let write = || {
+        run_all(session, &statements(&table, history, &written_table))?;
+        match &draft {
+            Some(draft) => draft.write_back(),
+            None => Ok(()),
+        }
+    };
     // `around_history` runs `write`, and passes its effect on to the views that read the history.
-    state.views.around_history(connection, &table, &keys, write)
+    state
+        .views
+        .around_history(connection, &table, &keys, write)?;
+    Ok(recorded)
+}
+
+/// Returns a FROM item with the mapped rows that the keys have at the version `before`, which is
+/// valid while the handle lives. It omits the rows that are hard to get or to convert.
+fn former_rows(
+    connection: &Connection,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+    before: Version,
+) -> Result<(Handle, Sql)> {
+    let found = match look_up(&*connection.source, table, keys, before) {
+        Err(Error::HistoryPruned(_)) => Vec::new(),
+        found => found?,
+    };
+    let mut rows: Vec<Row> = found.into_iter().flatten().collect();
+    rows.retain(|row| fits(table, row));
+    Ok(register_mapped(&connection.session, table, rows))
 }
 
 /// The changes of one table, commit by commit.
@@ -311,55 +368,50 @@ fn with_ordinal(table: &MirrorTable) -> MirrorTable {
     table
 }
 
-/// Adds the history's current rows to `VERSIONS`, and creates `CHANGES` from it.
-fn find_changes(
-    Connection {
-        session, target, ..
-    }: &Connection,
+/// Adds the history's current rows to `VERSIONS`. `rows` is the text after FROM that selects the
+/// rows of the changed keys, under alias `t`.
+fn add_current_rows(
+    session: &Session,
     table: &MirrorTable,
     history: &History,
-    keys: &[&[Value]],
+    rows: &Sql,
 ) -> Result<()> {
     let projected = delta::columns_of(table);
-    let key = table.key_list();
     // `ended` is the column that stays NULL for as long as a history row is current.
     let (ended, _) = end_of(history);
-    upsert::of_keys(
-        session,
-        target,
-        &MirrorTable {
-            name: history.name.clone(),
-            ..table.clone()
-        },
-        keys,
-        |rows| {
-            let current = sql!("FROM (SELECT t.* FROM {rows}) WHERE {ended} IS NULL");
-            session.run(&sql!(
-                "INSERT INTO {VERSIONS} SELECT {projected}, -1, NULL, true, true {current}"
-            ))
-        },
-    )?;
+    session.run(&sql!(
+        "INSERT INTO {VERSIONS} SELECT {projected}, -1, NULL, true, true \
+         FROM (SELECT t.* FROM {rows}) WHERE {ended} IS NULL"
+    ))?;
+    Ok(())
+}
 
-    let window = sql!("WINDOW w AS (PARTITION BY {key} ORDER BY _maniac_version)");
-    // Distinct source keys, such as 1 and '1', may be equal in the mirror. That shows as an insert
-    // of a key that exists, or as two changes of a key in one commit.
-    if table.keys_may_clash() {
-        let is_duplicate = "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
-        let duplicate = sql!(
-            "SELECT row({key})::VARCHAR FROM {VERSIONS} {window} QUALIFY {is_duplicate} LIMIT 1"
-        );
-        if let Some(key) = session.value(&duplicate)? {
-            // This error makes the applier split the batch into single commits.
-            let reason = "two source rows have this key in the mirror".to_string();
-            return Err(Error::Transform {
-                table: table.name.clone(),
-                column: "the key".into(),
-                key,
-                reason,
-            });
-        }
+/// Returns the clause for the window `w`, which has the states of one key in their order.
+fn window_of_key(table: &MirrorTable) -> Sql {
+    sql!(
+        "WINDOW w AS (PARTITION BY {} ORDER BY _maniac_version)",
+        table.key_list()
+    )
+}
+
+/// Returns a key of `VERSIONS` that stands for distinct source keys, such as 1 and '1'.
+fn clashing_key(session: &Session, table: &MirrorTable) -> Result<Option<String>> {
+    if !table.keys_may_clash() {
+        return Ok(None);
     }
+    // That shows as an insert of a key that exists, or as two changes of a key in one commit.
+    let is_duplicate = "lag(_maniac_exists) OVER w AND _maniac_is_new OR lag(_maniac_version) OVER w = _maniac_version";
+    session.value(&sql!(
+        "SELECT row({})::VARCHAR FROM {VERSIONS} {} QUALIFY {is_duplicate} LIMIT 1",
+        table.key_list(),
+        window_of_key(table)
+    ))
+}
 
+/// Creates `CHANGES` from `VERSIONS`.
+fn find_changes(session: &Session, table: &MirrorTable) -> Result<()> {
+    let key = table.key_list();
+    let window = window_of_key(table);
     let values = table
         .output_columns()
         .into_iter()

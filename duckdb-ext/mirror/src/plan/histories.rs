@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maniac_model::schema::{History, MirrorTable, Step};
 use maniac_model::source::{Commit, Value};
+use maniac_sink::HistoryDraft;
 
 use super::planner::Planner;
 use super::steps::{HistoryEnd, HistoryWrite, TablePlan, TableWrite};
@@ -52,10 +53,10 @@ impl Planner<'_> {
         }
 
         // The table receives only the net changes of several commits, but its history needs each.
-        let has_several = commits.len() > 1
-            && !commits
-                .iter()
-                .any(|commit| needs_own_batch(self.before, commit));
+        let is_regular = !commits
+            .iter()
+            .any(|commit| needs_own_batch(self.before, commit));
+        let has_several = is_regular && commits.len() > 1;
         for plan in writes {
             let table = &self.tables[plan.index];
             let Some(history) = table.history() else {
@@ -68,6 +69,12 @@ impl Planner<'_> {
             };
             plan.history = match &plan.write {
                 TableWrite::Upsert(_) if has_several => vec![HistoryWrite::EachCommit],
+                // A comparison would read all keys of the table and of its history.
+                TableWrite::Upsert(_)
+                    if is_regular && HistoryDraft::suits(self.facts.target(), table) =>
+                {
+                    vec![HistoryWrite::EachCommit]
+                }
                 TableWrite::Reload(_) if has_several => {
                     vec![HistoryWrite::EachCommit, HistoryWrite::AllRows]
                 }

@@ -12,9 +12,11 @@
 //!
 //! The *wanted* keys are those that the caller looks up, and their *candidates* are the entries
 //! with the same hashes.
+//!
+//! A history has a second index, of whole rows, which confirms what a row holds without reading it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use maniac_duckdb_host::{Row, Session};
@@ -23,7 +25,7 @@ use maniac_model::schema::MirrorTable;
 use maniac_model::source::{Identity, Value};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
-use super::keys::{ROW_FILTER, encode_keys, encoded};
+use super::keys::{ROW_FILTER, encode_keys, encoded, encoded_key};
 use super::lake_index::{KeyHash, LakeIndex, RowidSet};
 use super::lake_scan::{LakeScan, Purpose, ScannedRows};
 use super::partitions::{Partitions, SNAPSHOT_COLUMN};
@@ -31,6 +33,9 @@ use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 
 use crate::lake_snapshots::{ForeignChanges, current_snapshot, foreign_changes};
 use crate::{KeyFilter, Target};
+
+/// The column that numbers the rows which a caller expects a history to have.
+pub(crate) const EXPECTED_NUMBER: &str = "_maniac_number";
 
 /// The indexes of one connection's tables in a lake, by mirror table name.
 pub(crate) struct LakeLocator {
@@ -60,9 +65,39 @@ struct TableSnapshot {
     snapshot: i64,
 }
 
+/// The part of a history that its indexes cover.
+#[derive(Clone, PartialEq)]
+pub(crate) struct HistoryScope {
+    /// The condition on alias `t` for the rows that a later batch may change.
+    pub may_change: Sql,
+    /// The names and types of all columns that do not record versions or times.
+    pub values: Vec<(String, Sql)>,
+}
+
+impl HistoryScope {
+    /// Returns an expression that encodes all values of a row. `name_of` gives a column's name in
+    /// the statement.
+    fn encoded_values(&self, name_of: fn(&str) -> Sql) -> Sql {
+        let names = self.values.iter().map(|(name, _)| name_of(name));
+        encoded(names.map(|name| sql!("t.{name}")))
+    }
+}
+
+/// The rows of a history that may have one of the wanted keys. Some may no longer exist.
+pub(crate) struct HistoryCandidates {
+    /// The rows whose values are known, each with the number of the expected row that has them.
+    pub confirmed: BTreeMap<i64, i64>,
+    /// The rowids of the others.
+    pub unconfirmed: Vec<i64>,
+}
+
 #[derive(Default)]
 struct IndexedTable {
     index: LakeIndex,
+    /// Is set if the table is a history.
+    scope: Option<HistoryScope>,
+    /// For a history, has the same rowids as `index`, under the hashes of all their values.
+    by_values: LakeIndex,
     /// The state up to which the index has all rows.
     indexed: TableSnapshot,
     /// The number of entries when the index last had none of deleted rows.
@@ -98,6 +133,7 @@ impl LakeLocator {
                 deleted.insert(rowid);
             }
             table.index.remove(&deleted);
+            table.by_values.remove(&deleted);
         }
     }
 
@@ -148,16 +184,77 @@ impl LakeLocator {
             table,
             wanted: Arc::new(encode_keys(session, table, keys)?),
             existence,
+            scope: None,
         };
+        self.with_index(&lookup, |indexed, current| lookup.run(indexed, current))
+    }
+
+    /// Returns the rows of a history that may have these keys, in the caller's transaction.
+    ///
+    /// `expected` is a table with the history's values and [`EXPECTED_NUMBER`]. It has what the
+    /// caller believes those rows to hold. A wrong row in it only fails to confirm a candidate.
+    pub(crate) fn find_in_history(
+        &self,
+        session: &Session,
+        target: &Target,
+        history: &MirrorTable,
+        scope: &HistoryScope,
+        keys: &[&[Value]],
+        expected: &Sql,
+    ) -> Result<HistoryCandidates> {
+        let lookup = Lookup {
+            session,
+            target,
+            table: history,
+            wanted: Arc::new(encode_keys(session, history, keys)?),
+            existence: Keys::MayBeNew,
+            scope: Some(scope),
+        };
+        let key_hashes = lookup.hashes_of(expected, &encoded_key(history))?;
+        let value_hashes = lookup.hashes_of(expected, &scope.encoded_values(ident))?;
+
+        self.with_index(&lookup, |indexed, current| {
+            let mut unconfirmed = lookup.index_new_rows(indexed, current)?;
+            let by_key = lookup.candidates(indexed)?;
+            let mut sorted_hashes = Vec::from_iter(value_hashes.values().copied());
+            sorted_hashes.sort_unstable();
+            let by_values = indexed.by_values.candidates(&sorted_hashes);
+
+            // Both hashes must name the same row. One alone could be that of any row in the table.
+            let mut confirmed = BTreeMap::new();
+            for (number, key_hash) in &key_hashes {
+                let same_values = by_values.get(&value_hashes[number]);
+                for rowid in by_key.get(key_hash).into_iter().flatten() {
+                    if same_values.is_some_and(|rowids| rowids.contains(rowid)) {
+                        confirmed.insert(*rowid, *number);
+                    }
+                }
+            }
+            unconfirmed.extend(by_key.into_values().flatten());
+            unconfirmed.retain(|rowid| !confirmed.contains_key(rowid));
+            Ok(HistoryCandidates {
+                confirmed,
+                unconfirmed,
+            })
+        })
+    }
+
+    /// Lends `search` the index of a lookup's table, which is empty unless it is still valid.
+    fn with_index<T>(
+        &self,
+        lookup: &Lookup<'_>,
+        search: impl FnOnce(&mut IndexedTable, TableSnapshot) -> Result<T>,
+    ) -> Result<T> {
         let current = lookup.current_snapshot()?;
-        self.validate_at(session, target, current.snapshot)?;
+        self.validate_at(lookup.session, lookup.target, current.snapshot)?;
 
         // The index is taken out of the map, so that it is discarded if a statement fails.
-        let cached = self.tables.borrow_mut().remove(&table.name);
+        let name = &lookup.table.name;
+        let cached = self.tables.borrow_mut().remove(name);
         let mut indexed = cached.unwrap_or_default();
-        let rowids = lookup.run(&mut indexed, current)?;
-        self.tables.borrow_mut().insert(table.name.clone(), indexed);
-        Ok(rowids)
+        let found = search(&mut indexed, current)?;
+        self.tables.borrow_mut().insert(name.clone(), indexed);
+        Ok(found)
     }
 
     /// Deletes rows without reading their keys, and returns their number.
@@ -202,28 +299,15 @@ struct Lookup<'l> {
     table: &'l MirrorTable,
     wanted: Arc<WantedKeys>,
     existence: Keys,
+    /// Is set if the table is a history.
+    scope: Option<&'l HistoryScope>,
 }
 
 impl Lookup<'_> {
     /// Brings the index up to date, and returns the sorted rowids of the wanted keys.
     fn run(&self, indexed: &mut IndexedTable, current: TableSnapshot) -> Result<Vec<i64>> {
         let mut rowids = self.index_new_rows(indexed, current)?;
-        let mut hashes: Vec<KeyHash> = self
-            .wanted
-            .keys()
-            .map(|key| KeyHash::new(wide_hash(key)))
-            .collect();
-        hashes.sort_unstable();
-
-        // A compaction inserts rows again, and leaves their former entries behind. Removing those
-        // reads no column, so it is cheaper than comparing keys.
-        let mut candidates = indexed.index.candidates(&hashes);
-        // `swept_len` is the size of the index when it last had no entries of deleted rows.
-        let has_grown = indexed.index.len() > indexed.swept_len + indexed.swept_len / 2;
-        if has_grown || candidates.values().any(|rowids| rowids.len() > 1) {
-            self.remove_deleted_rows(indexed)?;
-            candidates = indexed.index.candidates(&hashes);
-        }
+        let candidates = self.candidates(indexed)?;
 
         // The index lacks the rows that this transaction has written. If one of them has a wanted
         // key, a single candidate proves nothing, and its key is compared too.
@@ -241,6 +325,39 @@ impl Lookup<'_> {
         rowids.sort_unstable();
         rowids.dedup();
         Ok(rowids)
+    }
+
+    /// Returns the entries that have the hash of a wanted key, by that hash.
+    fn candidates(&self, indexed: &mut IndexedTable) -> Result<BTreeMap<KeyHash, Vec<i64>>> {
+        let mut hashes: Vec<KeyHash> = self
+            .wanted
+            .keys()
+            .map(|key| KeyHash::new(wide_hash(key)))
+            .collect();
+        hashes.sort_unstable();
+
+        // A compaction inserts rows again, and leaves their former entries behind. Removing those
+        // reads no column, so it is cheaper than comparing keys.
+        let mut candidates = indexed.index.candidates(&hashes);
+        // `swept_len` is the size of the index when it last had no entries of deleted rows.
+        let has_grown = indexed.index.len() > indexed.swept_len + indexed.swept_len / 2;
+        if has_grown || candidates.values().any(|rowids| rowids.len() > 1) {
+            self.remove_deleted_rows(indexed)?;
+            candidates = indexed.index.candidates(&hashes);
+        }
+        Ok(candidates)
+    }
+
+    /// Returns the hash of an expression on alias `t` for each row of `expected`, by its number.
+    fn hashes_of(&self, expected: &Sql, encoded: &Sql) -> Result<BTreeMap<i64, KeyHash>> {
+        let scan = Arc::new(LakeScan::new(Purpose::Index, self.wanted.clone()));
+        let handle = self.session.register(scan.clone());
+        self.session.run(&sql!(
+            "SELECT bool_or({}(t.{EXPECTED_NUMBER}, {encoded}, {})) FROM {expected} AS t",
+            ROW_FILTER.name,
+            handle.number
+        ))?;
+        Ok(scan.finish().entries.by_rowid())
     }
 
     /// Reads the keys of candidates, and returns those that have a wanted one.
@@ -271,10 +388,14 @@ impl Lookup<'_> {
         current: TableSnapshot,
     ) -> Result<Vec<i64>> {
         // The index stays valid only if the name still belongs to the same table.
-        let is_continued =
+        let is_same_table =
             current.table_id.is_some() && current.table_id == indexed.indexed.table_id;
+        let is_continued = is_same_table && indexed.scope.as_ref() == self.scope;
         if !is_continued {
-            *indexed = IndexedTable::default();
+            *indexed = IndexedTable {
+                scope: self.scope.cloned(),
+                ..IndexedTable::default()
+            };
         }
         indexed.partitions = match current.table_id {
             Some(id) => {
@@ -298,6 +419,7 @@ impl Lookup<'_> {
         let new_rows = self.scan(&condition, Purpose::Index)?;
 
         indexed.index.add(new_rows.entries);
+        indexed.by_values.add(new_rows.value_entries);
         indexed.indexed = current;
         if !is_continued {
             indexed.swept_len = indexed.index.len();
@@ -313,6 +435,7 @@ impl Lookup<'_> {
             live.insert(*rowid);
         }
         indexed.index.retain(&live);
+        indexed.by_values.retain(&live);
         indexed.swept_len = indexed.index.len();
         Ok(())
     }
@@ -354,15 +477,29 @@ impl Lookup<'_> {
 
         let scan = Arc::new(LakeScan::new(purpose, self.wanted.clone()));
         let handle = self.session.register(scan.clone());
+        let value_scan = Arc::new(LakeScan::new(purpose, self.wanted.clone()));
+        let value_handle = self.session.register(value_scan.clone());
         // The function is an aggregate's argument, so that it sees only rows that meet the
         // condition.
+        let function = ROW_FILTER.name;
+        let mut calls = sql!("bool_or({function}(t.rowid, {key}, {}))", handle.number);
+        let mut condition = condition.clone();
+        if let Some(scope) = self.scope {
+            condition = sql!("{} AND {condition}", scope.may_change);
+            if purpose == Purpose::Index {
+                let values = scope.encoded_values(alias);
+                let number = value_handle.number;
+                calls = sql!("{calls}, bool_or({function}(t.rowid, {values}, {number}))");
+            }
+        }
         self.session.run_on_files(&sql!(
-            "SELECT bool_or({}(t.rowid, {key}, {})) FROM {} AS t({aliases}) WHERE {condition}",
-            ROW_FILTER.name,
-            handle.number,
+            "SELECT {calls} FROM {} AS t({aliases}) WHERE {condition}",
             self.target.table(&self.table.name)
         ))?;
-        Ok(scan.finish())
+        Ok(ScannedRows {
+            value_entries: value_scan.finish().entries,
+            ..scan.finish()
+        })
     }
 }
 

@@ -30,6 +30,10 @@ fn offset_of(entry_or_rowid: u64) -> usize {
     (entry_or_rowid & OFFSET_MASK) as usize
 }
 
+fn rowid_of(block: i64, entry: u64) -> i64 {
+    (block << OFFSET_BITS) + offset_of(entry) as i64
+}
+
 /// A set of rowids, as one bitmap for each block.
 #[derive(Default)]
 pub(crate) struct RowidSet {
@@ -72,6 +76,16 @@ impl NewEntries {
     pub(crate) fn push(&mut self, rowid: i64, hash: KeyHash) {
         let entry = hash.0 | (rowid as u64 & OFFSET_MASK);
         self.blocks.entry(block_of(rowid)).or_default().push(entry);
+    }
+
+    pub(crate) fn by_rowid(self) -> BTreeMap<i64, KeyHash> {
+        let mut hashes = BTreeMap::new();
+        for (number, entries) in self.blocks {
+            for entry in entries {
+                hashes.insert(rowid_of(number, entry), KeyHash::new(entry));
+            }
+        }
+        hashes
     }
 }
 
@@ -137,7 +151,7 @@ impl LakeIndex {
                 while let Some((entry, later)) = rest.split_first()
                     && KeyHash::new(*entry) == *hash
                 {
-                    let rowid = (number << OFFSET_BITS) + offset_of(*entry) as i64;
+                    let rowid = rowid_of(*number, *entry);
                     candidates.entry(*hash).or_default().push(rowid);
                     rest = later;
                 }

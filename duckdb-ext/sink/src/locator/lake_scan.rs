@@ -28,6 +28,8 @@ pub(crate) struct ScannedRows {
     /// The rows with wanted keys.
     pub matches: Vec<i64>,
     pub entries: NewEntries,
+    /// For a history, the same rows under the hashes of all their values.
+    pub value_entries: NewEntries,
     pub rowids: RowidSet,
 }
 

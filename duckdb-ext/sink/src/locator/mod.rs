@@ -37,8 +37,8 @@ use crate::{KeyFilter, Target};
 use index::RowIndex;
 pub use keys::ROW_FILTER;
 use keys::{encode_keys, encoded_key};
-pub(crate) use lake::Keys;
 use lake::LakeLocator;
+pub(crate) use lake::{EXPECTED_NUMBER, HistoryScope, Keys};
 use probe::Probe;
 
 /// The temporary table that holds the result of `Locators::select`.
@@ -124,7 +124,7 @@ impl Locators {
     }
 
     /// Discards the index of a table.
-    pub(crate) fn forget(&self, table: &str) {
+    pub fn forget(&self, table: &str) {
         self.indexes.borrow_mut().remove(table);
         self.lake.forget(table);
     }
