@@ -94,8 +94,14 @@ pub(crate) fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
     time.into_iter().chain(key).collect()
 }
 
-/// Returns the ORDER BY clause for `order`, with a leading space.
-pub(crate) fn order_by(rules: &TierRules, table: &MirrorTable) -> Sql {
+/// Returns the ORDER BY clause, with a leading space, by which a lake tier's load makes its files
+/// cover separate ranges of the tiering key. A table without such a key is not sorted, which would
+/// take memory for all its rows.
+pub(crate) fn order_of_load(rules: &TierRules, table: &MirrorTable) -> Sql {
+    let is_by_time = matches!(TieringKey::of(rules, table), Some(TieringKey::Time(_)));
+    if !is_by_time && !table.key_is_rowid {
+        return Sql::default();
+    }
     // ORDER BY counts columns from 1.
     let numbers: Vec<usize> = order(rules, table).iter().map(|index| index + 1).collect();
     if numbers.is_empty() {

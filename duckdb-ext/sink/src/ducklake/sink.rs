@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
-use super::compaction::{has_layout, is_by_rowids, order_by};
+use super::compaction::{has_layout, is_by_rowids, order_of_load};
 use super::connection::LakeConnection;
 use super::layout::{self, has_partitions, partitioned_tables};
 use super::maintenance::{self, MaintenanceState};
@@ -540,11 +540,9 @@ impl Sink for DuckLakeSink {
     }
 
     fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
-        // A lake tier sorts the rows so that its files cover separate ranges. A layout has its own
-        // order.
         let order = match &self.maintenance.link {
-            Some(link) if !has_layout(table) => order_by(&link.rules, table),
-            _ => Sql::default(),
+            Some(link) => order_of_load(&link.rules, table),
+            None => Sql::default(),
         };
         // The load may take minutes without being reported as stuck.
         let _bulk = self.connection().session.activity().bulk_work();
