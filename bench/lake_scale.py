@@ -2,7 +2,8 @@
 
 Usage: lake_scale.py EXTENSION DIRECTORY
 
-The largest table has 100 million rows, divided by MANIAC_BENCH_SCALE, and needs 15 GB of disk.
+It measures new tables, and aged ones that a new process continues. The largest table has 100 million
+rows, divided by MANIAC_BENCH_SCALE, and needs 15 GB of disk.
 """
 
 import dataclasses
@@ -31,6 +32,14 @@ KEYS = {
         "printf('%08x-%04x-4000-8000-%012x', i, i * 40503 % 65521, i * 2654435761 % 281474976710597)",
     ),
 }
+#: The kind of key and the mapping of each aged table.
+AGED_TABLES = {
+    "integer, 365 partitions": ("integer", "partition_by := ['day']"),
+    "UUID, 365 partitions": ("UUID", "partition_by := ['day']"),
+    "UUID, a history": ("UUID", "history_table := 'h'"),
+}
+#: A tenth of an aged table's rows are updated, in this many commits.
+AGEING_COMMITS = 5
 
 
 @dataclasses.dataclass
@@ -68,61 +77,120 @@ def measure(duck, work):
     return Cost(last[0] - first[0], last[1] - first[1], peak)
 
 
-def run(kind, rows):
-    """Returns the cells of one row of the table."""
-    key_type, key = KEYS[kind]
-    app = open_store()
-    app.execute("PRAGMA synchronous = OFF")
-    suffix = "WITHOUT ROWID" if key_type == "TEXT" else ""
-    app.execute(f"CREATE TABLE t(id {key_type} PRIMARY KEY, customer INT, amount INT) {suffix}")
+class Shop:
+    """A store with one table, whose rows are spread over a year, and the process of its mirror."""
 
-    def insert(first, count):
-        app.execute(
+    def __init__(self, kind, rows):
+        key_type, self.key = KEYS[kind]
+        self.rows = rows
+        self.app = open_store()
+        self.app.execute("PRAGMA synchronous = OFF")
+        suffix = "WITHOUT ROWID" if key_type == "TEXT" else ""
+        self.app.execute(
+            f"CREATE TABLE t(id {key_type} PRIMARY KEY, day INT, customer INT, amount INT) {suffix}"
+        )
+        for first in range(0, rows, 10_000_000):
+            self.insert(first, min(rows, 10_000_000))
+        self.start_process()
+
+    def start_process(self):
+        self.duck = DuckDB("lake.ducklake")
+        self.duck("SET enable_external_file_cache = false")
+
+    def attach(self):
+        self.duck("CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)")
+
+    def insert(self, first, count):
+        self.app.execute(
             f"WITH s(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM s LIMIT {count}) "
-            f"INSERT INTO t SELECT {key}, abs(random() % 1000000), 0 FROM s"
+            f"INSERT INTO t SELECT {self.key}, i * 365 / {self.rows}, abs(random() % 1000000), 0 FROM s"
         )
 
-    def update():
+    def update(self, count=UPDATED_ROWS):
         numbers = "SELECT value AS i FROM json_each(?)"
-        app.execute(
-            f"UPDATE t SET amount = amount + 1 WHERE id IN (SELECT {key} FROM ({numbers}))",
-            [str(random.sample(range(rows), UPDATED_ROWS))],
+        self.app.execute(
+            f"UPDATE t SET amount = amount + 1 WHERE id IN (SELECT {self.key} FROM ({numbers}))",
+            [str(random.sample(range(self.rows), count))],
         )
-        duck(WAIT)
+        self.duck(WAIT)
+
+    def measure_batches(self):
+        """Returns the cells for the first of six batches, for the later ones, and for their memory."""
+        first = measure(self.duck, self.update)
+        # DuckDB's allocator returns the memory of earlier work after a while.
+        time.sleep(2)
+        later = [measure(self.duck, self.update) for _ in range(5)]
+        median = lambda field: statistics.median(getattr(cost, field) for cost in later)
+        return [
+            f"{first.processor_seconds:.1f} s",
+            f"{median('processor_seconds'):.2f} s, {median('megabytes_read'):.1f} MB read",
+            f"{median('peak_megabytes'):.0f} MB",
+        ]
+
+    def check_and_close(self):
+        totals = "SELECT count(*), CAST(sum(amount) AS BIGINT) FROM {}"
+        expected = self.app.execute(totals.format("t")).fetchall()
+        assert self.duck(totals.format("lake.shop.t")) == expected
+        self.duck.kill()
+        self.app.close()
+
+
+def time_and_memory(cost):
+    return f"{cost.processor_seconds:.1f} s, {cost.peak_megabytes:.0f} MB"
+
+
+def measure_new(kind, rows):
+    """Returns the cells for a table that has just been loaded."""
+    shop = Shop(kind, rows)
 
     def import_rows():
-        insert(rows, IMPORTED_ROWS)
-        duck(WAIT)
+        shop.insert(rows, IMPORTED_ROWS)
+        shop.duck(WAIT)
 
-    for first in range(0, rows, 10_000_000):
-        insert(first, min(rows, 10_000_000))
-    duck = DuckDB("lake.ducklake")
-    duck("SET enable_external_file_cache = false")
-    attach = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)"
-    load = measure(duck, lambda: duck(attach))
-    first_batch = measure(duck, update)
-    # DuckDB's allocator returns the memory of the load after a while.
-    time.sleep(2)
-    batches = [measure(duck, update) for _ in range(5)]
-    imported = measure(duck, import_rows)
-    totals = duck("SELECT count(*), sum(amount)::BIGINT FROM lake.shop.t")
-    assert totals == [(rows + IMPORTED_ROWS, 6 * UPDATED_ROWS)], totals
-    duck.kill()
-    app.close()
+    load = measure(shop.duck, shop.attach)
+    batches = shop.measure_batches()
+    imported = measure(shop.duck, import_rows)
+    shop.check_and_close()
+    return [time_and_memory(load), *batches, time_and_memory(imported)]
 
-    median = lambda field: statistics.median(getattr(cost, field) for cost in batches)
-    return [
-        kind,
-        f"{rows:,}",
-        f"{load.processor_seconds:.1f} s, {load.peak_megabytes:.0f} MB",
-        f"{first_batch.processor_seconds:.1f} s",
-        f"{median('processor_seconds'):.2f} s, {median('megabytes_read'):.1f} MB read",
-        f"{median('peak_megabytes'):.0f} MB",
-        f"{imported.processor_seconds:.1f} s, {imported.peak_megabytes:.0f} MB",
-    ]
+
+def measure_aged(name, rows):
+    """Returns the cells for a table that was mapped, changed and maintained by an earlier process."""
+    kind, mapping = AGED_TABLES[name]
+    shop = Shop(kind, rows)
+
+    def maintain():
+        shop.duck("CALL maniac_maintain('shop')")
+
+    shop.attach()
+    shop.duck(f"CALL maniac_map('shop', 't', {mapping})")
+    for _ in range(AGEING_COMMITS):
+        shop.update(rows // 10 // AGEING_COMMITS)
+    maintain()
+    shop.duck.exit()
+
+    shop.start_process()
+    shop.attach()
+    batches = shop.measure_batches()
+    maintenance = measure(shop.duck, maintain)
+    shop.check_and_close()
+    return [*batches, time_and_memory(maintenance)]
+
+
+def print_rows(home, measure_table, names, sizes):
+    for name in names:
+        for rows in sizes:
+            directory = home / "shop"
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir(parents=True)
+            os.chdir(directory)
+            cells = [name, f"{rows:,}", *measure_table(name, rows)]
+            print("|", " | ".join(cells), "|", flush=True)
+            shutil.rmtree(directory)
 
 
 def main():
+    home = pathlib.Path(sys.argv[2]).resolve()
     print(f"""## Large tables in a lake
 
 Each batch updates {UPDATED_ROWS} random rows, and the import inserts {IMPORTED_ROWS:,} rows. Times are processor time,
@@ -130,15 +198,15 @@ and memory is the peak of DuckDB's anonymous memory. The later batches are the m
 """)
     print("| key | rows | initial load | first batch | later batches | their memory | import |")
     print("|---|--:|--:|--:|--:|--:|--:|")
-    home = pathlib.Path(sys.argv[2]).resolve()
-    for kind in KEYS:
-        for rows in LARGEST // 100, LARGEST // 10, LARGEST:
-            directory = home / f"{kind}{rows}"
-            shutil.rmtree(directory, ignore_errors=True)
-            directory.mkdir(parents=True)
-            os.chdir(directory)
-            print("|", " | ".join(run(kind, rows)), "|", flush=True)
-            shutil.rmtree(directory)
+    print_rows(home, measure_new, KEYS, [LARGEST // 100, LARGEST // 10, LARGEST])
+
+    print("""
+In the aged tables, a tenth of the rows have been updated, and maintenance has run. A new process
+then applies six batches, and runs maintenance again.
+""")
+    print("| aged table | rows | first batch | later batches | their memory | maintenance |")
+    print("|---|--:|--:|--:|--:|--:|")
+    print_rows(home, measure_aged, AGED_TABLES, [LARGEST // 100, LARGEST // 10])
 
 
 main()
