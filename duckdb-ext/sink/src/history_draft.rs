@@ -9,7 +9,7 @@ use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable};
 use maniac_model::source::Value;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
-use crate::locator::{EXPECTED_NUMBER, HistoryScope};
+use crate::locator::{EXPECTED_NUMBER, HistoryScope, MAX_COMMITTED_ROWID};
 use crate::rows_job::register_rows;
 use crate::{Connection, KeyFilter, Locators, Target, upsert};
 
@@ -90,6 +90,12 @@ impl<'h> HistoryDraft<'h> {
             upsert::of_keys(session, target, &history, keys, |rows| {
                 draft.copy(rows, "t")
             })?;
+        }
+        // A row that one transaction has inserted and updated keeps its temporary rowid, which other
+        // rows may have too (findings/ducklake-update-keeps-a-temporary-rowid.sh). It must therefore
+        // be changed by its key.
+        if session.count(&sql!("{DRAFT} WHERE {ROWID} > {MAX_COMMITTED_ROWID}"))? > 0 {
+            return Ok(None);
         }
         session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {ORIGINAL} AS SELECT {} FROM {DRAFT}",

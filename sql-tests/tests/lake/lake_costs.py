@@ -14,6 +14,13 @@ WAIT = "CALL maniac_wait('shop', timeout := '5 minutes')"
 FLUSH = "CALL maniac_flush('shop')"
 MAINTAIN = "CALL maniac_maintain('shop')"
 METADATA = "__ducklake_metadata_lake"
+REINSERT_AND_UPDATE = """
+    BEGIN;
+    CREATE OR REPLACE TEMP TABLE kept AS FROM {0} WHERE id = 'KEY';
+    DELETE FROM {0} WHERE id = 'KEY';
+    INSERT INTO {0} FROM kept;
+    UPDATE {0} SET n = n WHERE id = 'KEY';
+    COMMIT"""
 
 
 class Shop:
@@ -209,6 +216,13 @@ def a_history_equals_a_native_one():
         if number == 2:
             # Another client erases a value, which the source still has.
             edit_histories("UPDATE {} SET body = 'erased' WHERE id LIKE 'k1%'")
+        elif number == 3:
+            # Two rows get the same rowid, and only the first of them is updated afterwards.
+            run_everywhere(["REPLACE INTO {}(id, n) VALUES ('y', 1), ('z', 1)"])
+            for key in "yz":
+                edit_histories(REINSERT_AND_UPDATE.replace("KEY", key))
+            run_everywhere(["INSERT INTO {}(id, n) VALUES ('x', 1)"])
+            run_everywhere(["UPDATE {} SET n = 2 WHERE id = 'y'"])
         elif number == 4:
             shop.duck(MAINTAIN)
         elif number == 6:

@@ -409,6 +409,10 @@ impl Lookup<'_> {
             let snapshot = indexed.indexed.snapshot;
             // An uncommitted row has no snapshot id, and counts as new.
             condition = sql!("coalesce(t.snapshot_id > {snapshot}, true)");
+            if self.scope.is_some() {
+                // A committed row that has kept its temporary rowid never enters the index.
+                condition = sql!("({condition} OR t.rowid > {MAX_COMMITTED_ROWID})");
+            }
             if self.existence != Keys::MayBeNew
                 && let Some(partitions) = indexed.partitions.written_after(snapshot)
             {

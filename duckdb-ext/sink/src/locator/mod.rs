@@ -39,6 +39,7 @@ pub use keys::ROW_FILTER;
 use keys::{encode_keys, encoded_key};
 use lake::LakeLocator;
 pub(crate) use lake::{EXPECTED_NUMBER, HistoryScope, Keys};
+pub(crate) use probe::MAX_COMMITTED_ROWID;
 use probe::Probe;
 
 /// The temporary table that holds the result of `Locators::select`.
