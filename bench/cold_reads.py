@@ -13,7 +13,7 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/support"))
-from following import connect
+from harness import connect
 from page_cache import bytes_read_from_disk, evict
 
 ROWS = 2_000_000 // int(os.environ.get("MANIAC_BENCH_SCALE", 1))

@@ -49,6 +49,11 @@ else
     unshare -rm mount -t tmpfs tmpfs /tmp 2>/dev/null || skip in_a_namespace "\`unshare -rm\` is not permitted"
     unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
 fi
+# A Python case names the variable with its outside data. Without that, it counts as skipped too.
+for variable in $(sed -n 's/^@case(.*needs="\([A-Z_]*\)".*/\1/p' sql-tests/tests/*/*.py | sort -u); do
+    [ "$tier" = test ] || printenv "$variable" >/dev/null ||
+        echo "SKIPPED the cases that need outside data in $variable, which is not set." >>"$logs/skipped"
+done
 # The other tests use /proc, namespaces, or a preloaded library that injects faults.
 if [ "$(uname -s)" = Darwin ]; then
     others=doctests runnable="not package(/^maniac-(sql-tests|oracle)$/) | test(/^manual::/)"

@@ -49,12 +49,15 @@ class Suite:
 @functools.cache
 def process_tests():
     """Maps the name of each test in the folders of sql-tests/tests/ to whether it is ignored."""
+    forms = (
+        ("rs", r"^#\[test\]\n((?:#.*\n)*)fn (\w+)", "#[ignore"),
+        ("py", r"^@case((?s:.*?))^def (\w+)", "torture="),
+    )
     return {
-        f"{path.parent.name}::{path.stem}::{name}": "#[ignore" in attributes
-        for path in ROOT.glob("sql-tests/tests/*/*.rs")
-        for attributes, name in re.findall(
-            r"^#\[test\]\n((?:#.*\n)*)fn (\w+)", path.read_text(), re.MULTILINE
-        )
+        f"{path.parent.name}::{path.stem}::{name}": marker in attributes
+        for extension, pattern, marker in forms
+        for path in ROOT.glob(f"sql-tests/tests/*/*.{extension}")
+        for attributes, name in re.findall(pattern, path.read_text(), re.MULTILINE)
     }
 
 
@@ -92,7 +95,7 @@ def kafka(transaction_version):
     """Returns the tests of Kafka with a simulated cluster that aborts transactions and fences."""
     example = "cargo build --locked --manifest-path clients/Cargo.toml --features kafka-cluster --example kafka_cluster"
     cluster = f"MANIAC_KAFKA_CLUSTER='{TARGET}/debug/examples/kafka_cluster {transaction_version}'"
-    return sql("events::kafka_", cluster, [example], max_scale=8, STEPS=300)
+    return sql("(events|typed_events)::(random_)?kafka", cluster, [example], max_scale=8, STEPS=300)
 
 
 LONG = "MANIAC_STEPS=60"
@@ -100,11 +103,6 @@ BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
 MINIO = ROOT / ".venv/hosts/minio"
 INSTALL_MINIO = f"test -x '{MINIO}/bin/minio' || micromamba create -q -y -p '{MINIO}' -c conda-forge minio-server=2025.01.20"
-ICEBERG_RULES = (
-    """directory=$(mktemp -d) && trap 'rm -rf "$directory"' EXIT && cd "$directory" && """
-    f"PYTHONPATH='{ROOT}/sql-tests/support' "
-    f"'{ROOT}/.venv/bin/python' '{ROOT}/sql-tests/tests/lake/iceberg_rules.py' '{ROOT}/dist/maniac'"
-)
 COPY_ALL = (
     "cargo build --locked --workspace --lib --features maniac-disk/sim,maniac-sink/copy-all"
     f" && tools/dist.sh '{TARGET}/debug' '{TARGET}/copy-all'"
@@ -131,7 +129,7 @@ SUITES = {
     "linearizable": tests("torture", "linearizable::", ROUNDS=8),
     "cluster_incidents": sql("cluster_incidents::random_", max_scale=16, ROUNDS=3),
     "cluster_slow_links": sql("cluster_services::the_defaults_"),
-    "cluster_soak": sql("cluster_services::the_pipeline_", max_scale=32, MINUTES=2),
+    "cluster_soak": sql("cluster_soak::", max_scale=32, MINUTES=2),
     "faults": tests("torture", "faults::", STRIDE=4),
     "big": Suite(
         f"'{TARGET}/debug/torture-worker' big $((MANIAC_GIGABYTES + 1))",
@@ -164,40 +162,40 @@ SUITES = {
     "schema_steps": sql("schema_steps::", max_scale=1, STEPS=60),
     "schema_merges": sql("schema_merges::", CASES=60),
     "merge_edits": tests("sqlite", "stage_tests::each_edit_", CASES=300),
-    "merge_graphs": sql("merge_graphs::", CASES=30, SCALE=10),
+    "merge_graphs": sql("(merge_graphs|merge_identities)::", CASES=30, SCALE=10),
     "renamed_columns": sql("renamed_columns::", CASES=300),
-    "virtual_merges": sql("virtual_merges::", CASES=40),
-    "followed_files": sql("followed_files::random_", max_scale=8, SCALE=4),
+    "virtual_merges": sql("(virtual_merges|searches)::", CASES=40),
+    "followed_files": sql("followed_(files|logs|twins|writers)::random_", max_scale=8, SCALE=4),
     "capture_checks": sql("capture_health::the_check_follows", "MANIAC_STRIDE=1"),
-    "capture_kills": sql("followed_files::an_interrupted_first", "MANIAC_STRIDE=1"),
+    "capture_kills": sql("capture_costs::an_interrupted_first", "MANIAC_STRIDE=1"),
     "source_events": sql("source_events::events_", "MANIAC_STRIDE=1"),
     "fast_forwards": sql("merge_options::random_", SCALE=4),
     "row_identity": sql("production_merges::random_", SCALE=4),
-    "migrations": sql("migrations::random_", SCALE=3),
+    "migrations": sql("(migrations|migration_histories)::random_", SCALE=3),
     "wagtail": sql("orms::wagtail_", "", ["tools/setup.sh wagtail"]),
-    "undo": sql("undo::random_", max_scale=8, CASES=50),
-    "undo_programs": sql("undo::mistakes_in_", "", ["tools/setup.sh programs"]),
-    "clones": sql("clones::random_"),
-    "notes": sql("clones::devices_of_a_notes", "MANIAC_CASES=3", max_scale=4, DAYS=365),
+    "undo": sql("(undo|undo_advice)::random_", max_scale=8, CASES=50),
+    "undo_programs": sql("undo_programs::", "", ["tools/setup.sh programs"]),
+    "clones": sql("(clones|merge_rules)::random_"),
+    "notes": sql("notes_devices::", "MANIAC_CASES=3", max_scale=4, DAYS=365),
     "erasures": sql("erasing::an_erasure_keeps", "MANIAC_STRIDE=1"),
     "http": sql("monitoring::clients_"),
-    "events": sql("events::(random_|kafka_resumes)", max_scale=4, STEPS=200),
+    "events": sql("(events|typed_events)::(random_|kafka_resumes)", max_scale=4, STEPS=200),
     "event_consumers": sql(
-        "events::real_", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200
+        "event_engines::", "", ["tools/setup.sh consumers"], max_scale=4, STEPS=200
     ),
     **{f"kafka_{version}": kafka(version) for version in (1, 2)},
-    "routing": sql("routing::random_", max_scale=8, CASES=600),
+    "routing": sql("routed_queries::", max_scale=8, CASES=600),
     "ageing": sql("ageing::", max_scale=4, DAYS=48),
     "lake_takeovers": sql("lake_waits::random_", max_scale=8, CASES=4),
     "tenants": sql("tenants::random_", ROUNDS=8),
-    "iceberg": sql("iceberg::random_", max_scale=16, SCALE=2),
+    "iceberg": sql("iceberg_lifecycle::random_", max_scale=16, SCALE=2),
     "iceberg_catalogs": sql("iceberg::maintenance_"),
     "catalog_faults": sql("catalog_faults::random_", max_scale=16, SCALE=3),
     "trino": Suite(
         ".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4
     ),
-    "trino_rules": Suite(f"{ICEBERG_RULES} trino", ["tools/setup.sh trino"], {}, 1),
-    "spark_rules": Suite(f"{ICEBERG_RULES} spark", ["tools/setup.sh spark"], {}, 1),
+    "trino_rules": sql("iceberg_rules::trino_", "", ["tools/setup.sh trino"]),
+    "spark_rules": sql("iceberg_rules::spark_", "", ["tools/setup.sh spark"]),
     "buckets": sql(BUCKETS, CASES=3),
     "damaged_backups": sql("damaged_backups::each_"),
     "fuse": sql("capture_health::a_fuse_", "", ["tools/setup.sh fuse"]),
@@ -230,7 +228,7 @@ SUITES = {
     ),
     "mirror_kills": sql("mirror_kills::.*in_large", "MANIAC_ROUNDS=2", max_scale=32, ROWS=100_000),
     "stream_kills": sql("mirror_kills::.*(through_kills|batches)", max_scale=8, ROUNDS=6),
-    "virtual_tables": sql("orms::mirrors_of_virtual", STEPS=100),
+    "virtual_tables": sql("virtual_tables::", STEPS=100),
     "mirror_rejects": sql("mirror_rejects::", ROUNDS=25),
     "mirror_numbers": sql("mirror_numbers::", CASES=4),
     "mapped_histories": sql("mapped_histories::", LONG, CASES=1),
@@ -249,11 +247,11 @@ SUITES = {
     "lake_pairs": sql("(combinations|form_changes)::all_pairs_"),
     "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
     "form_changes": sql("form_changes::random_", max_scale=16, CASES=12),
-    "jobs_file": sql("jobs::random_nights_of_a_file", max_scale=4, NIGHTS=100),
-    "jobs_lake": sql("jobs::random_nights_of_a_lake", max_scale=1, NIGHTS=100),
-    "jobs_tiers": sql("jobs::random_nights_of_tiers", max_scale=1, NIGHTS=100),
+    "jobs_file": sql("nightly_jobs::random_nights_of_a_file", max_scale=4, NIGHTS=100),
+    "jobs_lake": sql("nightly_jobs::random_nights_of_a_lake", max_scale=1, NIGHTS=100),
+    "jobs_tiers": sql("nightly_jobs::random_nights_of_tiers", max_scale=1, NIGHTS=100),
     "lake_consumers": sql("lake_consumers::random_"),
-    "lake_readers": sql("lake_snapshots::other_implementations", "MANIAC_STRIDE=1"),
+    "lake_readers": sql("lake_snapshots::ducklake_", "MANIAC_STRIDE=1"),
     "lakes": tests("slt", r".*\/lake\/", "MANIAC_STRIDE=1"),
 }
 

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 use crate::dice::{is_torture, sample};
-use crate::tools::{python, workspace_root};
+use crate::tools::workspace_root;
 use crate::{Kind, Session, Tools};
 
 /// Every version that the tests run in, as `tools/setup.sh` pins them. The packages of DuckLake end
@@ -128,38 +128,24 @@ pub fn prints(output: &Output, expected: &str) {
     assert_eq!((stdout.trim(), stderr.trim()), (expected, ""));
 }
 
-/// Runs a Python program once for each case, each time in a new directory.
+/// Runs one function of a Python program in a new directory, and panics if it fails.
 ///
 /// `program` is a path below `sql-tests/tests/`. Its arguments are the SQLite extension and the
-/// case, and it can import the libraries in `sql-tests/support/`.
-pub fn run_cases(program: &str, cases: &[&str]) {
-    run_cases_with(program, cases, &[]);
-}
-
-/// Like [`run_cases`], with more environment variables.
-pub fn run_cases_with(program: &str, cases: &[&str], environment: &[(&str, &OsStr)]) {
-    run_cases_in(&python(), program, cases, environment);
-}
-
-/// Like [`run_cases_with`], in another Python.
-pub fn run_cases_in(python: &Path, program: &str, cases: &[&str], environment: &[(&str, &OsStr)]) {
-    let mut failures = String::new();
-    for case in cases {
-        let directory = tempfile::tempdir().unwrap();
-        let output = Command::new(python)
-            .arg(workspace_root().join("sql-tests/tests").join(program))
-            .arg(Tools::find().sqlite_extension())
-            .arg(case)
-            .envs(environment.iter().copied())
-            .env("PYTHONPATH", module_path(environment))
-            .current_dir(&directory)
-            .output()
-            .unwrap();
-        if !output.status.success() {
-            failures += &format!("{case}: {}", String::from_utf8_lossy(&output.stderr));
-        }
-    }
-    assert!(failures.is_empty(), "{failures}");
+/// function's name, and it can import the libraries in `sql-tests/support/`. A function that needs
+/// nothing from Rust is marked with `@case` instead (sql-tests/README.md#python-cases).
+pub fn run_case(python: &Path, program: &str, case: &str, environment: &[(&str, &OsStr)]) {
+    let directory = tempfile::tempdir().unwrap();
+    let output = Command::new(python)
+        .arg(workspace_root().join("sql-tests/tests").join(program))
+        .arg(Tools::find().sqlite_extension())
+        .arg(case)
+        .envs(environment.iter().copied())
+        .env("PYTHONPATH", module_path(environment))
+        .current_dir(&directory)
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{case}: {errors}");
 }
 
 /// Returns a `PYTHONPATH` with the tests' libraries, followed by the one in `environment`.

@@ -12,7 +12,7 @@ import socket
 import subprocess
 import urllib.request
 
-from following import ROOT
+from harness import ROOT
 from polling import eventually
 
 

@@ -4,7 +4,7 @@ import collections
 import json
 import os
 
-from following import connect, value
+from harness import connect, value
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 SCALE = int(os.environ.get("MANIAC_SCALE", 1))

@@ -18,7 +18,7 @@ import threading
 import urllib.request
 from signal import SIGTERM
 
-from following import MANIAC, connect, maniac, maniac_json
+from harness import MANIAC, connect, maniac, maniac_json
 from polling import eventually
 
 HOME = pathlib.Path.cwd()

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import threading
 
-from following import ROOT
+from harness import ROOT
 from polling import eventually
 
 sys.path.insert(0, str(ROOT / ".venv/hosts/events"))

@@ -12,7 +12,7 @@ import sys
 import urllib.error
 import urllib.request
 
-from following import MANIAC, ROOT, connect, value
+from harness import MANIAC, ROOT, connect, value
 from lake_catalog import TOOLS, DuckDB, Postgres, SqlError
 from polling import eventually
 

@@ -1,23 +1,10 @@
-"""Helpers for tests in which an application writes to app.db while `maniac follow` runs.
-
-The programs that import it take two arguments: the SQLite extension, and the name of a case.
-"""
+"""Helpers for tests in which an application writes to app.db while `maniac follow` runs."""
 
 import contextlib
-import json
-import os
-import pathlib
-import signal
-import sqlite3
-import subprocess
-import sys
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
-DIST = pathlib.Path(sys.argv[1]).parent
-MANIAC = DIST / "bin/maniac"
+from harness import connect, contents, value
+
 STORE = "app.db.maniac"
-#: `make test-macos` sets this for a build that has the code paths of macOS.
-IS_PORTABLE = "MANIAC_PORTABLE" in os.environ
 #: A command with this prefix gets no file events.
 WITHOUT_INOTIFY = [
     "unshare",
@@ -27,14 +14,6 @@ WITHOUT_INOTIFY = [
     'echo 0 >/proc/sys/user/max_inotify_instances && exec "$@"',
     "-",
 ]
-
-_loader = sqlite3.connect(":memory:")
-_loader.enable_load_extension(True)
-_loader.load_extension(sys.argv[1])
-
-
-def connect(name="app.db", timeout=30):
-    return sqlite3.connect(f"file:{name}", uri=True, isolation_level=None, timeout=timeout)
 
 
 def create(*pragmas, name="app.db", journal_mode="wal"):
@@ -49,11 +28,6 @@ def create(*pragmas, name="app.db", journal_mode="wal"):
 def store(parameters=""):
     """Returns a connection to the existing store of app.db."""
     return connect(f"{STORE}?vfs=maniac&mode=rw{parameters}")
-
-
-def value(db, sql, *parameters):
-    """Returns the first column of a query's first row."""
-    return db.execute(sql, parameters).fetchall()[0][0]
 
 
 def catch_up():
@@ -71,116 +45,9 @@ def kinds(after=0):
         ]
 
 
-def contents(db):
-    """Returns all that a copy must share with its original: schema, rows, size and user_version."""
-    schema = db.execute("SELECT type, name, rootpage, sql FROM sqlite_schema").fetchall()
-    # The tables of a virtual table's module are compared instead of it.
-    tables = [name for kind, name, root, _ in schema if kind == "table" and root]
-    rows = {name: db.execute(f'SELECT * FROM "{name}" NOT INDEXED').fetchall() for name in tables}
-    return schema, rows, value(db, "PRAGMA page_count"), value(db, "PRAGMA user_version")
-
-
 def assert_equal_to_file():
     """Waits until the store has all commits, and asserts that it is sound and equals app.db."""
     catch_up()
     with contextlib.closing(store()) as copy, contextlib.closing(connect()) as original:
         assert contents(copy) == contents(original), "the store differs from the file"
         assert value(copy, "PRAGMA integrity_check") == "ok"
-
-
-def fails(call, *texts):
-    """Asserts that `call` raises an error of SQLite whose message has all the texts."""
-    try:
-        call()
-    except sqlite3.Error as error:
-        assert all(text in str(error) for text in texts), error
-    else:
-        raise AssertionError(f"no error with {texts}")
-
-
-def maniac(*arguments, code=0, stdin=None):
-    """Runs the command, checks its exit code, and returns its output, or its errors if it has none."""
-    done = subprocess.run(
-        [MANIAC, *map(str, arguments)], input=stdin, capture_output=True, text=True
-    )
-    assert done.returncode == code, (arguments, done.returncode, done.stdout, done.stderr)
-    return done.stdout or done.stderr
-
-
-def maniac_json(*arguments, code=0):
-    return json.loads(maniac(*arguments, "--json", code=code))
-
-
-class Service:
-    """A `maniac` process that runs until the end of a with block, and must then exit cleanly."""
-
-    def __init__(self, *arguments, prefix=()):
-        self.process = subprocess.Popen(
-            [*prefix, MANIAC, *(arguments or ["follow", "app.db"])],
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-        self.first_line = self.process.stderr.readline()
-        is_serve = arguments[:1] == ("serve",)
-        if not prefix and not is_serve:
-            assert self.first_line.startswith("maniac: info:"), self.first_line
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, error, *_):
-        if error or self.process.returncode is not None:
-            self.kill()
-            return
-        self.process.terminate()
-        assert self.process.wait() == 0, self.process.stderr.read()
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
-    @contextlib.contextmanager
-    def suspended(self):
-        """Keeps the process stopped during a with block."""
-        self.process.send_signal(signal.SIGSTOP)
-        os.waitpid(self.process.pid, os.WUNTRACED)
-        try:
-            yield
-        finally:
-            self.process.send_signal(signal.SIGCONT)
-
-
-def duckdb(script, *arguments):
-    """Starts DuckDB with the extension, and returns a function that runs SQL and returns CSV lines."""
-    shell = subprocess.Popen(
-        [
-            ROOT / ".venv/tools/duckdb",
-            "-batch",
-            "-unsigned",
-            "-bail",
-            "-init",
-            "/dev/null",
-            "-csv",
-            "-noheader",
-            *arguments,
-        ],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-
-    def run(sql):
-        print(f"{sql};\n.print @@", file=shell.stdin, flush=True)
-        lines = []
-        while (line := shell.stdout.readline()) != "@@\n":
-            assert line, f"DuckDB has failed at: {sql}"
-            lines.append(line.strip())
-        return lines
-
-    run(f"LOAD '{DIST}/maniac.duckdb_extension'; {script}")
-    return run
-
-
-def run_case(cases):
-    """Calls the function in `cases` that the program's second argument names."""
-    cases[sys.argv[2]]()

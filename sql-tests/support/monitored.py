@@ -11,7 +11,7 @@ import ssl
 import subprocess
 import urllib.parse
 
-from following import ROOT, Service, connect
+from harness import ROOT, Service, connect
 
 TOKEN = "0123456789abcdef0123"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}

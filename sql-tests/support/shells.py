@@ -2,7 +2,7 @@
 
 import subprocess
 
-from following import DIST, ROOT
+from harness import DIST, ROOT
 
 
 class Refusal(Exception):

@@ -1,4 +1,4 @@
-//! The process tests, linked into one binary. `make test` runs those whose names begin with
+//! The process tests that are written in Rust, linked into one binary. `make test` runs those whose names begin with
 //! `smoke_`, `make torture` the ignored ones, and `make test-hosts` the others.
 
 mod cluster;

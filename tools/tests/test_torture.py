@@ -55,7 +55,7 @@ class Budget(unittest.TestCase):
 class Selection(unittest.TestCase):
     def test_every_ignored_test_is_in_a_suite(self):
         ignored = {name for name, is_ignored in torture.process_tests().items() if is_ignored}
-        self.assertIn("store::ageing::tiers_level_off", ignored)
+        self.assertIn("store::ageing::idle_tiers", ignored)
         self.assertEqual(
             ignored - {name for suite in torture.SUITES.values() for name in suite.tests}, set()
         )

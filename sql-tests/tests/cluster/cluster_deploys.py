@@ -17,8 +17,9 @@ import threading
 import urllib.error
 import urllib.request
 
+from cases import case, run_case
 from example_cluster import NAMES, Cluster, query, reserve_port, store
-from following import ROOT, connect, maniac, run_case
+from harness import ROOT, connect, maniac
 from polling import eventually
 
 DEPLOYS = 10
@@ -148,7 +149,8 @@ class Site:
         return migrations
 
 
-def three_nodes():
+@case
+def each_migration_runs_once_and_each_request_sees_the_last_one():
     """On a cluster, each migration runs once, even if several machines start it together."""
     cluster = Cluster()
     maniac("sql", store("a"), "--create", SCHEMA)
@@ -162,6 +164,7 @@ def three_nodes():
     assert query("a", "SELECT name FROM maniac_branches") == [("main",)]
 
 
+@case
 def one_plain_file():
     """On a plain SQLite file, each migration runs at least once."""
     with contextlib.closing(connect("plain.db")) as db:

@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 
+from cases import case, run_case
 from example_cluster import (
     LOCAL,
     NAMES,
@@ -26,7 +27,7 @@ from example_cluster import (
     reserve_port,
     store,
 )
-from following import DIST, ROOT, maniac, maniac_json, run_case
+from harness import DIST, ROOT, maniac, maniac_json
 from polling import eventually
 
 MB = 1_000_000
@@ -146,7 +147,8 @@ def check_reported(site, name, reason):
     eventually(lambda: not re.search(is_healthy, site.get(name, "/metrics")[1], re.MULTILINE))
 
 
-def full_disks():
+@case
+def a_node_with_a_full_disk_leads_only_as_the_last_resort_in_a_namespace():
     site = on_small_disks()
 
     # A leader leaves before a commit fails, and is not given the lead back.
@@ -187,7 +189,8 @@ def full_disks():
     site.start(leader).await_health().check_rows()
 
 
-def stalled_disks():
+@case
+def a_node_with_a_stalled_disk_is_reported_and_does_not_lead():
     site = Site().found()
     for victim in "ab":
         site.lead("a")
@@ -200,7 +203,8 @@ def stalled_disks():
     site.check_rows()
 
 
-def new_addresses():
+@case
+def members_find_each_other_at_new_addresses():
     site = Site().found()
     site.write("a")
     ids = [node_id(name) for name in NAMES]
@@ -226,7 +230,8 @@ def new_addresses():
     site.check_rows()
 
 
-def impostors():
+@case
+def a_new_address_admits_no_copy_and_no_other_member():
     """Neither a copy of a running member nor another member's store starts at a new address."""
     site = Site().found()
     shutil.copytree(store("c"), "copy/shop.maniac", ignore=shutil.ignore_patterns("SOCKET"))
@@ -274,7 +279,8 @@ def prune(site):
         eventually(is_pruned, interval=0.5)
 
 
-def recovery():
+@case
+def a_mirror_keeps_its_rows_after_a_recovery():
     """A mirror refuses a recovered cluster, also once no entry shows the difference any more."""
     site = Site().found()
     site.write("a")
@@ -302,7 +308,8 @@ def recovery():
     assert mirrored_keys() == site.keys
 
 
-def preferred_leader():
+@case
+def the_lead_returns_to_the_preferred_node():
     site = Site(cluster_settings='preferred_leader = "b"').found()
     site.leader("b")
     site.kill("b")
@@ -324,7 +331,8 @@ def preferred_leader():
     site.check_rows()
 
 
-def no_errors():
+@case
+def a_healthy_cluster_logs_no_errors():
     """A cluster and its mirror log no error while they are healthy, nor in an orderly restart."""
     os.environ["MANIAC_LOG"] = "error"
     site = Site().found().start(["lake"])
@@ -340,7 +348,8 @@ def no_errors():
         assert not re.search(r"\bERROR\b", site.log(name)), site.log(name)
 
 
-def random_incidents():
+@case
+def random_incidents_lose_nothing_in_a_namespace():
     """While a majority is fit, commits resume. An unfit node is reported. A mirror keeps its rows.
 
     MANIAC_SEED and MANIAC_ROUNDS select the run.

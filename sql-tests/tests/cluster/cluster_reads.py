@@ -16,18 +16,9 @@ import sys
 import threading
 import time
 
+from cases import case, run_case
 from example_cluster import NAMES, Cluster, await_problem, commit, open_node, problem, query, store
-from following import (
-    DIST,
-    ROOT,
-    connect,
-    duckdb,
-    fails,
-    maniac,
-    maniac_json,
-    run_case,
-    value,
-)
+from harness import DIST, ROOT, connect, duckdb, fails, maniac, maniac_json, value
 from polling import eventually
 from wide_network import Network
 
@@ -47,7 +38,8 @@ def last_error(db):
     return value(db, "SELECT maniac_last_error()")
 
 
-def restarted_node():
+@case
+def smoke_a_restarted_node_waits_until_it_has_caught_up():
     """A node never answers with the state at which it stopped, however soon it is back."""
     cluster = found()
     pooled = open_node("c")
@@ -69,7 +61,8 @@ def restarted_node():
         assert query("c", *first_uses[n - 1]) == [(n,)]
 
 
-def without_a_quorum():
+@case
+def without_a_quorum_only_local_reads_and_repairs_work():
     """A node without a quorum serves only local reads, old versions and repairs."""
     cluster = found()
     [(version,)] = query("c", "SELECT maniac_head()")
@@ -110,7 +103,8 @@ def without_a_quorum():
     assert mirror("CALL maniac_wait('shop'); FROM shop.counter")[-1].endswith("1")
 
 
-def copies_of_a_node_that_is_behind():
+@case
+def no_copy_of_a_node_silently_lacks_commits():
     """Every way to copy a node refuses one that may lack commits, and has a way out."""
     cluster = found()
     [(version,)] = query("c", "SELECT maniac_head()")
@@ -160,7 +154,8 @@ def in_shell(sql, parameters=""):
     return subprocess.run(command, input=sql, capture_output=True, text=True).stderr
 
 
-def refusals_are_prompt_and_explained():
+@case
+def a_refusal_is_prompt_and_explains_itself():
     """The reads of this case would outlast the test's watchdog if each of them waited."""
     cluster = found()
     # The other nodes die just before a commit, whose outcome is then unknown.
@@ -183,7 +178,8 @@ def refusals_are_prompt_and_explained():
         cluster.kill("c")
 
 
-def the_end_of_the_demo():
+@case
+def the_last_commands_of_the_demo_work():
     """The commands that `make demo` prints last read the files that it leaves."""
     sys.path.append(str(ROOT / "tools"))
     from demo import HOW_TO_CONTINUE
@@ -205,7 +201,8 @@ def the_end_of_the_demo():
     assert "4711" in run(lake, "FROM lake.t;")
 
 
-def reads_are_bounded():
+@case
+def no_default_read_is_older_than_the_bound():
     """Under restarts, wipes and pauses, no default read lacks a commit that is older than the bound."""
     seed = int(os.environ.get("MANIAC_SEED", 1))
     cluster = found()
@@ -262,7 +259,8 @@ def reads_are_bounded():
         )
 
 
-def linearizable_writers():
+@case
+def a_linearizable_writer_is_not_starved_in_a_network():
     """With 20 ms between the nodes and a steady writer on the leader, a follower gets its turns."""
     network = Network()
     network.round_trip.value = 0.02
@@ -298,7 +296,8 @@ def linearizable_writers():
     assert "no longer the head" in last_error(db) or "another connection" in last_error(db)
 
 
-def holder_on_another_node():
+@case
+def a_blocked_writer_learns_the_node_and_the_process():
     """A blocked writer learns which process on which node holds the write lock."""
     cluster = found(election_timeout="3 seconds")
     for holder, blocked in "bc", "ab", "ca":
@@ -321,7 +320,8 @@ def holder_on_another_node():
         eventually(lambda blocked=blocked: query(blocked, "SELECT * FROM maniac_write_locks") == [])
 
 
-def members_by_name():
+@case
+def commands_take_the_names_of_members():
     """The commands that change a cluster accept the names of its members."""
     cluster = found(election_timeout="3 seconds")
     follower = NAMES.replace(cluster.leader(), "")[0]
@@ -336,6 +336,7 @@ def members_by_name():
     assert "".join(name for (name,) in names) == NAMES.replace(removed, "")
 
 
+@case
 def replaced_store():
     """A connection to a store that has been replaced fails, and says to open it again."""
     cluster = found()
@@ -351,6 +352,7 @@ def replaced_store():
         assert "open the store again" in last_error(pooled)
 
 
+@case
 def store_from_outside():
     """An application has created the store before its service, and the operator follows the advice."""
     cluster = found()
@@ -387,7 +389,8 @@ def store_from_outside():
     ]
 
 
-def advice_to_erase():
+@case
+def the_advice_of_erase_removes_the_row_from_all_disks():
     """The procedure that `erase` recommends removes a deleted row from every member's disk."""
     cluster = found()
     secret = "forget-me@example.com"

@@ -10,6 +10,7 @@ import sqlite3
 import ssl
 import subprocess
 
+from cases import case, run_case
 from example_cluster import (
     EXAMPLE,
     NAMES,
@@ -21,7 +22,7 @@ from example_cluster import (
     query,
     store,
 )
-from following import fails, maniac, run_case, value
+from harness import fails, maniac, value
 from polling import eventually
 from wide_network import Network
 
@@ -48,7 +49,8 @@ def seeded(data="NULL", **options):
     return cluster
 
 
-def example():
+@case
+def the_example_founds_a_cluster_replaces_a_wiped_node_and_feeds_a_lake():
     """The services start in reverse order, and the founder is wiped."""
     cluster = Cluster().start(["lake", "c", "b"])
     await_problem("c", "member a does not answer")
@@ -84,7 +86,8 @@ def example():
     cluster.stop(["lake", *NAMES])
 
 
-def first_moment():
+@case
+def a_new_member_accepts_no_commit_from_its_first_moment():
     """An application opens a new member's store as soon as it exists."""
     cluster = Cluster()
     for _ in range(3):
@@ -102,7 +105,8 @@ def first_moment():
         cluster.wipe("c")
 
 
-def lost_quorum():
+@case
+def wiped_nodes_without_a_quorum_wait_for_a_person():
     """Two wiped members neither found a second cluster nor outvote the survivor."""
     cluster = seeded().start().await_health()
     write("c", 2)
@@ -131,7 +135,8 @@ def refound(cluster, seed):
     cluster.start().await_health()
 
 
-def bucket():
+@case
+def no_cluster_is_founded_over_a_backup():
     """Only the services use the bucket, and a cluster is not founded over a backup."""
     os.mkdir("bucket")
     cluster = seeded(settings=f'remote = "file://{os.getcwd()}/bucket"').start().await_health()
@@ -158,7 +163,8 @@ def bucket():
     have(1, 2)
 
 
-def rolling_restart():
+@case
+def a_stopping_leader_transfers_its_leadership_and_no_application_takes_over():
     """A stopping leader transfers its leadership, and no application takes over its node."""
     os.environ["MANIAC_LOG"] = "maniac_raft=info"
     cluster = seeded().start().await_health()
@@ -187,7 +193,8 @@ def rolling_restart():
     assert query(cluster.leader(), "SELECT count(*) FROM maniac_cluster") == [(2,)]
 
 
-def moved_directory():
+@case
+def a_moved_node_starts_and_can_be_recovered():
     """The node stops with an entry whose outcome it does not know."""
     cluster = seeded().start().await_health()
     leader = cluster.leader()
@@ -206,7 +213,8 @@ def moved_directory():
     have(1, 2)
 
 
-def corrupt_leader():
+@case
+def a_corrupt_leader_resigns_and_infects_no_new_node():
     """A leader with a corrupt pack resigns, and a joining node gets an intact copy."""
     mark = os.urandom(16)
     blob = os.urandom(9000) + mark + os.urandom(9000)
@@ -238,6 +246,7 @@ def corrupt_leader():
     maniac("fsck", store(corrupt))
 
 
+@case
 def renewed_certificates():
     """After a change of the authority, nothing works unless both sides have read the new files."""
     cluster = seeded().start().await_health()
@@ -271,6 +280,7 @@ def renewed_certificates():
     have(1, 2)
 
 
+@case
 def mistakes():
     """Neither a certificate for another host nor a misspelled setting stops a running node."""
     os.environ["MANIAC_LOG"] = "error"
@@ -296,7 +306,8 @@ def mistakes():
     )
 
 
-def new_key_and_erased_history():
+@case
+def a_cluster_changes_its_key_and_erases_its_history():
     """The procedure of docs/guides/cluster.md changes the key and erases the history."""
     old_key = os.urandom(32).hex()
     new_key = os.urandom(32).hex()
@@ -325,7 +336,8 @@ def new_key_and_erased_history():
     assert all("key" in problem(name) for name in NAMES)
 
 
-def slow_links():
+@case(torture="it takes several minutes; `make torture` runs it")
+def the_defaults_work_on_slow_links_in_a_network():
     """At 200 ms and 4 Mbit/s: a checkpoint, a failover, a large commit and a backlog."""
     network = Network()
     network.round_trip.value = 0.2

@@ -1,6 +1,6 @@
 """The example cluster under Django and Gunicorn, with TLS, delay, a lake, and one fault at a time.
 
-Arguments: the SQLite extension, and `soak`. MANIAC_MINUTES sets the length.
+MANIAC_MINUTES sets the length.
 """
 
 import atexit
@@ -18,8 +18,9 @@ import threading
 import time
 import urllib.request
 
+from cases import case, run_case
 from example_cluster import NAMES, Cluster, commit, query, store
-from following import DIST, ROOT, maniac, run_case
+from harness import DIST, ROOT, maniac
 from polling import eventually
 from wide_network import MEMBERS, Network
 
@@ -95,7 +96,8 @@ class Shop:
             self.place(name)
 
 
-def soak():
+@case(torture="it takes several minutes; `make torture` runs it")
+def the_pipeline_survives_faults_without_a_person_in_a_network():
     """Under random faults, every acknowledged order is on every member and in the lake."""
     rng = random.Random(os.environ.get("MANIAC_SEED", "1"))
     network = Network()

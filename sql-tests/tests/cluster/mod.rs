@@ -1,16 +1,11 @@
 //! Raft clusters.
 
 mod all_features;
-mod cluster_deploys;
 mod cluster_faults;
-mod cluster_incidents;
 mod cluster_mirrors;
 mod cluster_mistakes;
 mod cluster_operations;
-mod cluster_partitions;
-mod cluster_reads;
 mod cluster_recovery;
-mod cluster_services;
 mod cluster_synchronous;
 mod cluster_truncations;
 mod cluster_writers;

@@ -11,8 +11,9 @@ import subprocess
 import threading
 import time
 
+from cases import case, run_case
 from descriptors import open_paths
-from following import MANIAC, Service, connect, fails, maniac, run_case, value
+from harness import MANIAC, Service, connect, fails, maniac, value
 from monitored import free_port
 from polling import eventually
 
@@ -161,7 +162,8 @@ def cluster(election_timeout="1500 ms"):
             )
 
 
-def follower_cannot_connect():
+@case
+def a_follower_that_cannot_reach_its_leader_fails_and_is_unhealthy():
     """A follower that cannot reach its leader refuses writes, but still receives commits."""
     with cluster("20 seconds") as nodes:
         nodes.db[2].execute("BEGIN IMMEDIATE")
@@ -182,7 +184,8 @@ def follower_cannot_connect():
         eventually(lambda: value(nodes.db[2], "SELECT max(k) FROM t") == nodes.keys)
 
 
-def unreachable_follower():
+@case
+def an_unreachable_follower_loses_its_write_lease():
     """A follower that no node can reach loses its write lease."""
     with cluster() as nodes:
         eventually(lambda: nodes.db[2].execute("BEGIN IMMEDIATE"), retried=sqlite3.OperationalError)
@@ -195,7 +198,8 @@ def unreachable_follower():
         nodes.refuses(2)
 
 
-def unreachable_leader():
+@case
+def an_unreachable_leader_transfers_its_leadership():
     """A leader that no node can reach transfers its leadership."""
     with cluster() as nodes:
         nodes.block((2, 1), (3, 1))
@@ -204,7 +208,8 @@ def unreachable_leader():
         nodes.refuses(1)
 
 
-def no_successor():
+@case
+def an_unreachable_leader_without_a_successor_stays():
     """An unreachable leader stays if the other nodes cannot reach each other either."""
     with cluster() as nodes:
         nodes.block((2, 1), (3, 1), (2, 3), (3, 2))
@@ -214,7 +219,8 @@ def no_successor():
         nodes.refuses(3)
 
 
-def slow_handshakes():
+@case
+def a_leader_is_elected_although_new_connections_are_slow():
     """A leader is elected although a new connection takes longer than the election timeout."""
     with contextlib.ExitStack() as stack:
         nodes = Cluster(stack, "400 ms")
@@ -226,7 +232,8 @@ def slow_handshakes():
         nodes.write(*set(NODES) - {leader})
 
 
-def lost_responses():
+@case
+def a_leader_that_receives_no_responses_is_replaced():
     """A leader that receives no responses is replaced."""
     with cluster() as nodes:
         nodes.block((1, 2), (1, 3), direction="responses")

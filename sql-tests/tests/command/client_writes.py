@@ -4,7 +4,8 @@ import os
 import pathlib
 import subprocess
 
-from following import ROOT, duckdb, maniac, maniac_json, run_case
+from cases import case, run_case
+from harness import ROOT, duckdb, maniac, maniac_json
 from polling import eventually
 from repairs import assert_repaired
 
@@ -13,7 +14,8 @@ NUMBERS = (
 )
 
 
-def large_tables_and_views():
+@case
+def an_attach_repairs_large_tables_and_views_in_the_background():
     os.environ.update(MANIAC_LOG="info", MANIAC_LOG_FILE="log")
     table = (
         "CREATE TABLE {0}(id INTEGER PRIMARY KEY, n INT); INSERT INTO {0} SELECT i, 1 FROM "
@@ -51,7 +53,8 @@ def large_tables_and_views():
     assert run("SELECT sum(n), (SELECT count(*) FROM shop.few) FROM shop.a") == ["120000,3"]
 
 
-def the_cache_of_a_query():
+@case
+def smoke_a_query_rebuilds_its_cache_unless_it_is_proved_unchanged():
     # The wrapper records whether the command lets the attach compare the tables.
     shell = ROOT / ".venv/tools/duckdb"
     wrapper = pathlib.Path("duckdb").absolute()

@@ -12,7 +12,9 @@ import subprocess
 import sys
 import time
 
-from following import MANIAC, ROOT, Service, connect, create, maniac, maniac_json, run_case, value
+from cases import case, run_case
+from following import create
+from harness import MANIAC, ROOT, Service, connect, maniac, maniac_json, value
 from polling import eventually
 
 BUCKET = f"file://{os.getcwd()}/bucket"
@@ -23,6 +25,7 @@ def rows(path, sql, *arguments):
     return [tuple(row.values()) for row in maniac_json("sql", path, sql, *arguments)]
 
 
+@case
 def branches_and_history():
     """A file is imported, branched, merged and exported, with the command alone."""
     with contextlib.closing(create(name="shop.db")) as db:
@@ -80,6 +83,7 @@ def branches_and_history():
     assert value(connect("exported.db"), "PRAGMA encoding") == "UTF-16le"
 
 
+@case
 def errors():
     """Each kind of failure has its exit code, and a message that says what is wrong."""
     assert "there is no store or file none" in maniac("log", "none", code=4)
@@ -143,6 +147,7 @@ def errors():
     assert maniac("sql", "first.maniac", "SELECT * FROM t").split() == ["7", "7"]
 
 
+@case
 def help_and_completions():
     """The help, the completions and the reference all have every command."""
     listed = maniac("--help").split("Commands:\n")[1].split("\n\n")[0]
@@ -172,7 +177,8 @@ def with_frames(file):
     return data
 
 
-def a_lost_machine():
+@case
+def smoke_a_lost_machine():
     """A file is restored from its bucket alone, and followed on, with and without a key."""
     pathlib.Path("key").write_bytes(os.urandom(32))
     for key in [], ["--keyfile", "key"]:
@@ -216,7 +222,8 @@ def a_lost_machine():
     maniac("restore", BUCKET, "app.db", "--if-missing", code=4)
 
 
-def backups():
+@case
+def smoke_backups():
     """A backup to a bucket or to a store restores the file's newest commit, and its mode."""
     db = create()
     db.execute("INSERT INTO t VALUES (1, 1)")
@@ -241,7 +248,8 @@ def backups():
     assert "no process is following" in status.stderr
 
 
-def serve():
+@case
+def a_configuration_file_is_served():
     """A service checks its configuration, applies it, and waits for a file that is missing."""
     os.mkdir("etc")
     config = pathlib.Path("etc/maniac.toml")
@@ -266,7 +274,8 @@ def serve():
     )
 
 
-def cluster():
+@case
+def a_cluster_is_operated():
     """A cluster gains a node, changes its leader, loses a node, and is recovered as a store."""
 
     def roles(name):
@@ -297,7 +306,8 @@ def cluster():
     assert rows("alone.maniac", "SELECT x FROM t") == [(1,)]
 
 
-def progress_and_signals():
+@case
+def long_work_shows_progress_and_can_be_interrupted():
     """The command is suspended while it copies, so that it takes long enough to show its bar."""
     with contextlib.closing(create(name="large.db", journal_mode="off")) as db:
         db.execute(
@@ -331,6 +341,7 @@ def progress_and_signals():
         assert sorted(os.listdir()) == ["large.db", "large.maniac"]
 
 
+@case
 def clients_share_their_rules():
     """Values have one form in JSON, and SQL and Python find the same store for a path."""
     sys.path.insert(0, str(ROOT / "clients/python"))

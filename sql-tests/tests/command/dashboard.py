@@ -7,7 +7,9 @@ import os
 import pathlib
 import urllib.request
 
-from following import catch_up, connect, create, duckdb, maniac, run_case, value
+from cases import case, run_case
+from following import catch_up, create
+from harness import connect, duckdb, maniac, value
 from monitored import (
     BEARER,
     LAKE,
@@ -216,7 +218,8 @@ def finding_a_mistake(browser):
         assert browser.look("timeline", 1200, "light") != browser.look("timeline", 360, "dark")
 
 
-def pages():
+@case
+def the_dashboard_works_in_chromium():
     """All three scenarios share one browser."""
     with chromium() as browser:
         mirrors_and_history(browser)

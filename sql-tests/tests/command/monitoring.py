@@ -11,19 +11,9 @@ import subprocess
 import time
 import urllib.parse
 
-from following import (
-    DIST,
-    MANIAC,
-    ROOT,
-    Service,
-    connect,
-    create,
-    duckdb,
-    maniac,
-    maniac_json,
-    run_case,
-    value,
-)
+from cases import case, run_case
+from following import create
+from harness import DIST, MANIAC, ROOT, Service, connect, duckdb, maniac, maniac_json, value
 from monitored import (
     BEARER,
     LAKE,
@@ -65,7 +55,8 @@ def refusal(sql):
     return done.stderr
 
 
-def mirror_metrics():
+@case
+def smoke_mirror_metrics():
     """The metrics of a native mirror and of a lake equal the state that they describe."""
     db = shop()
     run = duckdb(
@@ -128,7 +119,8 @@ def mirror_metrics():
     assert snapshots() == [str(int(count) - 1)]
 
 
-def mirror_health():
+@case
+def smoke_mirror_health():
     """A failed mirror is unhealthy, and the value that stopped it is shown only with a token."""
     db = shop()
     run = duckdb("CALL maniac_attach('shop.maniac', on_mismatch := 'error')")
@@ -168,6 +160,7 @@ def mirror_health():
     assert "moved" in request(f"{url}/healthz", headers=BEARER).text
 
 
+@case
 def service_health():
     """A service is unhealthy while its file is missing, and while its bucket is unreachable."""
     remote = (
@@ -202,7 +195,8 @@ def service_health():
     assert not is_listening(url)
 
 
-def cluster_health():
+@case
+def health_fails_without_a_quorum():
     """The leader and a follower each lose their quorum, in two clusters at once."""
 
     def start(verb, name, node):
@@ -249,6 +243,7 @@ def cluster_health():
             health(url, 200)
 
 
+@case
 def bucket_mirror_health():
     """The mirror of a bucket is unhealthy only while the bucket is missing."""
     bucket = f"file://{os.getcwd()}/bucket"
@@ -312,6 +307,7 @@ def check_the_panel_of_problems():
     subprocess.run(["promtool", "test", "rules", "panel.yml"], check=True)
 
 
+@case(MANIAC_PROMTOOL="1")
 def real_prometheus():
     """Prometheus scrapes both servers, and the panels, the alerts and the manual fit the result."""
     check_the_panel_of_problems()
@@ -396,7 +392,8 @@ def real_prometheus():
             assert set(re.findall(r"maniac_\w+", rules)) <= documented
 
 
-def access():
+@case
+def clients_are_checked():
     """The server checks each request's method, host and token, and refuses unsafe settings."""
     shop().close()
     run = duckdb("CALL maniac_attach('shop.maniac')")
@@ -450,7 +447,8 @@ def access():
     assert status(Host="other.example", **BEARER) == 421
 
 
-def abuse():
+@case
+def clients_are_limited():
     """The mirror and the server keep working beside malformed, slow and oversized requests."""
     db = shop()
     rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
@@ -518,6 +516,26 @@ def is_open(client):
         return True
     finally:
         client.settimeout(120)
+
+
+@case(MANIAC_PROMTOOL="1")
+def promtool_accepts_mirror_metrics():
+    smoke_mirror_metrics()
+
+
+@case(MANIAC_PROMTOOL="1")
+def promtool_accepts_mirror_health():
+    smoke_mirror_health()
+
+
+@case(MANIAC_PROMTOOL="1")
+def promtool_accepts_service_health():
+    service_health()
+
+
+@case(MANIAC_PROMTOOL="1")
+def promtool_accepts_cluster_health():
+    health_fails_without_a_quorum()
 
 
 run_case(globals())

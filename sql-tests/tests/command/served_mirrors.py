@@ -10,17 +10,9 @@ import signal
 import subprocess
 from unittest import mock
 
-from following import (
-    IS_PORTABLE,
-    MANIAC,
-    ROOT,
-    STORE,
-    create,
-    duckdb,
-    maniac,
-    maniac_json,
-    run_case,
-)
+from cases import case, run_case
+from following import STORE, create
+from harness import IS_PORTABLE, MANIAC, ROOT, duckdb, maniac, maniac_json
 from monitored import TOKEN, free_port, request, scrape, token_file
 from polling import eventually
 
@@ -101,7 +93,8 @@ def serving(text, *names):
             print(LOG.read_text())
 
 
-def formats_and_errors():
+@case
+def smoke_formats_and_errors():
     """`maniac query` prints a table, CSV, JSON and Parquet, and has an exit code for each error."""
     application().execute("""INSERT INTO t VALUES (2, 'a,"b"' || char(10)), (3, ''), (4, NULL)""")
 
@@ -148,7 +141,8 @@ def formats_and_errors():
     assert not os.path.exists("text.maniac")
 
 
-def warnings_and_size():
+@case
+def smoke_warnings_and_size():
     """A query warns of changed values only in the tables that it reads, and its cache is small."""
     name = 'a "b.db'
     db = application(name)
@@ -173,15 +167,17 @@ def warnings_and_size():
     assert os.path.getsize(f"{name}.maniac-mirrors/query-main.duckdb") < 6 << 20
 
 
+@case
 def with_the_newest_shell():
     os.environ["MANIAC_DUCKDB"] = str(ROOT / ".venv/hosts/shell/duckdb_cli/duckdb")
-    formats_and_errors()
-    warnings_and_size()
+    smoke_formats_and_errors()
+    smoke_warnings_and_size()
     with serving(DATABASE + MIRROR, "app"):
         assert one("SELECT current_database() || ' ' || version()").startswith("served-app v2.")
     assert "WARNING" not in LOG.read_text()
 
 
+@case
 def a_silent_shell():
     """If DuckDB's shell never becomes ready, the query fails with what the shell has printed."""
     application().close()
@@ -195,7 +191,8 @@ def a_silent_shell():
     assert "is not ready after 20 s: Accept the licence?" in error
 
 
-def the_kept_mirror():
+@case
+def smoke_the_kept_mirror():
     """Queries share a private mirror, which resumes, and is rebuilt when it no longer fits."""
     db = application()
     with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -221,6 +218,7 @@ def the_kept_mirror():
     assert not os.path.exists("secret.db.maniac-mirrors")
 
 
+@case
 def without_duckdb():
     """Without DuckDB, the errors say how to install it, and the capture runs anyway."""
     application().close()
@@ -232,6 +230,7 @@ def without_duckdb():
         assert request(f"{URL}/healthz").status == 503
 
 
+@case
 def crashes_and_reloads():
     """A served mirror survives a failed query, a killed process and a wrong configuration."""
     db = application()
@@ -288,6 +287,7 @@ def crashes_and_reloads():
         assert insert(db) == one("FROM total")
 
 
+@case
 def the_cache_never_replaces_a_served_mirror():
     """The cache lacks the mirror's selection of tables, so it answers only without the service."""
     application().close()
@@ -298,7 +298,8 @@ def the_cache_never_replaces_a_served_mirror():
     assert one(COUNT) == 1
 
 
-def the_pace_follows_the_readers():
+@case
+def a_mirror_that_only_commands_read_applies_batches_seconds_apart():
     db = application()
     interval = "SELECT batch_interval_ms FROM maniac_status()"
 
@@ -312,6 +313,7 @@ def the_pace_follows_the_readers():
         assert one(interval) == 300
 
 
+@case
 def out_of_memory():
     """A mirror that runs out of memory stops no capture, and recovers when the rows are deleted."""
     db = application()
@@ -333,7 +335,8 @@ def out_of_memory():
         assert count == 2
 
 
-def cancellation():
+@case
+def a_query_ends_with_its_command():
     """Interrupting the command ends its query in the served mirror, which frees the memory."""
     application().close()
     with serving(DATABASE + MIRROR, "app"):
@@ -348,6 +351,7 @@ def cancellation():
         eventually(lambda: not one(memory), interval=0.2)
 
 
+@case
 def the_manuals_lake():
     """The manual's configuration serves a native mirror, and a lake with an Iceberg catalog."""
     db = application()
@@ -373,6 +377,7 @@ def the_manuals_lake():
         ) == ["one"]
 
 
+@case
 def tenants():
     """A pattern of files has one combined mirror, and one of the files also has its own lake."""
     os.mkdir("shops")
@@ -387,6 +392,7 @@ def tenants():
         assert one("SELECT current_database() || count(*) FROM t", path="shops/a.db") == "lake2"
 
 
+@case
 def settings():
     """The configuration knows the options of maniac_attach, and checks their types."""
     parameters = duckdb("SELECT 1")(
@@ -410,7 +416,8 @@ def settings():
         assert "no such option" not in refusal, refusal
 
 
-def quack():
+@case
+def clients_of_quack_can_only_read():
     """Clients of Quack need the token, can only read the mirror, and cannot stall it."""
     db = application()
     port = free_port()

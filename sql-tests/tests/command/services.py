@@ -15,19 +15,9 @@ import subprocess
 import threading
 from urllib.parse import parse_qs, urlsplit
 
-from following import (
-    MANIAC,
-    ROOT,
-    STORE,
-    catch_up,
-    connect,
-    create,
-    maniac,
-    maniac_json,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, catch_up, create, store
+from harness import MANIAC, ROOT, connect, maniac, maniac_json, value
 from monitored import request, scrape
 from polling import eventually
 
@@ -107,6 +97,7 @@ def uploaded(url=BUCKET):
     return ids("check.db")
 
 
+@case
 def a_late_file_and_a_late_bucket():
     """A capture waits for a missing file and for an unreachable bucket, and then uploads all."""
     set_reachable(True)
@@ -135,6 +126,7 @@ def a_late_file_and_a_late_bucket():
     assert uploaded() == [1, 2]
 
 
+@case
 def a_failed_last_upload():
     """A failed last upload fails the capture, and a restore then prefers the newer store."""
     set_reachable(True)
@@ -156,6 +148,7 @@ def a_failed_last_upload():
     assert ids("app.db") == [1, 2], "the store is newer than the bucket"
 
 
+@case
 def a_deleted_working_directory():
     """A capture exits with an error when its working directory is deleted."""
     os.mkdir("gone")
@@ -171,6 +164,7 @@ def a_deleted_working_directory():
             capture.kill()
 
 
+@case
 def patterns():
     """A pattern follows files as they come and go, except for hidden ones."""
     set_reachable(True)
@@ -196,6 +190,7 @@ def patterns():
     assert uploaded(f"{BUCKET}/last.db") == [3]
 
 
+@case
 def reloads():
     """SIGHUP restarts only the databases whose settings have changed."""
     set_reachable(True)
@@ -232,6 +227,7 @@ def reloads():
     assert uploaded() == [1]
 
 
+@case
 def publishers():
     """A publisher waits for its directory, resumes after a restart, and survives a rotation."""
     pathlib.Path("key").write_bytes(os.urandom(32))
@@ -272,6 +268,7 @@ def publishers():
     assert '"id":3' not in events.read_text()
 
 
+@case
 def only_an_empty_prefix_is_not_found():
     set_reachable(True)
     maniac("restore", BUCKET, "new.db", code=4)
@@ -292,6 +289,7 @@ def only_an_empty_prefix_is_not_found():
         assert f"{name} is empty" in maniac("follow", "app.db", "--once", code=1)
 
 
+@case
 def a_store_beside_the_target():
     """A restore reuses the store beside its target, unless that has another history."""
 
@@ -450,6 +448,7 @@ class Server(http.server.ThreadingHTTPServer):
         self.key = key
 
 
+@case
 def causes_and_remedies():
     """The error for a missing bucket, a wrong key or an unknown certificate names its remedy."""
     server = Server()
@@ -475,6 +474,7 @@ def causes_and_remedies():
     maniac("restore", S3, "new.db", code=4)
 
 
+@case
 def a_frozen_server_and_rotated_credentials():
     """A service reports a server that does not answer, and picks up new credentials by itself."""
     server = Server()
@@ -496,6 +496,7 @@ def a_frozen_server_and_rotated_credentials():
     assert uploaded(S3) == [1, 2]
 
 
+@case
 def a_killed_restore_resumes():
     """The process is killed at each of its renames."""
     server = Server()

@@ -22,8 +22,9 @@ import boto3
 from matplotlib import pyplot
 
 import applications
+from cases import run_case
 from fake_clock import fake_clock_of_children, set_clock
-from following import MANIAC, ROOT, maniac, maniac_json, run_case
+from harness import MANIAC, ROOT, maniac, maniac_json
 from monitored import free_port
 from polling import eventually
 

@@ -8,7 +8,9 @@ import subprocess
 import threading
 import urllib.request
 
-from following import ROOT, STORE, Service, catch_up, connect, create, maniac, maniac_json, run_case
+from cases import case, run_case
+from following import STORE, catch_up, create
+from harness import ROOT, Service, connect, maniac, maniac_json
 from polling import eventually
 from repairs import assert_repaired
 
@@ -21,6 +23,7 @@ def results(*arguments, code=0):
     return [(row["kind"], row["result"]) for row in maniac_json("verify", *arguments, code=code)]
 
 
+@case
 def beside_a_writer(journal_mode="wal"):
     """The file, the store and the bucket are found equal while an application writes."""
     create(journal_mode=journal_mode).execute(FILL)
@@ -48,11 +51,13 @@ def beside_a_writer(journal_mode="wal"):
     assert not list(pathlib.Path(STORE).glob("verify-*"))
 
 
+@case
 def beside_a_writer_with_a_journal():
     beside_a_writer("delete")
 
 
-def a_lost_object():
+@case
+def smoke_a_lost_object():
     """An object that the bucket has lost fails one verification, and the next one passes."""
     create().execute(FILL)
     maniac("backup", "app.db", URL)
@@ -70,7 +75,8 @@ def a_lost_object():
     assert results("alone.maniac", code=4) == []
 
 
-def a_page_changes_without_a_transaction():
+@case
+def smoke_a_page_changes_without_a_transaction():
     db = create()
     db.executescript(
         "INSERT INTO t VALUES (1, 'original'); PRAGMA wal_checkpoint(TRUNCATE); CREATE TABLE other(v)"
@@ -90,7 +96,8 @@ def a_page_changes_without_a_transaction():
         assert results("app.db") == [("file", "equal")]
 
 
-def a_changed_mirror():
+@case
+def smoke_a_changed_mirror():
     """A table that was changed in the mirror is reported, and reloaded."""
     create().execute(FILL)
     maniac("query", "app.db", "FROM t LIMIT 1")
@@ -106,7 +113,8 @@ def a_changed_mirror():
     assert maniac_json("query", "app.db", "SELECT count(v) AS n FROM t") == [{"n": 300}]
 
 
-def on_a_schedule():
+@case
+def a_service_verifies_on_a_schedule():
     """A service verifies at an interval, and its metrics show the last success and a failure."""
     os.mkdir("tenants")
     create(name="tenants/a.db").execute(FILL)

@@ -13,22 +13,9 @@ import subprocess
 import sys
 import time
 
-from following import (
-    MANIAC,
-    ROOT,
-    STORE,
-    Service,
-    assert_equal_to_file,
-    catch_up,
-    connect,
-    create,
-    duckdb,
-    kinds,
-    maniac,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, assert_equal_to_file, catch_up, create, kinds, store
+from harness import MANIAC, ROOT, Service, connect, duckdb, maniac, value
 from polling import eventually
 
 RESUME = pathlib.Path(STORE, "RESUME")
@@ -55,6 +42,7 @@ def resumes(prefix=()):
     return "resuming" in log
 
 
+@case
 def an_unchanged_file_is_not_read():
     def bytes_read():
         return int(pathlib.Path("/proc/self/io").read_text().split()[1])
@@ -82,6 +70,7 @@ def an_unchanged_file_is_not_read():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def only_the_wal_is_read():
     fill(create(), 2).close()
     db = connect()
@@ -108,6 +97,7 @@ def only_the_wal_is_read():
         assert_equal_to_file()
 
 
+@case
 def a_lost_wal_takes_its_commits_back():
     fill(create("auto_vacuum = 1"), 2).close()
     for sql in (
@@ -131,6 +121,7 @@ def a_lost_wal_takes_its_commits_back():
         assert_equal_to_file()
 
 
+@case
 def another_head_is_compared():
     """The store loses its last commit, or has another one with the same number."""
     fill(create(), 2).close()
@@ -168,7 +159,8 @@ def another_head_is_compared():
         assert not resumes()
 
 
-def a_reboot_is_compared():
+@case
+def a_reboot_is_compared_in_a_namespace():
     fill(create(), 2).close()
     pathlib.Path("boot_id").write_text("1" * 32)
     rebooted = [
@@ -187,6 +179,7 @@ def a_reboot_is_compared():
     assert resumes(rebooted)
 
 
+@case
 def a_write_through_a_mapping_is_found():
     """Only the first write to a mapped page changes the file's time."""
     for journal_mode in "wal", "delete":
@@ -205,6 +198,7 @@ def a_write_through_a_mapping_is_found():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def the_background_comparison_survives_commits():
     for journal_mode in "wal", "delete":
         fill(create(journal_mode=journal_mode), 5).close()
@@ -236,6 +230,7 @@ def the_background_comparison_survives_commits():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def corruption_is_found_after_a_restart():
     fill(create(), 2).execute("CREATE TABLE other(v)").connection.close()
     resumes()
@@ -259,7 +254,8 @@ def locked(length, start):
         yield
 
 
-def waiting_for_a_checkpoint_is_no_hang():
+@case
+def a_long_step_is_no_hang():
     """The wait is longer than the caller's timeout, and than that of the heartbeat."""
     db = create()
     with Service(), concurrent.futures.ThreadPoolExecutor() as pool:
@@ -279,7 +275,8 @@ def waiting_for_a_checkpoint_is_no_hang():
         assert value(store(), "SELECT state FROM maniac_capture") == "following"
 
 
-def a_stuck_thread_is_reported():
+@case
+def a_stuck_step_is_reported():
     db = create()
     with Service(), contextlib.closing(store()) as reader:
         with locked(*PACK_NUMBER_LOCKS):
@@ -288,7 +285,8 @@ def a_stuck_thread_is_reported():
         assert_equal_to_file()
 
 
-def an_interrupted_first_copy():
+@case
+def an_interrupted_first_copy_leaves_no_waste():
     """The process is killed, or fails, at the renames that make the first copy visible."""
     fill(create(), 18).close()
     subprocess.run(
@@ -330,6 +328,7 @@ def size(directory):
     return sum(path.stat().st_blocks * 512 for path in pathlib.Path(STORE, directory).iterdir())
 
 
+@case
 def history_of_many_indexes():
     """The manual's rule is 100 to 200 bytes for each row or index entry that a commit writes."""
     db = create()
@@ -357,6 +356,7 @@ def history_of_many_indexes():
     assert size("log") / commits < entries_per_commit * 200, size("log")
 
 
+@case
 def commands_compress_the_history():
     db = create()
 
@@ -400,6 +400,7 @@ def commit_until_read_in_batches(db, service):
     return commits
 
 
+@case
 def each_commit_of_a_batch_is_a_version():
     db = create()
     with Service() as service:
@@ -411,6 +412,7 @@ def each_commit_of_a_batch_is_a_version():
         assert_equal_to_file()
 
 
+@case
 def a_command_on_the_store_ends_a_batch():
     db = create()
     with Service() as service:
@@ -425,6 +427,7 @@ def a_command_on_the_store_ends_a_batch():
     assert answer == str(newest), "without a capture, the store is read as it is"
 
 
+@case
 def a_checkpoint_ends_a_batch():
     db = create()
     with Service() as service:
@@ -440,6 +443,7 @@ def a_checkpoint_ends_a_batch():
         assert_equal_to_file()
 
 
+@case
 def the_last_close_ends_a_batch():
     create().close()
     with Service() as service:

@@ -12,24 +12,9 @@ import subprocess
 import sys
 import threading
 
-from following import (
-    DIST,
-    MANIAC,
-    ROOT,
-    STORE,
-    Service,
-    assert_equal_to_file,
-    catch_up,
-    connect,
-    create,
-    duckdb,
-    fails,
-    kinds,
-    maniac,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, assert_equal_to_file, catch_up, create, kinds, store
+from harness import DIST, MANIAC, ROOT, Service, connect, duckdb, fails, maniac, value
 from polling import eventually
 
 MB = 1 << 20
@@ -113,8 +98,9 @@ def read_log_until(process, text):
     assert any(text in line for line in process.stderr), f"no line with {text}"
 
 
+@case
 @on_disk(200)
-def a_first_copy_that_does_not_fit():
+def a_first_copy_that_does_not_fit_in_a_namespace():
     """The copy would not fit if it were incompressible."""
     create(journal_mode="delete").execute("INSERT INTO t VALUES (1, zeroblob(?))", [100 * MB])
     set_bucket_reachable(True)
@@ -140,8 +126,9 @@ def a_first_copy_that_does_not_fit():
         process.kill()
 
 
+@case
 @on_disk(24)
-def history_at_the_limit_is_pruned():
+def history_at_the_limit_is_pruned_in_a_namespace():
     app = create("wal_autocheckpoint = 50")
     with Service():
         with free_space_stays_above(24 * MB // 40):
@@ -156,8 +143,9 @@ def history_at_the_limit_is_pruned():
         eventually(lambda: free() >= 24 * MB // 20)
 
 
+@case
 @on_disk(46)
-def a_rewrite_that_barely_fits():
+def a_rewrite_that_barely_fits_in_a_namespace():
     """It needs the space of the first copy's log, and leaves none for its changeset."""
     app = create(journal_mode="memory")
     app.execute(
@@ -174,8 +162,9 @@ def a_rewrite_that_barely_fits():
         assert_equal_to_file()
 
 
+@case
 @on_disk(24)
-def an_outage_pauses_the_capture():
+def an_outage_pauses_the_capture_in_a_namespace():
     app = create("wal_autocheckpoint = 50")
     set_bucket_reachable(True)
     with (
@@ -214,8 +203,9 @@ def an_outage_pauses_the_capture():
         assert_equal_to_file()
 
 
+@case
 @on_disk(24)
-def a_store_records_uploads_on_a_full_disk():
+def a_store_records_uploads_on_a_full_disk_in_a_namespace():
     set_bucket_reachable(True)
     db = create(name=f"{STORE}?vfs=maniac")
     value(db, "SELECT maniac_remote(?)", BUCKET)
@@ -263,6 +253,7 @@ def corruption():
     return query("SELECT corruption FROM maniac_capture")
 
 
+@case
 def the_last_sound_version_is_kept():
     app = with_rows()
     set_bucket_reachable(True)
@@ -301,6 +292,7 @@ def the_last_sound_version_is_kept():
         maniac("status", "app.db")
 
 
+@case
 def corruption_in_a_transaction():
     app = with_rows("wal")
     with Service():
@@ -312,6 +304,7 @@ def corruption_in_a_transaction():
         assert "resync" not in kinds()
 
 
+@case
 def corruption_without_a_capture():
     with_rows().close()
     maniac("follow", "app.db", "--once")
@@ -327,6 +320,7 @@ def corruption_without_a_capture():
     assert "no tag keeps a sound version" in error
 
 
+@case
 def the_check_follows_each_change():
     """Sound changes never need a full check, and a zeroed page is found after any of them."""
     os.environ["MANIAC_LOG"] = "warn"
@@ -375,8 +369,9 @@ def the_check_follows_each_change():
         assert "checked in full" not in service.process.stderr.read()
 
 
+@case
 @on_disk(1)
-def a_publisher_waits_for_space():
+def a_publisher_waits_for_space_in_a_namespace():
     shop = OUTSIDE / "shop.maniac"
     events = pathlib.Path("events")
     maniac(
@@ -400,7 +395,8 @@ def a_publisher_waits_for_space():
     assert earlier + events.read_text() == expected
 
 
-def unknown_strict_types():
+@case
+def unknown_strict_types_are_refused():
     app = create()
     app.executescript(
         "CREATE TABLE prices(id INTEGER PRIMARY KEY, amount hundredths); INSERT INTO t VALUES (1, 7)"
@@ -435,6 +431,7 @@ def unknown_strict_types():
         assert "987654" not in output, (call, output)
 
 
+@case
 def connections_stay_current():
     """Readers of a followed file see new commits, or fail, although no service runs."""
     shutil.copytree(
@@ -477,6 +474,7 @@ def connections_stay_current():
     eventually(lambda: not is_refused())
 
 
+@case
 def idle_stores_share_threads():
     with open("maniac.toml", "w") as config:
         for number in range(40):
@@ -502,7 +500,8 @@ def idle_stores_share_threads():
         eventually(lambda: "version 2\n" in pathlib.Path("39.maniac/SHIPPED").read_text())
 
 
-def a_fuse_mount():
+@case(torture="needs bindfs and /dev/fuse; make torture runs this")
+def a_fuse_mount_is_reported():
     """A file on FUSE is followed with a warning, and is only written to with --assume-locks."""
     os.mkdir("disk")
     os.mkdir("share")

@@ -10,21 +10,9 @@ import struct
 import subprocess
 import tempfile
 
-from following import (
-    DIST,
-    MANIAC,
-    STORE,
-    Service,
-    catch_up,
-    connect,
-    duckdb,
-    fails,
-    maniac,
-    maniac_json,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, catch_up, store
+from harness import DIST, MANIAC, Service, connect, duckdb, fails, maniac, maniac_json, value
 from polling import eventually
 
 BUCKET = f"file://{os.getcwd()}/bucket"
@@ -91,6 +79,7 @@ def as_user(user, *arguments, groups=(), code=0):
     return done.stdout + done.stderr
 
 
+@case
 def journal_mode_and_file_mode():
     """Each copy has the bytes, the journal mode and the permissions of the application's file."""
     application(0o644)
@@ -115,6 +104,7 @@ def journal_mode_and_file_mode():
     assert mode("old.db") == 0o600, "the newest mode counts for old versions"
 
 
+@case
 def a_file_becomes_private():
     application(0o644)
     with Service("follow", "app.db", "--remote", BUCKET):
@@ -139,6 +129,7 @@ def a_file_becomes_private():
     )
 
 
+@case
 def page_checksums():
     """Copies have the checksums of SQLite's checksum VFS, even for pages from the WAL."""
 
@@ -166,6 +157,7 @@ def page_checksums():
     assert catch_up() == version, "the checksums that a checkpoint adds are no change"
 
 
+@case
 def a_schema_of_another_dialect():
     """A file whose schema SQLite cannot parse is still followed, copied and backed up."""
     application(0o644)
@@ -191,7 +183,8 @@ def a_schema_of_another_dialect():
     assert "corrupt" not in error, error
 
 
-def a_drill_without_the_applications_collation():
+@case
+def what_cannot_be_checked_is_not_corrupt():
     """A checked restore names the tables that it cannot check, and still finds real damage."""
 
     def drill(name):
@@ -266,6 +259,7 @@ def commit_pages(uri, pages):
     assert library.sqlite3_close(db) == 0
 
 
+@case
 def encrypted_pages_are_not_edited():
     noise = random.Random(1).randbytes
     for number, prefix in enumerate([noise(18), b"SQLite format 3\0\x10\0"]):
@@ -286,7 +280,8 @@ def encrypted_pages_are_not_edited():
         assert read(f"{number}.db") == b"".join(main)
 
 
-def foreign_files_stay():
+@case
+def files_of_other_programs_stay():
     application(0o644)
     maniac("follow", "app.db", "--once", "--remote", BUCKET)
     maniac("push", "app.db", "origin")
@@ -315,6 +310,7 @@ def foreign_files_stay():
     assert not os.path.exists("nowhere")
 
 
+@case
 def copies_are_private():
     application(0o600)
     for empty in "volume", "bucket", "prepared.maniac":
@@ -351,6 +347,7 @@ def copies_are_private():
         assert not os.path.exists(f"{folder}/root")
 
 
+@case
 def a_private_directory():
     """A file that only its directory protects has private copies outside that directory."""
     os.mkdir("home", 0o700)
@@ -377,7 +374,8 @@ def a_private_directory():
                 assert mode(name) == file_mode, name
 
 
-def root_keeps_the_owner():
+@case
+def root_keeps_the_owner_as_root():
     require_root()
     os.umask(0o077)
     application(0o640)
@@ -418,7 +416,8 @@ def root_keeps_the_owner():
     assert owners("attached") == {(OWNER, GROUP)}
 
 
-def root_gives_nothing_else_away():
+@case
+def root_gives_nothing_else_away_as_root():
     require_root()
     os.mkdir("home")
     os.chown("home", OWNER, GROUP)
@@ -447,7 +446,8 @@ def root_gives_nothing_else_away():
     assert owners("system") == {(0, 0)}
 
 
-def other_users():
+@case
+def other_users_as_root():
     """The file's group can read the status, and no user's copy is open to another group."""
     require_root()
     os.chmod(".", 0o777)

@@ -8,25 +8,10 @@ import shutil
 import subprocess
 import sys
 
+from cases import case, run_case
 from descriptors import open_paths
-from following import (
-    MANIAC,
-    STORE,
-    WITHOUT_INOTIFY,
-    Service,
-    assert_equal_to_file,
-    catch_up,
-    connect,
-    contents,
-    create,
-    fails,
-    kinds,
-    maniac,
-    maniac_json,
-    run_case,
-    store,
-    value,
-)
+from following import STORE, WITHOUT_INOTIFY, assert_equal_to_file, catch_up, create, kinds, store
+from harness import MANIAC, Service, connect, contents, fails, maniac, maniac_json, value
 from polling import eventually
 
 WAL = pathlib.Path("app.db-wal")
@@ -70,6 +55,7 @@ def invalidate_frame(offset):
     overwrite(WAL, bytes(16), offset + 8)
 
 
+@case
 def checkpoints():
     """No kind of checkpoint is blocked by the capture, or makes it miss a commit."""
     db = create()
@@ -83,6 +69,7 @@ def checkpoints():
         assert_equal_to_file()
 
 
+@case
 def the_wal_restarts():
     db = create()
     db.execute("PRAGMA busy_timeout = 0")
@@ -95,6 +82,7 @@ def the_wal_restarts():
         assert kinds(1) == ["transaction"] * 400
 
 
+@case
 def a_long_reader():
     """Each commit is a version, although a reader keeps the WAL from restarting."""
     db, reader = create(), connect()
@@ -112,6 +100,7 @@ def a_long_reader():
         assert_equal_to_file()
 
 
+@case
 def a_connection_per_request():
     """The WAL still disappears at each last close, and the store misses no change."""
     create().close()
@@ -129,6 +118,7 @@ def a_connection_per_request():
         assert_equal_to_file()
 
 
+@case
 def a_deleted_wal_is_read():
     create().close()
     with Service() as capture:
@@ -147,6 +137,7 @@ def a_deleted_wal_is_read():
         assert_equal_to_file()
 
 
+@case
 def a_wal_without_an_index():
     """In exclusive locking mode, the capture records commits and ignores spilled pages."""
     for vfs in "unix", "unix-dotfile", "unix-excl":
@@ -167,6 +158,7 @@ def a_wal_without_an_index():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def an_invalid_commit_without_an_index():
     """Frames that nothing proves are an error, until a checkpoint allows a comparison."""
     db = create("locking_mode = EXCLUSIVE")
@@ -184,6 +176,7 @@ def an_invalid_commit_without_an_index():
         assert contents(store()) == contents(db)
 
 
+@case
 def a_wal_that_is_deleted_in_use():
     """The capture reports a deleted WAL, and recovers when the application closes the file."""
     db = create()
@@ -198,6 +191,7 @@ def a_wal_that_is_deleted_in_use():
         assert_equal_to_file()
 
 
+@case
 def the_closed_file_is_the_applications():
     """A suspended capture does not keep the application from replacing or locking its file."""
 
@@ -227,7 +221,8 @@ def the_closed_file_is_the_applications():
             assert_equal_to_file()
 
 
-def a_comparison_beside_commits():
+@case
+def a_comparison_survives_commits():
     """The writer never pauses for as long as a comparison takes."""
     for journal_mode in "wal", "delete":
         with contextlib.closing(create(journal_mode=journal_mode)) as db:
@@ -252,6 +247,7 @@ def a_comparison_beside_commits():
         subprocess.run("rm -r app.db* stop", shell=True, check=True)
 
 
+@case
 def a_commit_whose_fsync_failed():
     """Such a commit leaves valid frames that the index does not list."""
     db = create()
@@ -268,7 +264,8 @@ def a_commit_whose_fsync_failed():
         assert store().execute("SELECT v FROM t").fetchall() == [("committed",)]
 
 
-def a_reset_index_without_events():
+@case
+def a_reset_index_without_events_in_a_namespace():
     """The commit counter starts again at 0, and then seems to account for every commit."""
     create().executescript("CREATE TABLE missed(v)").connection.close()
     reader = subprocess.Popen(
@@ -294,6 +291,7 @@ def a_reset_index_without_events():
         assert_equal_to_file()
 
 
+@case
 def spills_and_savepoints():
     """Frames of a transaction or a savepoint that is rolled back never reach the store."""
     db = create("cache_size = 20")
@@ -314,6 +312,7 @@ def spills_and_savepoints():
         assert_equal_to_file()
 
 
+@case
 def frames_without_a_checksum():
     """SQLite before 3.50.2 can commit frames whose salt and checksum are zero."""
     db = create()
@@ -327,6 +326,7 @@ def frames_without_a_checksum():
         assert_equal_to_file()
 
 
+@case
 def a_shrinking_file():
     """Deletions, VACUUM and a backup into the file are followed without a comparison."""
     db = create("auto_vacuum = 1")
@@ -349,6 +349,7 @@ def a_shrinking_file():
         assert "resync" not in kinds()
 
 
+@case
 def commits_that_change_nothing():
     """Neither a repeated commit frame nor a commit without a change makes a version."""
     create().close()
@@ -366,6 +367,7 @@ def commits_that_change_nothing():
         assert kinds(1) == ["transaction"]
 
 
+@case
 def page_sizes():
     """The smallest and the largest page size are followed."""
     for size in 512, 65536:
@@ -375,6 +377,7 @@ def page_sizes():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def commits_while_the_capture_is_down():
     """The commits that a capture has missed become one version of the kind resync."""
     db = create()
@@ -397,6 +400,7 @@ def commits_while_the_capture_is_down():
         assert kinds() == ["schema", "resync"], "an unchanged file makes no version"
 
 
+@case
 def a_suspended_capture():
     """The application does not wait for a suspended capture, which catches up afterwards."""
     for journal_mode, expected in ("wal", ["transaction"] * 150), ("delete", ["resync"]):
@@ -411,6 +415,7 @@ def a_suspended_capture():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def a_replaced_file():
     """Each file has the same schema cookie, so an open reader must get another one from the store."""
 
@@ -447,6 +452,7 @@ def a_replaced_file():
         assert value(reader, "SELECT v FROM later") == 1
 
 
+@case
 def an_overwrite_after_a_checkpoint():
     """An old copy that is written over the file is not mistaken for the preceding checkpoint."""
     with contextlib.closing(create()) as db:
@@ -465,6 +471,7 @@ def an_overwrite_after_a_checkpoint():
             assert value(store(), "SELECT v FROM t") == "old"
 
 
+@case
 def an_overwrite_beside_a_checkpointed_wal():
     """The capture sees the checkpoint and the overwrite as one change of the file."""
     with contextlib.closing(create()) as db:
@@ -489,6 +496,7 @@ def an_overwrite_beside_a_checkpointed_wal():
             assert value(store(), "SELECT v FROM t") == "old"
 
 
+@case
 def overlapping_writers():
     """Three writers never pause at the same time. The WAL must restart anyway. They do not sync,
     because with a slow disk, their WAL would not restart without Maniac either."""
@@ -519,6 +527,7 @@ def overlapping_writers():
         assert_equal_to_file()
 
 
+@case
 def an_unfinished_copy():
     """A file that is shorter than its header says is refused, and no store is created."""
     with contextlib.closing(create(name="whole.db")) as db:
@@ -531,7 +540,8 @@ def an_unfinished_copy():
     assert not os.path.exists(STORE)
 
 
-def a_crashed_application():
+@case
+def smoke_a_crashed_application():
     """The files have no user, and the index is older than the WAL, as after a power loss."""
     create().close()
     elsewhere(
@@ -553,7 +563,8 @@ def a_crashed_application():
         assert_equal_to_file()
 
 
-def a_torn_index_header():
+@case
+def smoke_a_torn_index_header():
     """A writer has died between the two copies of the header, so the next connection recovers."""
     db = create()
     with Service() as capture:
@@ -570,6 +581,7 @@ def a_torn_index_header():
         assert_equal_to_file()
 
 
+@case
 def a_recovery_that_takes_commits_back():
     """If SQLite's recovery drops a commit that the store has, the store drops its rows too."""
     db = create()
@@ -589,6 +601,7 @@ def a_recovery_that_takes_commits_back():
         assert store().execute("SELECT id FROM t").fetchall() == [(2,), (3,)]
 
 
+@case
 def the_same_process_has_the_file_open():
     """A capture in the application's process neither releases its locks nor leaks descriptors."""
     for journal_mode in "wal", "delete":
@@ -611,6 +624,7 @@ def the_same_process_has_the_file_open():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def nothing_is_written():
     db = create()
     db.execute(fill(100))
@@ -629,7 +643,8 @@ def nothing_is_written():
     assert os.stat(STORE).st_mode & 0o027 == 0, "the store is as private as the file"
 
 
-def a_rollback_journal():
+@case
+def smoke_a_rollback_journal():
     """With a rollback journal, only committed pages reach the store, even after a crash."""
     db = create("cache_size = 20", journal_mode="delete")
     with Service():
@@ -659,7 +674,8 @@ def a_rollback_journal():
         assert value(store(), "SELECT journal_mode FROM maniac_capture") == "wal"
 
 
-def a_journal_says_what_to_read():
+@case
+def smoke_a_journal_says_what_to_read():
     def bytes_read():
         return int(pathlib.Path(f"/proc/{capture.process.pid}/io").read_text().split()[1])
 
@@ -684,7 +700,8 @@ def a_journal_says_what_to_read():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
-def exclusive_locking_with_a_journal():
+@case
+def smoke_exclusive_locking_with_a_journal():
     """The capture reads the committed state of a file that the application never unlocks."""
     for journal_mode in "delete", "truncate", "persist":
         db = create("locking_mode = EXCLUSIVE", "cache_size = 5", journal_mode=journal_mode)
@@ -703,6 +720,7 @@ def exclusive_locking_with_a_journal():
         subprocess.run("rm -r app.db*", shell=True, check=True)
 
 
+@case
 def an_unprovable_state():
     """With the journal in memory, a locked file may hold uncommitted pages, so it is not read."""
     db = create("cache_size = 5", name="app.db?vfs=unix-dotfile", journal_mode="memory")
@@ -723,6 +741,7 @@ def an_unprovable_state():
         assert_equal_to_file()
 
 
+@case
 def the_checks_are_repeated():
     """A file that becomes unfit to follow is reported, and followed again when it is repaired."""
     create().close()
@@ -749,6 +768,7 @@ def the_checks_are_repeated():
             assert kinds(1) == []
 
 
+@case
 def a_write_without_an_event():
     """A write through a hard link raises no event in the file's directory, but is still found."""
     create(journal_mode="delete").close()
@@ -760,7 +780,8 @@ def a_write_without_an_event():
             eventually(lambda: value(store(), "SELECT count(*) FROM t") == rows)
 
 
-def another_mount_point():
+@case
+def another_mount_point_in_a_namespace():
     """The file is recognized under another mount point, but a copy of it is not."""
     create().close()
     os.mkdir("mount")
@@ -772,6 +793,7 @@ def another_mount_point():
         assert "another file" in maniac("follow", "mount/app.db", "--store", STORE, code=1)
 
 
+@case
 def refusals():
     """A file that cannot be followed is refused with the reason, and no store is created."""
 
@@ -802,6 +824,7 @@ def refusals():
     db.close()
 
 
+@case
 def another_page_size():
     """A change of the page size is an error until the application changes it back."""
     db = create(journal_mode="delete")
@@ -817,6 +840,7 @@ def another_page_size():
         assert maniac_json("status", "app.db")["capture"]["state"] == "following"
 
 
+@case
 def an_unrecorded_last_commit():
     """A capture that is stopped before it could record the last commit exits with an error."""
     db = create(journal_mode="delete")
@@ -828,7 +852,8 @@ def an_unrecorded_last_commit():
         assert capture.process.wait() == 1
 
 
-def an_unresponsive_capture():
+@case
+def a_suspended_capture_is_reported():
     """The status shows a suspended capture as unresponsive, until it continues."""
     create().close()
     with Service() as capture, contextlib.closing(store()) as db:
@@ -838,6 +863,7 @@ def an_unresponsive_capture():
         eventually(lambda: value(db, "SELECT state FROM maniac_capture") == "following")
 
 
+@case
 def a_standby_takes_over():
     db = create()
     with Service() as first, Service():
@@ -847,6 +873,7 @@ def a_standby_takes_over():
         eventually(lambda: value(store(), "SELECT count(*) FROM t") == 1)
 
 
+@case
 def a_replaced_directory():
     """The capture exits when its directory is replaced by a copy."""
     os.mkdir("data")
@@ -858,6 +885,7 @@ def a_replaced_directory():
         assert capture.process.wait() == 4, capture.process.stderr.read()
 
 
+@case
 def a_deleted_store():
     """The capture exits when its store is deleted, and releases the application's WAL."""
     db = create()

@@ -13,7 +13,9 @@ import sqlite3
 import struct
 import subprocess
 
-from following import MANIAC, connect, create, run_case, value
+from cases import case, run_case
+from following import create
+from harness import MANIAC, connect, value
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 INPUTS = 25 * int(os.environ.get("MANIAC_SCALE", 1))
@@ -116,4 +118,14 @@ def check(journal_mode, suffix):
     assert compared > INPUTS / 5
 
 
-run_case({"wal": lambda: check("wal", "-wal"), "journal": lambda: check("delete", "-journal")})
+@case
+def random_corruption_of_a_wal_is_read_as_by_sqlite():
+    check("wal", "-wal")
+
+
+@case
+def random_corruption_of_a_journal_is_read_as_by_sqlite():
+    check("delete", "-journal")
+
+
+run_case(globals())

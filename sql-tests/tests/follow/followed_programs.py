@@ -8,19 +8,13 @@ import pathlib
 import subprocess
 
 import applications
-from following import (
-    STORE,
-    Service,
-    assert_equal_to_file,
-    catch_up,
-    duckdb,
-    maniac,
-    maniac_json,
-    run_case,
-)
+from cases import case, run_case
+from following import STORE, assert_equal_to_file, catch_up
+from harness import Service, duckdb, maniac, maniac_json
 
 
-def fossil():
+@case
+def fossil_is_mirrored():
     """A Fossil repository is mirrored across a switch to WAL mode, and its export is sound."""
 
     def run(*arguments):
@@ -58,7 +52,8 @@ def undo_deletion(database, table, *options):
     return maniac_json("revert", database, version, "--apply", *options)["rows"]
 
 
-def pocketbase():
+@case
+def pocketbase_is_mirrored():
     """PocketBase's requests are mirrored, and a cascading deletion is undone while it runs."""
     os.symlink("data.db", "app.db")
     with applications.pocketbase() as (server, request):
@@ -107,7 +102,8 @@ def pocketbase():
         assert_equal_to_file()
 
 
-def gitea():
+@case
+def gitea_gets_a_deleted_issue_back():
     """A deleted issue of Gitea comes back with its comments, and later issues are unchanged."""
     with applications.gitea() as (server, request):
         request("POST", "v1/user/repos", name="shop")

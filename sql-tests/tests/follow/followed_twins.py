@@ -18,18 +18,9 @@ import subprocess
 import sys
 import threading
 
-from following import (
-    IS_PORTABLE,
-    MANIAC,
-    ROOT,
-    STORE,
-    WITHOUT_INOTIFY,
-    catch_up,
-    connect,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, WITHOUT_INOTIFY, catch_up, store
+from harness import IS_PORTABLE, MANIAC, ROOT, connect, value
 from twin_application import digest
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -229,13 +220,34 @@ def check(modes, prefix=(), capture_type=DisturbedCapture):
     assert counts["transaction"] > 0 or capture_type is RestartedCapture or has_polled_for_journals
 
 
-run_case(
-    {
-        "wal": lambda: check("wal"),
-        "delete": lambda: check("delete"),
-        "all_modes": lambda: check("wal,delete,truncate,persist,memory"),
-        "without_events": lambda: check("wal,wal,delete,truncate", WITHOUT_INOTIFY),
-        "restarts": lambda: check_restarts("wal,wal,delete,truncate"),
-        "restarts_without_events": lambda: check_restarts("wal,wal,delete", WITHOUT_INOTIFY),
-    }
-)
+@case
+def random_twins_have_a_wal():
+    check("wal")
+
+
+@case
+def random_twins_have_a_rollback_journal():
+    check("delete")
+
+
+@case
+def random_twins_switch_modes():
+    check("wal,delete,truncate,persist,memory")
+
+
+@case
+def random_twins_have_no_file_events_in_a_namespace():
+    check("wal,wal,delete,truncate", WITHOUT_INOTIFY)
+
+
+@case
+def random_twins_restart_their_capture():
+    check_restarts("wal,wal,delete,truncate")
+
+
+@case(torture="it repeats a test in another configuration; `make torture` runs it")
+def random_twins_restart_without_file_events_in_a_namespace():
+    check_restarts("wal,wal,delete", WITHOUT_INOTIFY)
+
+
+run_case(globals())

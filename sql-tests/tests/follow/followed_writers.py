@@ -10,17 +10,9 @@ import random
 import subprocess
 import time
 
-from following import (
-    ROOT,
-    STORE,
-    Service,
-    assert_equal_to_file,
-    connect,
-    create,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, assert_equal_to_file, create, store
+from harness import ROOT, Service, connect, value
 from polling import eventually
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -126,10 +118,19 @@ def check(journal_mode, kills_capture):
         assert resyncs <= restarts, f"{resyncs} resyncs after {restarts} restarts"
 
 
-run_case(
-    {
-        "killed_writers": lambda: check("wal", kills_capture=False),
-        "killed_captures": lambda: check("wal", kills_capture=True),
-        "rollback_journal": lambda: check("delete", kills_capture=True),
-    }
-)
+@case
+def random_writers_are_killed():
+    check("wal", kills_capture=False)
+
+
+@case
+def random_captures_are_killed():
+    check("wal", kills_capture=True)
+
+
+@case
+def random_writers_have_a_rollback_journal():
+    check("delete", kills_capture=True)
+
+
+run_case(globals())

@@ -1,5 +1,1 @@
 //! Following a plain SQLite file.
-
-mod capture_health;
-mod copies;
-mod followed_files;

@@ -11,21 +11,9 @@ import shutil
 import subprocess
 import threading
 
-from following import (
-    MANIAC,
-    ROOT,
-    STORE,
-    Service,
-    catch_up,
-    connect,
-    create,
-    fails,
-    maniac,
-    maniac_json,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import STORE, catch_up, create, store
+from harness import MANIAC, ROOT, Service, connect, fails, maniac, maniac_json, value
 from polling import eventually
 
 URL = f"file://{os.getcwd()}/bucket"
@@ -117,7 +105,8 @@ def remaining(*options, path=STORE):
     }
 
 
-def beside_a_service():
+@case
+def smoke_beside_a_service():
     """An erasure beside a writer removes a value from the store, its bucket and their caches."""
     db = create("secure_delete = ON")
     done = threading.Event()
@@ -191,7 +180,8 @@ def small_history():
     return 3
 
 
-def killed_at_each_step():
+@case
+def an_erasure_keeps_the_store_if_it_is_killed():
     """An erasure that is killed keeps the later versions, and another one completes it."""
     subprocess.run(
         [
@@ -232,7 +222,8 @@ def killed_at_each_step():
     assert step - stride >= 15, "the erasure was not killed at its later steps"
 
 
-def holders_are_named():
+@case
+def smoke_holders_are_named():
     """An erasure keeps what a tag, a branch or a diverged history holds, and names each holder."""
     first = small_history()
     maniac("tag", STORE, "old", 2)
@@ -261,7 +252,8 @@ def holders_are_named():
         fails(lambda argument=argument: value(store(), f"SELECT maniac_erase({argument})"), reason)
 
 
-def branches_and_a_key():
+@case
+def an_erasure_keeps_branches_and_a_key():
     """Every version of main survives, also those that were merged from forks of erased versions."""
     os.environ["MANIAC_KEY"] = "ab" * 32
     first = small_history()
@@ -290,7 +282,8 @@ def branches_and_a_key():
         assert_kept(first, expected)
 
 
-def a_bulk_transaction_is_kept():
+@case
+def an_erasure_keeps_a_bulk_transaction():
     """An erasure keeps a later transaction of 70 MB."""
     first = small_history()
     sql(
@@ -304,7 +297,8 @@ def a_bulk_transaction_is_kept():
     assert not marked()
 
 
-def no_retention_reaches_the_bucket():
+@case
+def smoke_no_retention_reaches_the_bucket():
     """A retention of zero also removes the old versions from the bucket."""
     small_history()
 
@@ -316,6 +310,7 @@ def no_retention_reaches_the_bucket():
     assert maniac_json("sql", URL, "SELECT sum(v) AS n FROM t") == [{"n": 3}]
 
 
+@case
 def history_in_the_bucket(*key):
     """The history commands read the versions that a restored store has only in its bucket."""
     sql(
@@ -374,6 +369,7 @@ def history_in_the_bucket(*key):
     assert not list(pathlib.Path().glob("**/download"))
 
 
+@case
 def history_before_a_restore():
     """A restored store reads its older versions from its source, as long as that exists."""
     sql("CREATE TABLE t AS SELECT 'old' AS v; DELETE FROM t", "--create")
@@ -389,6 +385,7 @@ def history_before_a_restore():
     assert "has no version 2" in maniac("show", "b.maniac", 2, code=4)
 
 
+@case
 def encrypted_history_in_the_bucket():
     """The history in an encrypted bucket is reachable too."""
     pathlib.Path("key").write_text("ab" * 32)

@@ -11,9 +11,10 @@ import sys
 import threading
 import traceback
 
+from cases import case, run_case
 from event_consumer import File, Kafka
 from events import SEED, SHOP, STEPS, shop
-from following import ROOT, maniac, run_case
+from harness import ROOT, maniac
 from polling import eventually
 
 PACKAGES = ROOT / ".venv/hosts/consumers"
@@ -108,6 +109,7 @@ def java(program, jars, *arguments):
     return [json.loads(line) for line in open("rows")]
 
 
+@case(torture="needs tools/setup.sh consumers; make torture runs this")
 def flink():
     """Flink's debezium-json format rebuilds the table."""
     expected = publish_history(File.url)
@@ -126,6 +128,7 @@ def flink():
     assert rows == expected, (rows, expected)
 
 
+@case(torture="needs tools/setup.sh consumers; make torture runs this")
 def connect():
     """Kafka Connect's converter rebuilds the table, and the outbox event reaches its topic."""
     expected = publish_history(File.url)
@@ -139,6 +142,7 @@ def connect():
     assert topics["outbox.event.order"] == {'"7"': "[1]"}, topics.keys()
 
 
+@case(torture="needs tools/setup.sh consumers; make torture runs this")
 def pathway():
     """Pathway's Debezium reader rebuilds the table from Kafka."""
     sys.path.append(str(PACKAGES))

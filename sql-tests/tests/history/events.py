@@ -9,19 +9,10 @@ import sqlite3
 import subprocess
 import time
 
+from cases import case, run_case
 from event_consumer import Consumer, File, Kafka, Nats, of_lines, of_sql, tables_of
-from following import (
-    MANIAC,
-    Service,
-    connect,
-    create,
-    duckdb,
-    fails,
-    maniac,
-    maniac_json,
-    run_case,
-    value,
-)
+from following import create
+from harness import MANIAC, Service, connect, duckdb, fails, maniac, maniac_json, value
 from polling import eventually
 
 SHOP = "shop.maniac"
@@ -76,6 +67,7 @@ def has_reached(sink, version, name="shop"):
     return events and events[-1].position.split(":")[2:-1] == [str(version)]
 
 
+@case
 def envelope():
     """Events have the documented form, and are the same in SQLite, the command and DuckDB."""
     db = shop()
@@ -135,6 +127,7 @@ def envelope():
     assert duckdb("")(f"{query}('{SHOP}', from_version := '{events[0].position}')") == in_sqlite
 
 
+@case
 def options():
     """Options select tables and name the topics, and wrong ones are refused."""
     db = filled()
@@ -189,6 +182,7 @@ def options():
     assert value(db, "SELECT maniac_wait_commit(6)") == 7
 
 
+@case
 def large_tables():
     """The scans are suspended on all levels of both kinds of b-tree."""
     db = shop()
@@ -204,6 +198,7 @@ def large_tables():
         assert of_sql(db, events[index].position) == events[index + 1 :]
 
 
+@case
 def torn_file():
     """A publisher completes a file that is cut anywhere after its first line."""
     db = filled()
@@ -225,6 +220,7 @@ def torn_file():
         assert "another publisher" in maniac(*PUBLISH, SHOP, File.url, code=5)
 
 
+@case
 def rotated_file():
     """A publisher continues after its file is renamed, removed or emptied."""
     db = filled()
@@ -250,6 +246,7 @@ def rotated_file():
     assert_rebuilt(File().read("shop"), db)
 
 
+@case
 def pruned_history():
     """A pruned position needs a new snapshot, unless a tag has kept its version."""
     db = filled()
@@ -276,6 +273,7 @@ def pruned_history():
     assert_rebuilt(events[:-3] + of_sql(db, events[-4].position), db)
 
 
+@case
 def restored_store():
     """A position that the restored store lacks stays refused, until a new snapshot is allowed."""
     db = filled()
@@ -296,6 +294,7 @@ def restored_store():
     assert_rebuilt(File().read("shop"), db)
 
 
+@case
 def unreadable_table():
     """The events stop before a table that cannot be read, and continue after its repair."""
     db = filled()
@@ -312,6 +311,7 @@ def unreadable_table():
     assert of_sql(db, events[-3].position) == events[-2:]
 
 
+@case
 def encrypted_store():
     """An encrypted store is published only with its key."""
     pathlib.Path("key").write_text("ab" * 32)
@@ -321,6 +321,7 @@ def encrypted_store():
     assert_rebuilt(of_lines(maniac(*PUBLISH, SHOP, "-", "--once", "--keyfile", "key")), db)
 
 
+@case
 def followed_file():
     """A followed file is published, including the commits that no process has followed."""
     db = create()
@@ -338,6 +339,7 @@ def followed_file():
             )
 
 
+@case
 def bucket():
     """A publisher reads a store's commits from its bucket."""
     db = filled()
@@ -354,6 +356,7 @@ def bucket():
     assert_rebuilt(sink.read("shop"), db)
 
 
+@case
 def nats_outage():
     """A publisher retries while the server is down, and then catches up."""
     db = filled()
@@ -372,6 +375,7 @@ def nats_outage():
             stack.close()
 
 
+@case
 def nats_limits():
     """A purged stream, a foreign stream and an oversized event each have a specific error."""
     db = filled()
@@ -418,6 +422,7 @@ def nats_limits():
         )
 
 
+@case
 def nats_rivals():
     """Of three publishers to one stream, only one keeps running."""
     db = filled(1500)
@@ -438,6 +443,7 @@ def nats_rivals():
         assert assert_rebuilt(sink.read("shop"), db).seen["snapshot"] == 1
 
 
+@case
 def kafka_resumes():
     """A publisher continues from the last event in Kafka."""
     db = filled()
@@ -464,7 +470,10 @@ def kafka_resumes():
         assert values.count(None) == 1, "a tombstone is null, and not empty"
 
 
-def kafka_rivals():
+@case(
+    torture="librdkafka's mock does not fence producers; make torture runs this with another cluster"
+)
+def kafka_fences_an_earlier_publisher():
     """A new publisher takes over from an earlier one, which exits."""
     db = filled()
     name = f"shop{os.getpid()}"
@@ -657,6 +666,7 @@ def check_version(consumer):
         )
 
 
+@case
 def random_positions():
     """The events from any position are the rest of those from the start."""
     history = History(SEED)
@@ -718,12 +728,20 @@ def random_kills(sink, steps=STEPS):
         assert consumer.seen["snapshot"] == 1
 
 
+@case
+def random_file():
+    random_kills(File())
+
+
+@case
+def random_kafka():
+    random_kills(Kafka(), STEPS // 3)
+
+
+@case
+def random_histories_are_rebuilt_from_nats():
+    random_kills(Nats())
+
+
 if __name__ == "__main__":
-    run_case(
-        {
-            **globals(),
-            "random_file": lambda: random_kills(File()),
-            "random_nats": lambda: random_kills(Nats()),
-            "random_kafka": lambda: random_kills(Kafka(), STEPS // 3),
-        }
-    )
+    run_case(globals())

@@ -13,7 +13,9 @@ import termios
 import time
 import unicodedata
 
-from following import MANIAC, STORE, connect, create, fails, maniac, maniac_json, run_case, value
+from cases import case, run_case
+from following import STORE, create
+from harness import MANIAC, connect, fails, maniac, maniac_json, value
 
 
 def new_store():
@@ -33,6 +35,7 @@ def versions(*options):
     return [row["version"] for row in maniac_json("log", STORE, *options)]
 
 
+@case
 def filters():
     """The log is filtered by table, operation, key, version and time."""
     db, commit = new_store()
@@ -78,6 +81,7 @@ def filters():
     fails(lambda: value(db, "SELECT 1 FROM maniac_log WHERE only_key = 1"), "needs a table")
 
 
+@case
 def relative_times():
     """A filter can give a time relative to now."""
     db, commit = new_store()
@@ -88,7 +92,8 @@ def relative_times():
     assert versions("--until", "2 hours ago") == []
 
 
-def keys():
+@case
+def smoke_keys():
     """Every key that a diff prints finds its row's changes again."""
     db, commit = new_store()
     db.create_collation("reversed", lambda a, b: (a < b) - (a > b))
@@ -128,7 +133,8 @@ def keys():
     assert change["new"] == {"k": "1.50", "v": {"text_bytes": "x'FF'"}}
 
 
-def blame():
+@case
+def smoke_blame():
     """Blame finds the version of each value through changes of the schema and a VACUUM."""
     db, commit = new_store()
     commit(
@@ -164,6 +170,7 @@ def blame():
     assert [version for _, version, _ in blamed("u", 1)] == [None, None, None, last, None]
 
 
+@case
 def mass_changes():
     """The counts of huge transactions are estimates, but the filters stay exact."""
     db, commit = new_store()
@@ -193,6 +200,7 @@ def mass_changes():
     assert "(estimated)" in maniac("log", STORE, "-n", 1)
 
 
+@case
 def following_the_log():
     """`maniac log --follow` prints each new commit that passes its filter."""
     db = create()
@@ -221,6 +229,7 @@ def on_terminal(width, *arguments):
         return b"".join(iter(lambda: os.read(reader, 1), b"\0")).decode()
 
 
+@case
 def terminal_diffs():
     """On a terminal a diff is coloured and abbreviated to fit, and in a pipe it is complete."""
     _, commit = new_store()
@@ -272,6 +281,7 @@ def dump(db):
     return schema, rows, value(db, "PRAGMA user_version")
 
 
+@case
 def scripts_are_exact():
     """The script of a diff turns an export of any version into exactly any other version."""
     db, commit = new_store()

@@ -3,7 +3,9 @@
 import ctypes
 import json
 
-from following import STORE, connect, duckdb, maniac, maniac_json, run_case, value
+from cases import case, run_case
+from following import STORE
+from harness import connect, duckdb, maniac, maniac_json, value
 
 
 def new_store(script):
@@ -25,6 +27,7 @@ def last_entry(db):
     ).fetchall()[0]
 
 
+@case
 def pieces_have_every_change_in_order():
     """Rows are deleted, updated, moved to other rowids and inserted, under each kind of key."""
     tables = {
@@ -85,6 +88,7 @@ def anonymous_bytes():
         return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon"))
 
 
+@case
 def memory_is_less_than_a_transaction():
     """Reading the changes of a large transaction holds only a part of them in memory."""
     fill = f"{numbers(20_000)} INSERT INTO t(v) SELECT printf('%.2000c', 'x') FROM s"
@@ -120,6 +124,7 @@ def peak_growth(db, sql):
     return peaks[0] - before
 
 
+@case
 def merges_spill_their_changes(options=""):
     """The first and the last row swap a unique value, so a deferred change outlives its piece."""
     db = connect(f"{STORE}?vfs=maniac{options}")
@@ -150,13 +155,15 @@ def merges_spill_their_changes(options=""):
     assert db.execute("SELECT * FROM t").fetchall() == before
 
 
+@case
 def encrypted_merges_spill_their_changes():
     with open("key", "w") as key:
         key.write("ab" * 32)
     merges_spill_their_changes("&keyfile=key")
 
 
-def a_chain_of_unique_values_is_linear():
+@case
+def shifted_unique_values_are_reverted_in_few_passes():
     db = new_store(
         f"CREATE TABLE t(id INTEGER PRIMARY KEY, u UNIQUE); {numbers(500)} INSERT INTO t SELECT n, n FROM s; UPDATE t SET u = u - 1"
     )
@@ -176,6 +183,7 @@ def write_vector(db, offset):
         blob.write(b"\1")
 
 
+@case
 def blobs_are_counted_and_abbreviated():
     db = new_store(
         "CREATE TABLE chunks(k PRIMARY KEY, vectors); INSERT INTO chunks VALUES (1, zeroblob(100000)), (2, zeroblob(100000))"
@@ -203,6 +211,7 @@ def blobs_are_counted_and_abbreviated():
     assert abbreviated in maniac("diff", STORE, before)
 
 
+@case
 def a_mirror_skips_omitted_values():
     db = new_store(
         "CREATE TABLE notes(id INTEGER PRIMARY KEY, v); CREATE TABLE chunks(vectors); INSERT INTO chunks VALUES (zeroblob(100000))"

@@ -7,9 +7,10 @@ import ctypes
 import json
 import pathlib
 
+from cases import case, run_case
 from event_consumer import File, Kafka, MockProxy, of_lines, of_sql, tables_of
 from events import SEED, SHOP, STEPS, History, assert_rebuilt, filled, head, prune, shop
-from following import ROOT, fails, maniac, run_case
+from harness import ROOT, fails, maniac
 
 UUID = "00112233-4455-6677-8899-aabbccddeeff"
 #: A declaration and a value, with the JSON, the type and the logical type that consumers need.
@@ -104,7 +105,8 @@ def publish(*options):
     ]
 
 
-def declared_types():
+@case
+def smoke_declared_types():
     """A value has the JSON and the schema that its column's declared type calls for."""
     db = shop()
     for number, (declared, literal, text, kind, name) in enumerate(NEEDS):
@@ -123,7 +125,8 @@ def declared_types():
         assert (field["type"], field.get("name")) == (kind, name), field
 
 
-def mismatches():
+@case
+def smoke_mismatches():
     """A value of the wrong type stops the publisher, or becomes text or null on request."""
     db = shop()
     db.executescript(
@@ -155,6 +158,7 @@ def mismatches():
     fails(lambda: of_sql(db, format="avro"), "format must be")
 
 
+@case
 def milliseconds():
     """Times may be stored in milliseconds, and an ambiguous column needs `time_unit`."""
     db = shop()
@@ -203,6 +207,7 @@ def milliseconds():
         fails(lambda: of_sql(db, tables='["t"]', format="payload"), "does not fit")
 
 
+@case
 def replacements():
     """A new snapshot deletes the old rows one by one, and truncates only on request."""
     db = filled(2)
@@ -239,7 +244,8 @@ def replacements():
     assert "a part of" in maniac("publish", SHOP, "partial", "--snapshot", "always", code=4)
 
 
-def other_tables_are_undisturbed():
+@case
+def smoke_other_tables_are_undisturbed():
     """Selecting, altering or deselecting a table causes no events for the other tables."""
     db = filled(1)
     db.executescript("CREATE TABLE u(id TEXT PRIMARY KEY); INSERT INTO u VALUES ('a')")
@@ -259,7 +265,8 @@ def other_tables_are_undisturbed():
     assert publish("--all-tables") == [("t", "r", {"id": 1, "v": "row 1"})]
 
 
-def stored_position():
+@case
+def smoke_stored_position():
     """A file keeps the format that it began with, until a snapshot replaces its rows."""
     db = filled()
     path = pathlib.Path(File.url)
@@ -278,7 +285,8 @@ def stored_position():
     assert payload(File().read("shop")[-2].value)["after"]["paid"] is True
 
 
-def random_topics():
+@case
+def random_histories_are_rebuilt_from_topics_alone():
     """The consumer stops at any event, and may come back with another selection or for a snapshot."""
     history = History(SEED)
     rows = {}
@@ -319,7 +327,8 @@ def random_topics():
             assert collections.Counter(table for table, _ in rows) == counts
 
 
-def kafka_retries_first_request():
+@case
+def kafka_is_retried_from_the_first_request():
     """The publisher retries a first request for offsets that fails with "not leader"."""
     list_offsets = 2
     not_leader = 6

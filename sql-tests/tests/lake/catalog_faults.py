@@ -17,6 +17,7 @@ import sys
 import threading
 import zlib
 
+from cases import case, run_case
 from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 from repairs import allow_repairs, assert_repaired
 
@@ -180,14 +181,16 @@ def sweep(shop, faults, stride, wanted=b""):
     print(len(done), "faults")
 
 
-def cuts():
+@case
+def random_statements_are_cut():
     """The mirror recovers from a connection that is cut before or after any statement."""
     shop = Shop()
     sweep(shop, ["cut", "cut answer"], 12)
     assert shop.server.sql("SELECT count(*) FROM ducklake_inlined_data_tables") == "0"
 
 
-def silences():
+@case
+def random_statements_are_silenced():
     """The server's timeouts end a connection on which nothing arrives."""
     server = Postgres()
     for timeout in "idle_session_timeout", "idle_in_transaction_session_timeout":
@@ -195,19 +198,22 @@ def silences():
     sweep(Shop(server=server), ["silence", "silence answer"], 40)
 
 
-def lost_answers():
+@case
+def random_commits_lose_their_answers():
     """The mirror recovers when a commit has succeeded but its answer is lost."""
     sweep(Shop(), ["cut answer"], 2, rb"COMMIT .*ducklake_data_file .*ducklake_snapshot_changes")
 
 
-def tier_cuts():
+@case(torture="it takes several minutes; `make torture` runs it")
+def random_commits_of_tiers_are_cut():
     """A tiered mirror and its Iceberg metadata recover from cuts at commits."""
     shop = Shop(TIERS)
     sweep(shop, ["cut", "cut answer"], 2, rb"COMMIT .*INSERT")
     shop.check_iceberg()
 
 
-def death_after_lost_answer():
+@case
+def a_successor_repairs_after_a_lost_answer():
     """The catalog is unreachable from the lost answer until the process has died."""
     shop = Shop()
     for call, text in (WAIT, b"inserted_into_table"), (MAINTAIN, b"past compacted at"):
@@ -240,6 +246,7 @@ def death_after_lost_answer():
         assert_repaired(*(WRITTEN_TABLES if call == WAIT else []))
 
 
+@case
 def set_backs():
     """The mirror applies lost commits again when the catalog is set back to a backup."""
     shop = Shop()
@@ -286,6 +293,7 @@ def set_backs():
     shop.check()
 
 
+@case
 def set_back_before_the_mirror():
     """The mirror keeps its mapping and its view if the catalog goes back to before the attach."""
     server = Postgres()
@@ -302,6 +310,7 @@ def set_back_before_the_mirror():
     assert DuckDB(server.catalog, maniac=False)("FROM lake.shop.t, lake.shop.n") == [(1, 1)]
 
 
+@case
 def unfinished_restore():
     """The mirror writes nothing to a restored catalog until that has its primary keys."""
     shop = Shop()
@@ -326,7 +335,8 @@ def unfinished_restore():
     shop.check()
 
 
-def tier_set_back():
+@case
+def tiers_and_iceberg_follow_a_set_back():
     """Both tiers and the Iceberg metadata recover when the catalog is set back."""
     shop = Shop(TIERS)
     shop.sync()
@@ -344,7 +354,8 @@ def tier_set_back():
     assert_repaired("hot.shop.plain")
 
 
-def lost_files():
+@case
+def a_resync_needs_neither_files_nor_state():
     """Tables are loaded again at an attach. Only a resync gives up the rows of a history."""
     shop = Shop()
 
@@ -395,4 +406,4 @@ def lost_files():
     assert_repaired("lake.shop._maniac_state")
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

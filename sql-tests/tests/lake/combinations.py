@@ -1,14 +1,10 @@
 """Mirrors stay equal to SQLite, without a repair, under combinations of their options.
 
-Each combination has a table for every kind of key, and lives through `Life.run`. The second
-argument selects the combinations:
+Each combination has a table for every kind of key, and lives through `Life.run`. The parts of
+`all_pairs` form a set in which every possible pair of levels occurs. `random_triples` runs
+MANIAC_CASES combinations, by MANIAC_SEED.
 
-    options           none; checks that every option is a factor, or is excused
-    sample            those of `SAMPLE`, which need no server
-    pairs:PART/PARTS  a part of a set in which every possible pair of levels occurs
-    triples           MANIAC_CASES random ones, by MANIAC_SEED
-
-A failure prints its combination, which is a valid second argument too.
+A failure prints its combination, which is a valid second argument in place of a case's name.
 """
 
 import contextlib
@@ -21,6 +17,7 @@ import sys
 import tempfile
 import traceback
 
+from cases import case, run_case
 from covering import select
 from lake_catalog import TOOLS, DuckDB, Postgres, SqlError, eventually, open_store
 from lake_consumer import Consumer
@@ -575,10 +572,6 @@ def check_options():
 
 
 def main(selection):
-    if selection == "options":
-        check_options()
-        return
-
     failures = 0
     for levels in select(selection, FACTORS, SAMPLE, applies):
         os.chdir(tempfile.mkdtemp(dir=HOME))
@@ -593,4 +586,62 @@ def main(selection):
     sys.exit(failures)
 
 
-main(sys.argv[2])
+@case
+def smoke_every_option_is_a_factor_or_excused():
+    check_options()
+
+
+@case
+def smoke_a_sample():
+    main("sample")
+
+
+@case(server="s3")
+def all_pairs_part_1():
+    main("pairs:1/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_2():
+    main("pairs:2/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_3():
+    main("pairs:3/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_4():
+    main("pairs:4/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_5():
+    main("pairs:5/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_6():
+    main("pairs:6/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_7():
+    main("pairs:7/8")
+
+
+@case(server="s3", torture="slow")
+def all_pairs_part_8():
+    main("pairs:8/8")
+
+
+@case(server="s3", torture="random, and slow")
+def random_triples():
+    main("triples")
+
+
+if sys.argv[2].isidentifier():
+    run_case(globals())
+else:
+    main(sys.argv[2])

@@ -23,6 +23,7 @@ import threading
 import tomllib
 import traceback
 
+from cases import case, run_case
 from covering import select
 from lake_catalog import DuckDB, SqlError, open_store
 from repairs import assert_repaired
@@ -364,4 +365,37 @@ def main(selection):
     sys.exit(failures)
 
 
-main(sys.argv[2])
+@case
+def smoke_a_sample():
+    main("sample")
+
+
+@case
+def all_pairs_part_1():
+    main("pairs:1/4")
+
+
+@case(torture="slow")
+def all_pairs_part_2():
+    main("pairs:2/4")
+
+
+@case(torture="slow")
+def all_pairs_part_3():
+    main("pairs:3/4")
+
+
+@case(torture="slow")
+def all_pairs_part_4():
+    main("pairs:4/4")
+
+
+@case(torture="random, and slow")
+def random_triples():
+    main("triples")
+
+
+if sys.argv[2].isidentifier():
+    run_case(globals())
+else:
+    main(sys.argv[2])

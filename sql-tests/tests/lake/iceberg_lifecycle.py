@@ -39,6 +39,8 @@ from polling import eventually
 # iceberg_readers has put this package on the path.
 from pyiceberg.table import StaticTable
 
+from cases import case, run_case
+
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 SCALE = int(os.environ.get("MANIAC_SCALE", 1))
 ORDERS = f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INTEGER, v TEXT);
@@ -121,6 +123,7 @@ def maintenance():
     assert_no_garbage(run)
 
 
+@case(python="venv")
 def cost():
     """A publication writes files only for what has changed."""
     db, run, reader = start(setup=ORDERS + "CREATE TABLE quiet(id INTEGER PRIMARY KEY)")
@@ -147,7 +150,8 @@ def cost():
     assert run("SELECT iceberg_version FROM maniac_status()") == [(head(db),)]
 
 
-def what_spark_needs():
+@case(python="venv")
+def smoke_tables_have_what_spark_needs():
     """Asserts without Java what `iceberg_rules.py spark` depends on."""
     setup = """CREATE TABLE t(id INTEGER PRIMARY KEY, u UUID, tm TIME); CREATE TABLE docs(id INTEGER PRIMARY KEY, j JSON);
         INSERT INTO t VALUES (1, 'c0000000-0000-4000-8000-000000000000', '10:00:00'); INSERT INTO docs VALUES (1, '{}')"""
@@ -227,6 +231,7 @@ def check_views(db, run, reader):
     assert not reader.catalog.table_exists("shop.few")
 
 
+@case(python="venv")
 def views():
     """Views, a history and a branch's mirror on a base mirror are published."""
     db, run, reader = start()
@@ -249,6 +254,7 @@ def views():
     )
 
 
+@case(python="venv")
 def tiers():
     """A tiered mirror publishes its flushes, and follows files that move to the cold path."""
     db, run, reader = start(
@@ -275,6 +281,7 @@ def tiers():
     assert_snapshots(reader.table("shop", "t"), "t")
 
 
+@case(python="venv")
 def errors():
     """Wrong options are refused, and a failed publication is reported until it succeeds."""
     db, run, reader = start()
@@ -479,12 +486,14 @@ def history(options):
     host.process.communicate()
 
 
-def random_history():
+@case(python="venv")
+def random_histories_equal_sqlite():
     history("")
 
 
-def random_tiered_history():
+@case(python="venv")
+def random_tiered_histories_equal_sqlite():
     history(", tiered := true, flush_interval := '1 hour', hot_for := '1 second'")
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -1,10 +1,8 @@
-"""Each case is a way in which readers misread the obvious Iceberg metadata for a DuckLake 1.5.5.
+"""Each rule is a way in which readers misread the obvious Iceberg metadata for a DuckLake 1.5.5.
 
-A case's docstring names the reader and version that shows the fault. All readers run all cases.
-The argument `readers` selects PyIceberg and Sail, `trino` a Trino cluster, and `spark` Spark.
+A rule's docstring names the reader and version that shows the fault. All readers run all rules.
 """
 
-import contextlib
 import pathlib
 import sys
 import urllib.request
@@ -31,12 +29,20 @@ from iceberg_readers import (
 # iceberg_readers has put this package on the path.
 import pyarrow.parquet
 
-CASES = []
+from cases import case, run_case
+
+RULES = []
+readers = []
 
 
-def case(function):
+def needs_java():
+    """Returns true if the readers are Trino or Spark."""
+    return any(isinstance(reader, (Trino, Spark)) for reader in readers)
+
+
+def rule(function):
     """Registers a case, which the end of this file runs."""
-    CASES.append(function)
+    RULES.append(function)
 
 
 class Mirror:
@@ -47,7 +53,7 @@ class Mirror:
         self.db = open_store(name)
         self.db.execute(setup)
         # Sail 0.7.2 does not find a table whose directory has a space.
-        files = f"{name} files" if sys.argv[2] != "readers" else f"{name}_files"
+        files = f"{name} files" if needs_java() else f"{name}_files"
         run(f"ATTACH 'ducklake:{name}.ducklake' AS lake_{name} (DATA_PATH '{files}')")
         self.attach(options)
 
@@ -87,7 +93,7 @@ def parquet(file):
     return pyarrow.parquet.ParquetFile(file.file_path.removeprefix("file://"))
 
 
-@case
+@rule
 def delete_files_have_icebergs_field_ids():
     """Trino 434 fails with `position is null` on DuckLake's delete files. DuckLake deletes foreign
     files that are named *.parquet."""
@@ -106,7 +112,7 @@ def delete_files_have_icebergs_field_ids():
     assert copies(table) == []
 
 
-@case
+@rule
 def paths_match_to_the_letter():
     """Trino 434, Sail 0.7.2 and Daft 0.7.26 return deleted rows if the delete file says /x and the
     manifest file:///x. Sail does not find a bare path that contains %20."""
@@ -124,7 +130,7 @@ def paths_match_to_the_letter():
     assert all(path.startswith("file:///") and "%20" in path for path in named), named
 
 
-@case
+@rule
 def parquet_has_version_1():
     """Trino 434 refuses BYTE_STREAM_SPLIT, and Sail 0.7.2 cannot skip rows in DELTA_BINARY_PACKED.
     A copy must keep the positions of rows, whatever the settings and the names of columns."""
@@ -161,7 +167,7 @@ def parquet_has_version_1():
     assert copies(pyiceberg.table("old", "t")) == []
 
 
-@case
+@rule
 def old_rows_have_the_default_of_a_new_column():
     """Trino 434 refuses format version 3, and reads NULL despite `initial-default` in version 2."""
     mirror = Mirror("defaults", table_of(500))
@@ -190,7 +196,7 @@ def old_rows_have_the_default_of_a_new_column():
     assert_snapshots(table, "t", "defaults")
 
 
-@case
+@rule
 def columns_keep_their_identity():
     """Trino 434 loses rows if a filter's column has the name of another column of the file. A
     column that gets another type is a new column of the same table."""
@@ -215,7 +221,7 @@ def columns_keep_their_identity():
     assert_snapshots(after, "t", "columns")
 
 
-@case
+@rule
 def partitions_are_pruned_by_bounds():
     """DuckLake 1.5.5 counts months from 1 to 12, so Trino 434 and Sail 0.7.2 find no rows if that is
     taken for Iceberg's `month`. Its buckets of DECIMAL and UUID are not Iceberg's either."""
@@ -236,7 +242,7 @@ def partitions_are_pruned_by_bounds():
     assert len(table.scan(row_filter="day = '2026-02-03'").plan_files()) == 4
 
 
-@case
+@rule
 def names_ignore_case_and_escapes():
     """Trino 434 asks for names in lower case, and Sail 0.7.2 sends `_` as %5F."""
     names = ["Mixed", "with_underscore", "two words", "ünï%20+", "_iceberg"]
@@ -253,7 +259,7 @@ def names_ignore_case_and_escapes():
     assert sorted(name for _, name in pyiceberg.catalog.list_tables("my_shop")) == sorted(names)
 
 
-@case
+@rule
 def the_catalog_is_read_only():
     """In Trino 434, DROP TABLE on a table from `register_table` deletes the lake's data files."""
     mirror = Mirror("guarded", table_of(300))
@@ -270,7 +276,7 @@ def the_catalog_is_read_only():
     assert not pyiceberg.catalog.namespace_exists("missing")
 
 
-@case
+@rule
 def all_types_and_their_bounds():
     """Bounds that are too narrow lose rows, so each column is searched for its extremes."""
     columns = {
@@ -331,7 +337,7 @@ def all_types_and_their_bounds():
     assert [where for where in beyond if table.scan(row_filter=where).plan_files()] == []
 
 
-@case
+@rule
 def uuids_times_and_json_are_strings():
     """Spark 3.5.7 refuses a table with a `time`, and a filter on Parquet's JSON. Iceberg 1.10.2 skips
     a row group that has UUIDs on both sides of 80000000-..."""
@@ -365,7 +371,7 @@ def uuids_times_and_json_are_strings():
     assert copies(mirror.check()) == []
 
 
-@case
+@rule
 def metadata_tables_and_directories():
     """Spark 3.5.7 needs NoSuchTableException before it tries a metadata table. In a directory, it
     reads the highest number that follows the hint."""
@@ -403,7 +409,7 @@ def metadata_tables_and_directories():
     mirror.check()
 
 
-@case
+@rule
 def other_types_are_converted_or_refused():
     """Trino 434 reads UINTEGER from 2^31 as negative, and refuses UBIGINT."""
     mirror = Mirror("casts", table_of(300) + "CREATE TABLE other(id INTEGER PRIMARY KEY)")
@@ -453,18 +459,32 @@ def other_types_are_converted_or_refused():
     assert run("SELECT state FROM maniac_status(mirror := 'casts')") == [("Streaming",)]
 
 
-run, url = start_duckdb(DUCKLAKE)
-pyiceberg = PyIceberg(url)
-with contextlib.ExitStack() as stack:
-    if sys.argv[2] == "trino":
-        from trino_cluster import TrinoCluster
-
-        readers = [Trino(stack.enter_context(TrinoCluster(pathlib.Path("trino"), url, workers=1)))]
-    elif sys.argv[2] == "spark":
-        spark = Spark(url)
-        readers = [spark, SparkOnDirectories(spark, pyiceberg)]
-    else:
-        readers = [pyiceberg, Sail(url)]
-    for function in CASES:
+def check_rules(*chosen_readers):
+    readers.extend(chosen_readers)
+    for function in RULES:
         print(function.__name__, file=sys.stderr)
         function()
+
+
+@case(python="venv")
+def pyiceberg_and_sail_read_what_sqlite_has():
+    check_rules(pyiceberg, Sail(url))
+
+
+@case(python="venv", torture="it needs a Trino cluster")
+def trino_reads_what_sqlite_has():
+    from trino_cluster import TrinoCluster
+
+    with TrinoCluster(pathlib.Path("trino"), url, workers=1) as cluster:
+        check_rules(Trino(cluster))
+
+
+@case(python="venv", torture="it needs Spark")
+def spark_reads_what_sqlite_has():
+    spark = Spark(url)
+    check_rules(spark, SparkOnDirectories(spark, pyiceberg))
+
+
+run, url = start_duckdb(DUCKLAKE)
+pyiceberg = PyIceberg(url)
+run_case(globals())

@@ -10,6 +10,7 @@ import random
 import sys
 import time
 
+from cases import case, run_case
 from lake_catalog import DuckDB, open_store
 from polling import eventually
 
@@ -111,7 +112,8 @@ class Lake:
         assert self.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
 
 
-def thinning():
+@case
+def random_snapshots_are_thinned_as_documented():
     """Exactly the documented snapshots stay, whenever maintenance runs."""
     lake = Lake(t=10)
     made = {}
@@ -155,7 +157,8 @@ def thinning():
     lake.check()
 
 
-def levelling():
+@case(torture="it takes several minutes; `make torture` runs it")
+def random_lakes_level_off():
     """Snapshots, files and bytes stop growing once the lake is older than its retention."""
     lake = Lake(hot=2000, queue=300)
     weeks = [[] for _ in range(4 * SCALE)]
@@ -215,21 +218,25 @@ def check_large_file_stays(change, first=""):
     lake.check()
 
 
-def a_hot_row():
+@case(torture="it takes several minutes; `make torture` runs it")
+def compaction_of_a_hot_row():
     check_large_file_stays("UPDATE t SET n = n + 1 WHERE id = 1 OR id % 2000 = {}")
 
 
-def small_files_that_are_cleaner_than_the_large_one():
+@case(torture="it takes several minutes; `make torture` runs it")
+def compaction_of_small_files_that_are_cleaner_than_the_large_one():
     check_large_file_stays(
         "UPDATE t SET n = n + 1 WHERE id = 1 OR id % 2000 = {}", "DELETE FROM t WHERE id > 33000"
     )
 
 
-def appended_rows():
+@case(torture="it takes several minutes; `make torture` runs it")
+def compaction_of_appended_rows():
     check_large_file_stays("INSERT INTO t(n, note) VALUES ({}, 'new')")
 
 
-def seasons():
+@case
+def rows_become_hot_for_their_season():
     """Only the clock moves: scheduled maintenance promotes and demotes the rows of an idle mirror."""
     lake = Lake(early=3000, dated=3000, punctual=3000)
     year = time.gmtime().tm_year + 2
@@ -269,4 +276,4 @@ def seasons():
 
 
 print(f"MANIAC_SEED={SEED}", file=sys.stderr)
-globals()[sys.argv[2]]()
+run_case(globals())

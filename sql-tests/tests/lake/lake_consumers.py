@@ -5,8 +5,8 @@ import pathlib
 import random
 import shutil
 import sqlite3
-import sys
 
+from cases import case, run_case
 from feed_check import FeedCheck
 from lake_catalog import DuckDB, eventually, open_store, refused
 from lake_consumer import Consumer
@@ -35,7 +35,8 @@ def attach(duck, options=""):
     return duck
 
 
-def feed_of_rebuilt_tables():
+@case
+def smoke_feed_of_rebuilt_tables():
     """Migrations, mappings and resyncs keep the feeds of a table, its history and its view."""
     app = create_shop()
     duck = attach(DuckDB("lake.ducklake"))
@@ -70,7 +71,8 @@ def feed_of_rebuilt_tables():
     assert duck("SELECT bool_or(filename LIKE '%note=%') FROM lake.shop.orders") == [(False,)]
 
 
-def feed_of_a_table_that_stays_widened():
+@case
+def smoke_feed_of_a_table_that_stays_widened():
     """A reload starts from the declared types, and must not replace a column that keeps its type."""
     app = open_store()
     app.execute("CREATE TABLE orders(amount INTEGER, id UUID PRIMARY KEY)")
@@ -83,7 +85,8 @@ def feed_of_a_table_that_stays_widened():
         feed.catch_up(duck)
 
 
-def consumer_of_a_replaced_table():
+@case
+def smoke_consumer_of_a_replaced_table():
     """The guide's poll fails exactly if a table or a column was replaced, also after a long pause."""
     app = create_shop()
     duck = attach(DuckDB("lake.ducklake"))
@@ -109,7 +112,8 @@ def consumer_of_a_replaced_table():
     assert poll_after("DROP TABLE orders", "ALTER TABLE old RENAME TO orders")
 
 
-def consumer_with_ambiguous_keys():
+@case
+def smoke_consumer_with_ambiguous_keys():
     """The poll fails if a changed row shares its key. It also ignores the case of the table's name."""
     app = open_store()
     app.execute("CREATE TABLE Orders(id TEXT PRIMARY KEY, amount INTEGER)")
@@ -132,7 +136,8 @@ def consumer_with_ambiguous_keys():
         assert by_amount.refusals == refusals, statement
 
 
-def consumer_after_any_compaction_and_pause():
+@case
+def random_compactions_and_pauses_keep_the_consumer_right():
     """The guide's poll needs no old snapshot, and no full copy, whichever client compacts."""
     rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
     app = create_shop()
@@ -168,7 +173,8 @@ def consumer_after_any_compaction_and_pause():
     assert duck("FROM lake.shop.orders ORDER BY id") == orders
 
 
-def catalog_in_sqlite():
+@case
+def smoke_catalog_in_sqlite():
     """The attach selects WAL mode and scans in one thread, which keeps a transaction's rows."""
     app = create_shop()
     duck = DuckDB(SQLITE)
@@ -186,7 +192,8 @@ def catalog_in_sqlite():
     assert duck(f"{count}; COMMIT; {count}") == [(90,), (89,)]
 
 
-def catalog_in_sqlite_that_cannot_be_changed():
+@case
+def smoke_catalog_in_sqlite_that_cannot_be_changed():
     """The attach is refused with advice if it cannot make the settings that it needs."""
     create_shop()
     duck = DuckDB(SQLITE, "DATA_PATH 'files', META_JOURNAL_MODE 'DELETE'")
@@ -206,7 +213,8 @@ def catalog_in_sqlite_that_cannot_be_changed():
     assert attach(duck)("SELECT count(*) FROM lake.shop.orders") == [(100,)]
 
 
-def relative_data_path():
+@case
+def a_relative_data_path_never_splits_the_lake():
     """From another working directory, the attach is refused until the data path is overridden."""
     app = create_shop()
     catalog = f"{HOME}/lake.ducklake"
@@ -237,7 +245,8 @@ def relative_data_path():
     assert_repaired("lake.shop._maniac_state")
 
 
-def options_that_protect_data():
+@case
+def maintenance_respects_the_options_that_protect_data():
     """Maintenance keeps snapshots and files as long as the lake's own options demand."""
     app = create_shop()
     duck = attach(DuckDB("lake.ducklake"), ", snapshot_retention := 0")
@@ -265,4 +274,4 @@ def options_that_protect_data():
     assert "clean" in steps()
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -3,8 +3,8 @@
 import contextlib
 import pathlib
 import random
-import sys
 
+from cases import case, run_case
 from feed_check import FeedCheck
 from lake_catalog import DuckDB, SqlError, open_store
 
@@ -71,6 +71,7 @@ class Shop:
         assert self.duck(digest.format(table)) == self.app.execute(digest.format("t")).fetchall()
 
 
+@case
 def text_keys_are_not_read():
     """Only the first update reads the column of keys. Later ones read less than a twentieth."""
     shop = Shop(300_000, has_text_keys=True)
@@ -89,6 +90,7 @@ def text_keys_are_not_read():
     shop.assert_equal()
 
 
+@case
 def foreign_writes_are_seen_by_the_index():
     """Another client gives a row another key, or the table's name to another table."""
     shop = Shop(1000, has_text_keys=True)
@@ -111,6 +113,7 @@ def foreign_writes_are_seen_by_the_index():
     shop.assert_equal()
 
 
+@case
 def the_index_is_kept_only_with_a_proof():
     """The keys are read again exactly if another client may have touched the table."""
     shop = Shop(300_000, has_text_keys=True)
@@ -136,6 +139,7 @@ def the_index_is_kept_only_with_a_proof():
     shop.assert_equal()
 
 
+@case
 def a_backlog_builds_no_index():
     """The first batch after an attach compares the keys, and the next one builds the index."""
     shop = Shop(300_000, has_text_keys=True)
@@ -151,6 +155,7 @@ def a_backlog_builds_no_index():
     shop.assert_equal()
 
 
+@case
 def a_history_is_not_read():
     """Once it is indexed, closing versions reads less than a twentieth of a history."""
     shop = Shop(300_000, has_text_keys=True)
@@ -169,6 +174,7 @@ def a_history_is_not_read():
     assert counts == [(300_000 + 5 * 200, 5 * 200)], counts
 
 
+@case
 def a_history_equals_a_native_one():
     """The old values come from the source only if the history really has them."""
     rng = random.Random(1)
@@ -239,6 +245,7 @@ def a_history_equals_a_native_one():
         assert len(in_lake) > 20
 
 
+@case
 def an_update_opens_only_its_partition():
     """That holds for columns and transforms. Rows that statistics cannot locate are found too."""
     mappings = {
@@ -315,18 +322,22 @@ def large_transactions(has_text_keys, options=""):
     assert shop.repaired_tables() == 0
 
 
-def large_transactions_with_integer_keys():
+@case
+def smoke_a_large_transaction_is_applied_in_pieces():
     large_transactions(has_text_keys=False)
 
 
+@case
 def large_transactions_with_text_keys():
     large_transactions(has_text_keys=True)
 
 
+@case
 def large_transactions_with_tiers():
     large_transactions(has_text_keys=True, options=TIERS)
 
 
+@case
 def pieces_of_a_backlog():
     """A batch with several large transactions writes only their net changes."""
     shop = Shop(100_000, has_text_keys=True)
@@ -351,6 +362,7 @@ def pieces_of_a_backlog():
     assert shop.repaired_tables() == 0
 
 
+@case
 def a_late_piece_needs_a_reload():
     """A transaction's last piece has a value that does not fit, and the table still ends right."""
     shop = Shop(100, has_text_keys=True)
@@ -392,14 +404,17 @@ def tiers_reload_from_the_lake(has_text_keys):
     assert shop.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
 
 
+@case
 def tiers_reload_integer_keys_from_the_lake():
     tiers_reload_from_the_lake(has_text_keys=False)
 
 
+@case
 def tiers_reload_text_keys_from_the_lake():
     tiers_reload_from_the_lake(has_text_keys=True)
 
 
+@case
 def statistics_do_not_age():
     """Repeated updates inflate neither the estimated size nor the catalog's statistics."""
     shop = Shop(1000, options=TIERS)
@@ -416,6 +431,7 @@ def statistics_do_not_age():
     assert max(stats[2:]) <= max(stats[:2]), stats
 
 
+@case
 def small_files_are_compacted_between_batches():
     """The number of files stays bounded, although scheduled maintenance is not due."""
     shop = Shop(2000, maintenance_interval="'1 hour'")
@@ -425,4 +441,4 @@ def small_files_are_compacted_between_batches():
     shop.assert_equal()
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -1,10 +1,10 @@
 """A lake's files have the size and the layout that the user has asked for."""
 
 import os
-import sys
 import tarfile
 import tempfile
 
+from cases import case, run_case
 from lake_catalog import TOOLS, DuckDB, open_store
 from repairs import assert_repaired
 
@@ -42,6 +42,7 @@ def sort_keys(duck, table="t", schema="shop"):
     return [key for (key,) in keys]
 
 
+@case
 def default_size():
     """An initial load ends each file with the first row group beyond 48 MB."""
     create_shop(1_800_000)
@@ -51,6 +52,7 @@ def default_size():
     assert 48 <= second <= largest <= 66, files(duck)
 
 
+@case
 def sizes_of_the_user():
     """Each way to set a size overrides the default, before the attach and afterwards."""
     of_lake = "CALL lake.set_option('target_file_size', '1MB')"
@@ -79,6 +81,7 @@ def sizes_of_the_user():
         duck.kill()
 
 
+@case
 def small_size_ends_the_merges():
     """Files that have the user's size are not merged, because that would only reproduce them."""
     create_shop(1000)
@@ -91,6 +94,7 @@ def small_size_ends_the_merges():
     assert duck(MAINTAIN) == []
 
 
+@case
 def large_file_of_a_partition():
     """A large file stays until it has many deleted rows, and its rewrite then has the right size."""
     app = create_shop(100_000)
@@ -109,7 +113,8 @@ def large_file_of_a_partition():
     assert duck("SELECT DISTINCT result FROM maniac_verify('shop')") == [("equal",)]
 
 
-def layout_of_a_later_mapping():
+@case
+def smoke_a_later_mapping_has_its_layout():
     """A layout survives a load that starts again for a wider type, and a replaced column."""
     app = create_shop(20)
     duck = DuckDB("lake.ducklake")
@@ -145,7 +150,8 @@ def layout_of_a_later_mapping():
     assert_layout(False)
 
 
-def lake_that_ducklake_has_compacted():
+@case
+def a_lake_that_an_earlier_release_has_maintained_continues():
     """Both kinds of mirror continue a lake that `fixtures/write_maintained_lake.sh` has written."""
     with tarfile.open(TOOLS.parent.parent / "sql-tests/fixtures/maintained_lake.tar.gz") as archive:
         archive.extractall()
@@ -196,4 +202,4 @@ def lake_that_ducklake_has_compacted():
     assert compactions == [(False,)]
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -4,9 +4,9 @@ import os
 import pathlib
 import re
 import subprocess
-import sys
 import tempfile
 
+from cases import case, run_case
 from lake_catalog import TOOLS, DuckDB, Postgres, open_store, refused
 
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake'{})"
@@ -58,6 +58,7 @@ def check(options, catalog="lake.ducklake", before=None, after="", mirror=""):
     run.kill()
 
 
+@case
 def locations():
     """The mirror finds the catalog and the files wherever the options put them."""
     check(
@@ -78,7 +79,8 @@ def locations():
     )
 
 
-def storage():
+@case
+def storage_options_change_no_value():
     """Options for storage change no value, and a lake that is read-only is refused."""
     for options in "ENCRYPTED", "WRITE_DELETION_VECTORS", "DATA_INLINING_ROW_LIMIT 50":
         check(options)
@@ -93,6 +95,7 @@ def storage():
         run.kill()
 
 
+@case
 def two_lakes_in_one_database():
     """A mirror writes nothing to another lake whose catalog is in the same database."""
     server = Postgres()
@@ -103,6 +106,7 @@ def two_lakes_in_one_database():
     assert server.sql("SELECT count(*) FROM public.ducklake_snapshot") == "1"
 
 
+@case
 def grants():
     """The guide's grants let another role read the lake."""
     server = Postgres()
@@ -127,7 +131,8 @@ def grants():
     assert reader("SELECT min(i) FROM lake.shop.t") == [(2,)]
 
 
-def exact_versions():
+@case
+def a_snapshot_is_exact_or_refused():
     """`maniac_at` gives a snapshot of exactly the version, or refers to `maniac_query_at`."""
     db = open_store()
     run = DuckDB("lake.ducklake")
@@ -145,6 +150,7 @@ def exact_versions():
         ) == [(n,)]
 
 
+@case
 def the_shared_lake_from_another_directory():
     """The recipe's reader works from another working directory than its writer."""
     recipes = (pathlib.Path(__file__).parents[3] / "docs/guides/recipes.md").read_text()
@@ -165,4 +171,4 @@ def the_shared_lake_from_another_directory():
 
 
 HOME = os.getcwd()
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -14,6 +14,7 @@ import sys
 import tempfile
 import threading
 
+from cases import case, run_case
 from feed_check import FeedCheck
 from lake_catalog import TOOLS, DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 from lake_consumer import Consumer
@@ -301,7 +302,8 @@ def history(catalog, options=""):
     shop.check(facts_from=facts_from)
 
 
-def short_history(lake_options="", settings="SELECT 1"):
+@case
+def smoke_short_history(lake_options="", settings="SELECT 1"):
     """Runs each kind of write once, in a lake with these options of ATTACH and these settings."""
     print(lake_options, settings, file=sys.stderr)
     os.chdir(tempfile.mkdtemp(dir=HOME))
@@ -326,6 +328,7 @@ def short_history(lake_options="", settings="SELECT 1"):
     shop.check(facts_from=facts_from).kill()
 
 
+@case
 def options_of_attach():
     """No option of ATTACH makes a snapshot wrong."""
     for option in (
@@ -334,7 +337,7 @@ def options_of_attach():
         "DATA_INLINING_ROW_LIMIT 50",
         "METADATA_SCHEMA 'main', BUSY_TIMEOUT 900, AUTOMATIC_MIGRATION",
     ):
-        short_history(f", {option}", f"LOAD '{TOOLS}/httpfs.duckdb_extension'")
+        smoke_short_history(f", {option}", f"LOAD '{TOOLS}/httpfs.duckdb_extension'")
 
 
 # Each group has options of `set_option` that do not hide each other's effects.
@@ -348,13 +351,15 @@ OPTION_GROUPS = (
 )
 
 
+@case
 def options_of_the_lake():
     """No option of `set_option` makes a snapshot wrong."""
     for group in OPTION_GROUPS:
         calls = [f"CALL lake.set_option('{name}', {value!r})" for name, value in group.items()]
-        short_history(settings="; ".join(calls))
+        smoke_short_history(settings="; ".join(calls))
 
 
+@case
 def options_that_are_set_later():
     """The options of a table take precedence over those that the mirror has set for its schema."""
     shop = Shop("lake.ducklake")
@@ -371,19 +376,23 @@ def options_that_are_set_later():
     shop.check()
 
 
-def in_duckdb():
+@case
+def random_history_in_duckdb():
     history("lake.ducklake")
 
 
-def in_sqlite():
+@case
+def random_history_in_sqlite():
     history(SQLITE)
 
 
-def in_postgres():
+@case
+def random_history_in_postgres():
     history(Postgres().catalog)
 
 
-def with_tiers():
+@case
+def random_history_with_tiers_in_sqlite():
     history(SQLITE, ", tiered := true")
 
 
@@ -428,6 +437,7 @@ def read_with(scan, reads_the_past, default, offset):
                 compare(snapshot)
 
 
+@case
 def ducklake_sdk():
     """The package `ducklake` reads the current rows."""
     from ducklake import connect
@@ -438,6 +448,7 @@ def ducklake_sdk():
     read_with(scan, reads_the_past=False, default=7, offset=1)
 
 
+@case
 def ducklake_dataframe():
     """The package `ducklake_polars` reads the current rows and earlier snapshots."""
     from ducklake_polars import scan_ducklake
@@ -453,6 +464,7 @@ def ducklake_dataframe():
     read_with(scan, reads_the_past=True, default="NULL", offset=0)
 
 
+@case
 def beside_another_writer():
     """The other writer takes the snapshot id of chosen commits."""
     server = Postgres()
@@ -527,7 +539,8 @@ def beside_another_writer():
     assert shop.duck(status) == [("Streaming", None), ("Moved", None)]
 
 
-def evolution_beside_another_writer():
+@case
+def an_evolution_repeats_the_steps_that_lose_to_another_writer():
     """Each commit of the mirror loses once, and the evolved table still has all rows."""
     server = Postgres()
     proxy = Proxy(server)
@@ -556,7 +569,8 @@ def evolution_beside_another_writer():
     assert shop.duck("SELECT id, twice FROM lake.shop.t ORDER BY id") == expected
 
 
-def two_mirrors():
+@case
+def a_long_transaction_commits_beside_another_mirror():
     """A reload takes longer than the pauses between another process's batches, and still commits."""
     server = Postgres()
     proxy = Proxy(server)
@@ -593,6 +607,7 @@ def two_mirrors():
     feed.catch_up(shop.duck)
 
 
+@case
 def second_process():
     """With a catalog in SQLite, a second process may attach only once the first has no mirror."""
     shop = Shop(SQLITE)
@@ -608,7 +623,8 @@ def second_process():
     second(attach)
 
 
-def unknown_format():
+@case
+def smoke_unknown_format():
     """The mirror writes nothing to a lake of a newer format, and continues once that is undone."""
     shop = Shop("lake.ducklake")
     set_format = (
@@ -626,6 +642,7 @@ def unknown_format():
     shop.check()
 
 
+@case
 def failed_step():
     """A table that cannot be rewritten stops neither the other tables nor the later steps."""
     shop = Shop("lake.ducklake", ", snapshot_retention := 0")
@@ -649,7 +666,8 @@ def failed_step():
         shop.duck(WAIT)
 
 
-def earlier_release():
+@case
+def smoke_earlier_release():
     """The lake has inlined rows and deletions, an open state row, and fewer metadata columns."""
     shop = Shop("lake.ducklake")
     shop.duck(
@@ -691,6 +709,7 @@ def earlier_release():
     shop.check(f"snapshot_id >= {first}", first)
 
 
+@case
 def idle_tables():
     """The statements of a maintenance do not grow with the tables that need none."""
     proxy = Proxy(Postgres())
@@ -711,6 +730,7 @@ def idle_tables():
     assert 0 < counts[1] < counts[0] + 11, counts
 
 
+@case
 def long_list():
     """A file is rewritten for its list of deletions, although less than a quarter is deleted."""
     shop = Shop("lake.ducklake")
@@ -724,4 +744,4 @@ def long_list():
 
 
 print(f"MANIAC_SEED={SEED}", file=sys.stderr)
-globals()[sys.argv[2]]()
+run_case(globals())

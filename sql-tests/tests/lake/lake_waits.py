@@ -7,10 +7,10 @@ import os
 import random
 import signal
 import subprocess
-import sys
 import threading
 import unittest.mock
 
+from cases import case, run_case
 from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
 
 ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := '1 day')"
@@ -93,7 +93,8 @@ def in_background(function, argument):
     return thread
 
 
-def silent_proxy():
+@case
+def a_silent_catalog_is_reported():
     """No timeout can end this wait. It shows, calls return, and the process can exit."""
     shop = Shop()
     tiered = DuckDB(shop.proxy.catalog)
@@ -134,7 +135,8 @@ def silent_proxy():
     eventually(lambda: shop.get("/healthz")[0] == 200)
 
 
-def lock():
+@case
+def a_locked_catalog_times_out():
     """A lock on the catalog is reported, and does not prevent a detach."""
     shop = Shop(setting="lock_timeout = '1s'")
     in_background(
@@ -153,7 +155,8 @@ def lock():
     shop.converges()
 
 
-def password():
+@case
+def messages_have_no_password():
     """No error, status or page shows the catalog's password."""
     shop = Shop(r" password=''hunter2 \'' hunter2''")
     shop.server._stop()
@@ -232,14 +235,16 @@ def nth(number, word=b""):
     return lambda statement: word in statement and next(seen) == number
 
 
-def frozen_in_commit():
+@case
+def frozen_in_commit_in_a_namespace():
     """A mirror that freezes while it commits a batch or a compaction is fenced."""
     shop = Shop(setting=IDLE_TIMEOUT)
     assert take_over(shop, nth(1, b"ducklake_snapshot VALUES"), "wait")
     assert take_over(shop, nth(1, b"ducklake_snapshot VALUES"))
 
 
-def frozen_in_maintenance():
+@case
+def random_freezes_of_maintenance_are_fenced_in_a_namespace():
     """A mirror that freezes at a random statement of its maintenance is fenced."""
     shop = Shop(setting=IDLE_TIMEOUT)
     seed = int(os.environ.get("MANIAC_SEED", 1))
@@ -258,13 +263,15 @@ def frozen_in_maintenance():
     assert any(were_frozen)
 
 
-def frozen_beyond_retention():
+@case
+def frozen_beyond_retention_in_a_namespace():
     """A frozen mirror is fenced even if the snapshot that it has read has expired."""
     shop = Shop()
     assert take_over(shop, nth(1, b"ducklake_table_stats"), "wait", expire=True)
 
 
-def takeovers_under_load():
+@case
+def a_busy_mirror_is_taken_over_in_a_namespace():
     """A process on another host takes over a busy mirror, and no table needs a repair."""
     attach = ATTACH[:-1] + ", mode := 'streaming')"
     shop = Shop(attach=attach)
@@ -289,4 +296,4 @@ def takeovers_under_load():
 
 
 if __name__ == "__main__":
-    globals()[sys.argv[2]]()
+    run_case(globals())

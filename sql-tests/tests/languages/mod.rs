@@ -1,7 +1,6 @@
 //! Drivers and frameworks of other languages.
 
 mod c_client;
-mod frameworks;
 mod node_duckdb;
 mod orms;
 mod plain_names;

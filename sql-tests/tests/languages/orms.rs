@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::process::Command;
 
-use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::tools::{python, workspace_root};
 use maniac_sql_tests::{Expect, Kind, Session, Tools};
 
@@ -214,11 +213,6 @@ fn sqlite_vec_is_merged_exactly_and_left_out_of_mirrors() {
         duckdb.text("SELECT table_name FROM duckdb_tables() WHERE table_name LIKE 'v%'"),
         "v_own"
     );
-}
-
-#[test]
-fn mirrors_of_virtual_tables_equal_their_modules() {
-    run_cases("languages/virtual_tables.py", &["store", "file", "lake"]);
 }
 
 #[test]

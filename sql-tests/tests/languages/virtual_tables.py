@@ -9,7 +9,8 @@ import os
 import random
 import struct
 
-from following import ROOT, connect, duckdb, run_case
+from cases import case, run_case
+from harness import ROOT, connect, duckdb
 
 LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
 SEED = int(os.environ.get("MANIAC_SEED", "1"))
@@ -206,10 +207,19 @@ def history(path, pragma, is_lake=False):
             assert in_duckdb(run, table, f"{scan}, key := {last[0]!r})") == [last], table
 
 
-run_case(
-    {
-        "store": lambda: history("app.maniac", "page_size = 4096"),
-        "file": lambda: history("app.db", "page_size = 1024; PRAGMA encoding = 'UTF-16le'"),
-        "lake": lambda: history("app.maniac", "auto_vacuum = full", is_lake=True),
-    }
-)
+@case
+def mirrors_equal_their_modules_with_a_store():
+    history("app.maniac", "page_size = 4096")
+
+
+@case
+def mirrors_equal_their_modules_with_a_file():
+    history("app.db", "page_size = 1024; PRAGMA encoding = 'UTF-16le'")
+
+
+@case
+def mirrors_equal_their_modules_with_a_lake():
+    history("app.maniac", "auto_vacuum = full", is_lake=True)
+
+
+run_case(globals())

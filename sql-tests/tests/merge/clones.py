@@ -21,7 +21,8 @@ from branching import (
     open_store,
     rows,
 )
-from following import MANIAC, Service, duckdb, fails, maniac, maniac_json, run_case, value
+from cases import case, run_case
+from harness import MANIAC, Service, duckdb, fails, maniac, maniac_json, value
 from polling import eventually
 
 ORIGIN = os.environ.get("MANIAC_ORIGIN", "origin")
@@ -63,6 +64,7 @@ def push_without_response(name):
     return commits()[-1] if commits() != before else None
 
 
+@case
 def round_trip():
     """Two clones exchange their changes through the origin, and become equal."""
     hub = publish(
@@ -102,6 +104,7 @@ def round_trip():
     assert rows(hub, "SELECT commits, has_unpushed, has_unmerged FROM maniac_origin") == [(3, 0, 0)]
 
 
+@case
 def errors():
     """Wrong, corrupt and missing origins are refused with a message that names the cause."""
     hub = publish()
@@ -138,6 +141,7 @@ def errors():
     assert_same(laptop, hub)
 
 
+@case
 def declared_renumbering():
     """Colliding ids are a conflict until a rule allows their table to be renumbered."""
     hub = publish(
@@ -159,6 +163,7 @@ def declared_renumbering():
     assert value(laptop, "SELECT count(*) FROM sales") == 2
 
 
+@case
 def limits_of_renumbering():
     """A pull renumbers only where it can, and otherwise says what to do instead."""
     hub = publish(
@@ -219,6 +224,7 @@ def limits_of_renumbering():
     assert value(copy, "SELECT count(*) FROM notes WHERE token LIKE 'of the %'") == 2
 
 
+@case
 def encryption():
     """An encrypted origin needs its key, and no file contains plain text."""
     for name in "key", "other":
@@ -262,7 +268,8 @@ def encryption():
     )
 
 
-def background():
+@case
+def a_background_sync_keeps_what_lost():
     """A background sync stops at a conflict, and with a policy it lists the value that lost."""
     hub = publish()
     laptop = clone("laptop")
@@ -292,6 +299,7 @@ def background():
     laptop.close()
 
 
+@case
 def concurrent_pushes():
     """Four devices push at the same time, and every row arrives once."""
     hub = publish()
@@ -321,7 +329,8 @@ def concurrent_pushes():
     assert rows(hub, "SELECT count(*), count(DISTINCT token) FROM notes") == [(35, 35)]
 
 
-def simulation():
+@case(torture="it repeats a test in another configuration; `make torture` runs it")
+def random_devices_converge():
     """Ten devices write unique tokens. Each is in the result once, or a listed conflict has it."""
     for seed in range(SEED * 100, SEED * 100 + SCALE):
         os.mkdir(str(seed))
@@ -437,6 +446,11 @@ def simulate(rng):
     assert all(
         kept.count(token) == 1 or (token not in kept and token in listed) for token in updated
     )
+
+
+@case(MANIAC_WRONG_CLOCKS="1")
+def random_devices_converge_with_wrong_clocks():
+    random_devices_converge()
 
 
 run_case(globals())

@@ -7,7 +7,8 @@ import shutil
 import sqlite3
 
 from branching import assert_same, call, numbers, open_store
-from following import maniac, maniac_json, run_case, value
+from cases import case, run_case
+from harness import maniac, maniac_json, value
 
 ORIGIN = pathlib.Path("origin")
 SNAPSHOT = ORIGIN / "snapshot"
@@ -52,6 +53,7 @@ def assert_cheap(db):
         assert cost <= 2 * call(new, "push", f"{name}-again")["bytes"], name
 
 
+@case
 def many_pushes():
     """Clones stay cheap as pushes accumulate, and a device that was offline still catches up."""
     devices = [publish(60), clone("laptop")]
@@ -75,6 +77,7 @@ def many_pushes():
     assert value(clone("new"), "SELECT count(*) FROM t") == 5
 
 
+@case
 def faults():
     """A missing or damaged snapshot fails neither a push nor a clone, and is replaced later."""
     hub = publish(90, 100_000)
@@ -107,6 +110,7 @@ def faults():
     assert_cheap(hub)
 
 
+@case
 def encryption():
     """The snapshot of an encrypted origin is encrypted, and suffices for a clone."""
     pathlib.Path("key").write_bytes(os.urandom(32))

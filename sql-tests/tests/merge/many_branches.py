@@ -13,7 +13,8 @@ from branching import (
     open_store,
     rows,
 )
-from following import duckdb, fails, maniac, run_case, value
+from cases import case, run_case
+from harness import duckdb, fails, maniac, value
 
 
 def write(branch, sql, store="s"):
@@ -39,6 +40,7 @@ def open_copy(kind, name):
     return open_store(kind, name)
 
 
+@case
 def pages_are_shared():
     """Eight branches or tags take less than three times the space of one, however they arose."""
     for kind in "forks", "first_checkpoint", "tags", "old_forks", "resets", "erasure":
@@ -84,6 +86,7 @@ def pages_are_shared():
         assert_sound(main)
 
 
+@case
 def dropped_branches_are_forgotten():
     """The catalog does not grow with dropped branches, and keeps the merge bases in use."""
     main = open_store()
@@ -120,7 +123,8 @@ def dropped_branches_are_forgotten():
     assert_sound(main)
 
 
-def resets():
+@case
+def a_branch_is_reset_to_another_one():
     """A reset gives a branch the rows and schema of another one, and keeps its own history."""
     main = open_store()
     main.executescript("""CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); INSERT INTO t VALUES (1, 1, 1), (2, 2, 2);

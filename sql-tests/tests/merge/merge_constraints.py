@@ -7,7 +7,8 @@ import random
 import sqlite3
 
 from branching import SCALE, SEED, call, open_store, rows
-from following import fails, run_case, value
+from cases import case, run_case
+from harness import fails, value
 
 NAMES = (f"b{n}" for n in itertools.count())
 
@@ -186,6 +187,7 @@ CHOICES = [
 ]
 
 
+@case
 def examples():
     """Each example is refused without a policy, and has its expected rows with one."""
     root = open_store()
@@ -216,6 +218,7 @@ def examples():
             assert listed(db), (setup, first, second, content)
 
 
+@case
 def searches_and_counters():
     """Deleted, restored and united rows reach the indexes, and their counter is listed."""
     add = "INSERT INTO {0}(rowid, id) VALUES (new.rowid, new.id);"
@@ -261,6 +264,7 @@ def searches_and_counters():
                 )
 
 
+@case
 def pulls():
     """A local table follows a united row, and a deleted row's values reach the review."""
     first = open_store("first")
@@ -284,6 +288,7 @@ def pulls():
     ]
 
 
+@case
 def invalid_data():
     """A side's own orphan is kept and listed, and an invalid foreign key is reported."""
     (_, db), (name, other) = fork(
@@ -302,6 +307,7 @@ def invalid_data():
     ]
 
 
+@case
 def cost():
     """With indexes, the number of SQLite's instructions does not depend on the size of the tables."""
     root = open_store()
@@ -383,6 +389,7 @@ def notes(db):
     return {note for n in range(3) for (note,) in rows(db, f"SELECT note FROM t{n}")}
 
 
+@case
 def random_constraints():
     """Under random constraints, each note that should survive a merge is in a row or a conflict."""
     root = open_store()

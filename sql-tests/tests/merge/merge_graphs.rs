@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use maniac_sql_tests::dice::{Dice, number};
-use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::{Kind, Session, Tools};
 
 const BRANCHES: [&str; 4] = ["main", "a", "b", "c"];
@@ -126,33 +125,4 @@ fn rows_without_a_key_get_their_newest_values() {
 #[test]
 fn documents_get_their_newest_values() {
     run("VIRTUAL TABLE t USING fts5(id, v)");
-}
-
-#[test]
-fn renumbered_rows_keep_their_edits_and_references() {
-    run_cases(
-        "merge/merge_identities.py",
-        &["graphs", "branch_of_a_clone"],
-    );
-}
-
-#[test]
-fn several_bases_are_merged_into_one() {
-    run_cases(
-        "merge/merge_identities.py",
-        &["conflicting_bases", "migrated_bases", "unmergeable_bases"],
-    );
-}
-
-#[test]
-fn a_reused_id_is_another_row() {
-    run_cases(
-        "merge/merge_identities.py",
-        &[
-            "reused_ids",
-            "reused_ids_without_log",
-            "incomplete_index",
-            "contested_graphs",
-        ],
-    );
 }

@@ -7,7 +7,8 @@ import random
 import sqlite3
 
 from branching import SCALE, SEED, assert_sound, call, numbers, open_store, rows
-from following import fails, run_case, value
+from cases import case, run_case
+from harness import fails, value
 
 NOTES = """CREATE TABLE notes(id INTEGER PRIMARY KEY {0}, token, a, b, views DEFAULT 0);
 CREATE TABLE replies(id INTEGER PRIMARY KEY {0}, note INTEGER REFERENCES notes ON DELETE CASCADE, token);
@@ -50,6 +51,7 @@ def assert_indexed(db):
     )
 
 
+@case
 def graphs():
     """Branches write and merge at random. The model of a branch is the set of writes that it includes."""
     seen = collections.Counter()
@@ -185,6 +187,7 @@ def random_graph(seed, seen, keeps_history):
         db.close()
 
 
+@case
 def contested_graphs():
     """Branches or clones write without regard to each other, and policies decide."""
     # In the fixed seeds, rows replace each other through policies, also as children and in merge bases.
@@ -255,6 +258,7 @@ def contested_graph(seed):
         db.close()
 
 
+@case
 def conflicting_bases():
     """Staging and main resolve the conflict of two features, alike or differently."""
     second = {"UPDATE t SET a = 2": [(2,)], "DELETE FROM t": []}
@@ -284,6 +288,7 @@ def conflicting_bases():
         assert rows(main, "SELECT a FROM t") == contested_rows + [(9,)]
 
 
+@case
 def migrated_bases():
     """The features change the schema, and write more than a draft keeps in memory."""
     main, staging, one, two = branches(
@@ -319,6 +324,7 @@ def migrated_bases():
     ]
 
 
+@case
 def unmergeable_bases():
     """Bases that need a collation of the application must agree on the result."""
     dbs = main, staging, one, two = branches(
@@ -342,6 +348,7 @@ def unmergeable_bases():
     fails(lambda: call(main, "merge", "staging"), "give different results")
 
 
+@case
 def branch_of_a_clone():
     """A branch's edits follow a row that a pull has renumbered since the branch was created."""
     hub, laptop = clones(NOTES.format("") + RULES)
@@ -374,6 +381,7 @@ def branch_of_a_clone():
         assert_indexed(db)
 
 
+@case
 def reused_ids_without_log():
     """Without the log, a merge cannot tell an edit from a reused id, and asks the user."""
     for way in "own pull", "second pull", "push", "pull and push":
@@ -406,6 +414,7 @@ def reused_ids_without_log():
         ]
 
 
+@case
 def incomplete_index():
     """An external-content index without triggers is a conflict, and either policy rebuilds it."""
     for module, policy in ("fts4", "ours"), ("fts5", "theirs"):
@@ -426,6 +435,7 @@ def incomplete_index():
         assert rows(laptop, "SELECT rowid FROM s WHERE s MATCH 'word'") == [(1,), (2,)]
 
 
+@case
 def reused_ids():
     """One side deletes its last row and inserts another, while the other side uses the old row."""
     uses = (

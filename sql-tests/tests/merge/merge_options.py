@@ -15,7 +15,8 @@ from branching import (
     open_store,
     rows,
 )
-from following import duckdb, fails, maniac, maniac_json, run_case, value
+from cases import case, run_case
+from harness import duckdb, fails, maniac, maniac_json, value
 
 SHOP = """
 CREATE TABLE orders(id INTEGER PRIMARY KEY AUTOINCREMENT, note TEXT, parent INTEGER REFERENCES orders);
@@ -41,6 +42,7 @@ def fork(setup):
     return main, open_store(branch="dev")
 
 
+@case
 def columns():
     """Changes of different columns of a row are combined, unless the result violates a CHECK."""
     main, dev = fork(
@@ -63,6 +65,7 @@ def columns():
     fails(lambda: call(main, "merge", "dev", "ours, theirs"), "only one")
 
 
+@case
 def renumbering():
     """Colliding rows get new ids, and their references and search indexes follow."""
     main, dev = fork(SHOP)
@@ -112,7 +115,8 @@ def renumbering():
     assert rows(main, "PRAGMA foreign_key_check") == []
 
 
-def fast_forward():
+@case
+def an_unchanged_branch_is_fast_forwarded():
     """A merge into an unchanged branch takes the source's pages, and disturbs no reader."""
     main, dev = fork("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (0, 0)")
     run = duckdb("CALL maniac_attach('s.maniac', schema := 'm')")
@@ -143,7 +147,8 @@ def fast_forward():
     assert_sound(main)
 
 
-def random_fast_forwards():
+@case
+def random_fast_forwards_keep_every_version():
     """Branches take each other's pages, between checkpoints, pruning and reopening."""
 
     def content(db):
@@ -222,7 +227,8 @@ def random_fast_forwards():
         assert_sound(main)
 
 
-def revert_and_reset():
+@case
+def transactions_are_reverted_and_branches_reset():
     """A revert undoes one transaction, and a reset returns to an earlier version."""
     db = open_store()
     db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a INT, b INT)")

@@ -6,7 +6,8 @@ import random
 import sqlite3
 
 from branching import SCALE, SEED, assert_sound, call, numbers, open_store, rows
-from following import fails, run_case, value
+from cases import case, run_case
+from harness import fails, value
 
 NAMES = (f"s{n}" for n in itertools.count())
 
@@ -69,7 +70,8 @@ def check(setup, ours, theirs, query, expected, under_theirs=None):
     return db
 
 
-def columns():
+@case
+def smoke_columns():
     """The rules sum, max, min and newest combine two updates, or leave the choice to a policy."""
     table = (
         "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, at); INSERT INTO t VALUES (1, 10, NULL, 0)"
@@ -112,7 +114,8 @@ def columns():
     check(table, "UPDATE t SET a = 11" + add, "UPDATE t SET a = 11", "SELECT a FROM t", (12,))
 
 
-def inserts():
+@case
+def smoke_inserts():
     """The rules also combine two inserts of a key, unless it is a rowid or both made the table."""
     for key, ours, theirs, *expected in [
         ("TEXT", "1, 'x', 0", "1, 'x', 0", (2, "x", 0)),
@@ -137,7 +140,8 @@ def inserts():
     check("CREATE TABLE other(a)", seed, seed, "SELECT n FROM t", (5,))
 
 
-def stale_rules():
+@case
+def smoke_stale_rules():
     """A rule whose table or column does not exist is an error that says what is missing."""
     table = "CREATE TABLE t(id INTEGER PRIMARY KEY, n, s TEXT); INSERT INTO t VALUES (1, 0, '')"
     db = diverge(
@@ -171,6 +175,7 @@ def stale_rules():
     fails(lambda: call(db, "merge", "b"), 'merge rule "t.n": t has no column n')
 
 
+@case
 def counters():
     """A counter that triggers maintain is either right after a merge or listed as a conflict."""
 
@@ -237,7 +242,8 @@ def counting(child, reference, parent, column, amount="1"):
     return ";".join(triggers) + rule(f"{parent}.{column}", "sum"), (parent, column, right)
 
 
-def random_counters():
+@case
+def random_counters_are_right_or_listed():
     """After every pull, each counter is right or is listed, through cascades, united rows and new ids."""
     counted = [
         counting("notes", "folder", "folders", "note_count"),
@@ -311,6 +317,7 @@ LOCAL += rule("drafts", "local") + rule("notes", "renumber")
 MANY = f"INSERT INTO drafts(text) SELECT 'secret' || hex(randomblob(200)) FROM {numbers(500)};"
 
 
+@case
 def local_tables():
     """The rows of a local table never leave their clone, and pulls do not change them."""
     one, other = devices(LOCAL + MANY + "DELETE FROM drafts WHERE id > 100")
@@ -364,6 +371,7 @@ def local_tables():
     assert rows(db, "SELECT text FROM drafts UNION ALL SELECT text FROM notes") == [("mine",)]
 
 
+@case
 def local_definitions():
     """The definition of a local table is shared, and its rule can be added and removed."""
     one, other = devices("CREATE TABLE t(k TEXT PRIMARY KEY); INSERT INTO t VALUES ('both')")
@@ -396,6 +404,7 @@ def local_definitions():
     fails(lambda: call(db, "merge", "b", "theirs"), "local rows do not fit")
 
 
+@case
 def references():
     """As in beets and calibre, the schema has no foreign keys."""
     schema = """CREATE TABLE albums(id INTEGER PRIMARY KEY, name UNIQUE);
@@ -437,6 +446,7 @@ def references():
     fails(lambda: call(run(one, rule("albums", "local")), "push"), "albums is local")
 
 
+@case
 def compacted_ids():
     """As in buku, the transaction that deletes a row gives its id to another one."""
     schema = "CREATE TABLE t(id INTEGER PRIMARY KEY, url UNIQUE, tag); INSERT INTO t(url) VALUES ('a'), ('b'), ('c')"
@@ -452,6 +462,7 @@ def compacted_ids():
         assert rows(clones[0], "SELECT * FROM t WHERE tag != url") == []
 
 
+@case
 def replaced_counters():
     """The triggers count as those of sqlite-utils do."""
     schema = """CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3);
@@ -486,6 +497,7 @@ def replaced_counters():
     )
 
 
+@case
 def own_list_of_migrations():
     """An application's own table of migrations merges, although its timestamps differ."""
     one, other = devices(
@@ -498,6 +510,7 @@ def own_list_of_migrations():
     assert rows(one, "SELECT k, name FROM t, _llm_migrations ORDER BY 1") == [(1, "m1"), (2, "m1")]
 
 
+@case
 def extracted_column():
     """The upgrade gives the id 1 to another value on each clone."""
     one, other = devices(

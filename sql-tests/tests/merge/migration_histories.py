@@ -18,7 +18,8 @@ import sqlite3
 import tempfile
 
 from branching import SCALE, SEED, assert_same, call, open_store, rows
-from following import run_case, value
+from cases import case, run_case
+from harness import value
 
 SCRIPTS = pathlib.Path(__file__).parent / "migration_scripts"
 TABLES = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT LIKE 'sqlite%' ORDER BY 1"
@@ -281,6 +282,7 @@ def history():
     return counts
 
 
+@case
 def example_history():
     """Every script in `migration_scripts` runs online, with SQLite's result."""
     counts = history()
@@ -351,12 +353,14 @@ def compare_steps(steps, seed):
         raise AssertionError(f"seed {seed}: {error}: {script}") from error
 
 
-def each_lookup():
+@case
+def random_each_lookup():
     """Each statement has SQLite's result, and exactly the untraced ones warn about large tables."""
     for step in TRACED + UNTRACED:
         assert ("only while" in compare_steps([step], SEED)) == (step in UNTRACED), step
 
 
+@case
 def random_lookups():
     """Random sequences of the statements have SQLite's result."""
     for seed in range(SEED * 1000, SEED * 1000 + 5 * SCALE):

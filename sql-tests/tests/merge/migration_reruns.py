@@ -3,7 +3,8 @@
 import sqlite3
 
 from branching import assert_sound, call, dump, open_store, rows
-from following import fails, run_case, value
+from cases import case, run_case
+from harness import fails, value
 
 SETUP = """CREATE TABLE t(id INTEGER PRIMARY KEY, price, note); INSERT INTO t VALUES (1, 2, 0), (2, 3, 0);
 CREATE TABLE keyless(a); INSERT INTO keyless VALUES (1), (2); CREATE VIRTUAL TABLE search USING fts5(a)"""
@@ -45,6 +46,7 @@ def migrate(db, script, name="m"):
     return outcome
 
 
+@case
 def reruns():
     """After later changes, a repeated script is skipped, runs again or is refused."""
     scripts = [
@@ -93,6 +95,7 @@ def reruns():
         db.close()
 
 
+@case
 def an_upgrade_runs_again():
     """After a reset, a sequence of migrations runs again as a whole."""
     db = create("s")
@@ -107,6 +110,7 @@ def an_upgrade_runs_again():
             call(db, "reset", before)
 
 
+@case
 def forks_and_merges():
     """A branch runs a script only if its own history lacks it, and leaves main unchanged."""
     fork = "SELECT maniac_branch_create('tenant')"
@@ -141,6 +145,7 @@ def forks_and_merges():
         assert dump(db) == content
 
 
+@case
 def dropped_branches():
     """A branch's migrations are dropped and renamed with it, and a failed drop removes nothing."""
     db = create("s")

@@ -24,7 +24,8 @@ from branching import (
     open_store,
     rows,
 )
-from following import MANIAC, ROOT, Service, duckdb, fails, maniac, run_case, value
+from cases import case, run_case
+from harness import MANIAC, ROOT, Service, duckdb, fails, maniac, value
 
 SETUP = f"""
 CREATE TABLE users(id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, price, score INTEGER);
@@ -183,7 +184,8 @@ def writer(step, name="s"):
     assert not errors, errors
 
 
-def random_scripts():
+@case
+def random_scripts_equal_offline_migrations():
     """Random scripts beside random writes have the result of an offline migration."""
     for seed in range(SEED * 1000, SEED * 1000 + 10 * SCALE):
         rng = random.Random(seed)
@@ -207,6 +209,7 @@ def random_scripts():
         db.close()
 
 
+@case
 def many_changes_without_history():
     """A migration catches up with large changes and rolls back, although the log is pruned."""
     db = create()
@@ -251,7 +254,8 @@ def kill_in(state, db, store):
     return is_reached()
 
 
-def kills():
+@case
+def a_killed_migration_resumes_or_rolls_back():
     """The command is killed in each state. The migration then resumes, or is rolled back."""
     script = REBUILD.replace(" UNIQUE", "") + "CREATE INDEX users_name ON users(name)"
     names = itertools.count()
@@ -289,6 +293,7 @@ def kills():
         assert_sound(db)
 
 
+@case
 def refusals():
     """A script that cannot run online is refused with its reason, and commits nothing."""
     db = create()
@@ -308,6 +313,7 @@ def refusals():
     assert value(db, "SELECT version FROM maniac_store") == head
 
 
+@case
 def holds_and_failures():
     """A rejected row holds a migration until it is repaired, and a schema change fails it."""
     db = create()
@@ -350,6 +356,7 @@ def holds_and_failures():
     assert state() == []
 
 
+@case
 def new_foreign_keys_and_statistics():
     """An orphan of a new foreign key holds the cutover, which keeps the latest statistics."""
     db = create()
@@ -368,6 +375,7 @@ def new_foreign_keys_and_statistics():
     assert sorted(rows(db, "SELECT tbl, ifnull(idx, ''), stat FROM sqlite_stat1")) == statistics
 
 
+@case
 def removed_parents():
     """A reference is compared with the affinity and the collation of its parent."""
     kinds = [
@@ -398,6 +406,7 @@ def removed_parents():
         assert_equals_offline(db, "m", script, f"s{n}")
 
 
+@case
 def a_rollback_makes_no_orphans():
     """A rollback that would restore a row without its parent waits until the parent exists."""
     db = create()
@@ -429,6 +438,7 @@ def a_rollback_makes_no_orphans():
     db.execute("ALTER TABLE c ADD x")
 
 
+@case
 def lookups_in_large_tables():
     """The changes need several runs, which share parents and produce equal rows without a key."""
     db = create()
@@ -444,6 +454,7 @@ def lookups_in_large_tables():
     assert_equals_offline(db, "m", script)
 
 
+@case
 def enforced_foreign_keys():
     """A script cascades and is checked as on the connection that started it."""
     db = create()
@@ -484,6 +495,7 @@ def enforced_foreign_keys():
     assert_equals_offline(db, "rebuild", "PRAGMA foreign_keys = ON;" + REBUILD)
 
 
+@case
 def scripts_of_the_command():
     """`maniac migrate` reads standard input or a file, and cascades only with --foreign-keys."""
     db = create()
@@ -512,7 +524,8 @@ def scripts_of_the_command():
     assert value(db, "SELECT state FROM maniac_migrations WHERE name = '001_init'") == "Completed"
 
 
-def a_rollback_of_a_lookup():
+@case
+def smoke_a_rollback_of_a_lookup():
     """A rollback drops a looked-up column only if the script would compute the same values."""
     db = create()
     call(
@@ -535,7 +548,8 @@ def a_rollback_of_a_lookup():
     ]
 
 
-def rollbacks():
+@case
+def smoke_rollbacks():
     """A rollback keeps the writes since the cutover, or lists those that it cannot keep."""
     db = create()
     other = open_store()
@@ -573,7 +587,8 @@ def rollbacks():
     assert value(other, "SELECT count(*) FROM events WHERE name = 'kept'") == 1
 
 
-def a_rollback_after_vacuum():
+@case
+def smoke_a_rollback_after_vacuum():
     """A rollback is refused after VACUUM has renumbered rows that lost a column."""
     db = open_store()
     db.executescript(
@@ -586,6 +601,7 @@ def a_rollback_after_vacuum():
     fails(lambda: call(db, "migration_rollback", "m"), "cannot hold 2")
 
 
+@case
 def history_mirrors_and_buckets():
     """A cutover works with encryption, mirrors, old versions, buckets and backups."""
     pathlib.Path("key").write_bytes(os.urandom(32))
@@ -624,6 +640,7 @@ def history_mirrors_and_buckets():
     )
 
 
+@case
 def cluster():
     """A migration starts on the leader, and is cut over through a follower."""
     # The probes stay open until both ports are known, so that the ports differ.
@@ -656,7 +673,8 @@ def cluster():
             assert_equals_offline(leader, "m", script, "one")
 
 
-def scripts_of_frameworks():
+@case
+def scripts_of_django_alembic_and_rails_equal_offline_migrations():
     """Django, Alembic and Rails each create a table, and then emit a migration of it."""
     here = pathlib.Path(__file__).parent
     environment = {**os.environ, "PYTHONPATH": ROOT / ".venv/hosts/orms"}

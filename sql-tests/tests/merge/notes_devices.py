@@ -12,7 +12,8 @@ import shutil
 import sqlite3
 
 from branching import SCALE, SEED, assert_sound, call, open_store, rows
-from following import run_case, value
+from cases import case, run_case
+from harness import value
 
 DAYS = int(os.environ.get("MANIAC_DAYS", 60))
 KEYS = ["INTEGER PRIMARY KEY AUTOINCREMENT", "TEXT PRIMARY KEY", "INTEGER PRIMARY KEY"]
@@ -334,12 +335,14 @@ def run_seeds(seeds):
         shutil.rmtree(str(seed))
 
 
-def simulation():
+@case
+def devices_converge():
     """The devices converge, and lose no edit silently."""
     run_seeds(range(SEED, SEED + int(os.environ.get("MANIAC_CASES", SCALE))))
 
 
-def regressions():
+@case
+def known_histories_converge():
     """Two devices keep a deleted note (15). An upgrade meets an index by hidden rowids (19)."""
     run_seeds([15, 19])
 

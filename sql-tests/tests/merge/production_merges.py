@@ -12,7 +12,8 @@ import sqlite3
 import subprocess
 
 from branching import SCALE, SEED, call, open_store, rows
-from following import MANIAC, fails, maniac, maniac_json, run_case
+from cases import case, run_case
+from harness import MANIAC, fails, maniac, maniac_json
 
 SUGGESTION = re.compile(r"^  maniac ((?:.*\\\n)*.*)", re.MULTILINE)
 CONFLICT = 3
@@ -58,7 +59,8 @@ def sign_up(db, name, table="customer"):
     db.execute("INSERT INTO orders(customer_id, goods) VALUES (?, ?)", [customer, f"for {name}"])
 
 
-def main_keeps_its_ids():
+@case
+def smoke_a_suggested_merge_keeps_the_ids_of_main():
     """The suggested rules follow a renamed table, and reach a column without a foreign key."""
     rename = "ALTER TABLE customer RENAME TO client"
     for number, renamed_on in enumerate([(), ("dev",), ("main",), ("dev", "main")]):
@@ -85,6 +87,7 @@ def main_keeps_its_ids():
             assert rows(dbs[target], "SELECT * FROM notes ORDER BY 2") == [("Ed", 2), ("Demo", 3)]
 
 
+@case
 def migrate_main_first():
     """A branch that has migrated merges only after main has run the same migration."""
     main, dev = shop()
@@ -106,6 +109,7 @@ def migrate_main_first():
     assert rows(main, "SELECT name FROM django_migrations") == [("0001",), ("0002",)]
 
 
+@case
 def choices_without_a_command():
     """The branch deletes a customer for whom main has taken an order."""
     main, dev = shop()
@@ -122,6 +126,7 @@ def choices_without_a_command():
     assert rows(main, "SELECT * FROM customer") == []
 
 
+@case
 def review():
     """A preview shows only the branch's changes, and they are what the merge commits."""
     main, dev = shop()
@@ -149,6 +154,7 @@ def review():
     assert rows(main, "SELECT new FROM maniac_diff('main...dev')") == [('{"name":"Ada L."}',)]
 
 
+@case
 def advice_takes_no_lock():
     """Computing the advice for a refused merge writes nothing and needs no write lock."""
     main, dev = shop()
@@ -169,7 +175,8 @@ def advice_takes_no_lock():
     assert not any(re.search(r"\b(INSERT|UPDATE)\b", sql) for sql in statements), statements
 
 
-def undo_beside_new_users():
+@case
+def an_undo_restores_a_user_beside_a_new_one():
     """Each user has default settings. One is deleted, and then another or the same one signs up."""
     add_user = """INSERT INTO users(name, created) VALUES ('{}', {});
         INSERT INTO settings(user_id) SELECT max(id) FROM users;"""
@@ -520,12 +527,14 @@ def random_histories(has_devices):
     assert all(seen[name] for name in kinds)
 
 
-def random_branches():
+@case
+def random_branches_keep_each_row_apart():
     """Random merges, undos and resets of branches agree with the oracle."""
     random_histories(has_devices=False)
 
 
-def random_devices():
+@case
+def random_devices_keep_each_row_apart():
     """Random pulls, undos and resets of clones agree with the oracle."""
     random_histories(has_devices=True)
 

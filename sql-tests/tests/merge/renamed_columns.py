@@ -1,13 +1,16 @@
 """Two branches rename, add and drop columns at random, insert rows, and merge each other again and again. No value may come into
-another column or get lost. Arguments: the SQLite extension, and the seeds as `first-last`.
+another column or get lost. MANIAC_SEED and MANIAC_CASES choose the seeds.
 
 A column is known by its default, which stays with it whatever it is called. A row has `v` and that default in each column.
 """
 
+import os
 import random
 import shutil
 import sqlite3
 import sys
+
+from cases import case, run_case
 
 STEPS = 25
 
@@ -100,13 +103,19 @@ def history(seed, log):
     return merges
 
 
-first, last = map(int, sys.argv[2].split("-"))
-merges = 0
-for seed in range(first, last + 1):
-    log = []
-    try:
-        merges += history(seed, log)
-    except Exception as error:
-        sys.exit("\n".join([*log, f"seed {seed}: {error!r}"]))
-assert merges > last - first, f"only {merges} merges were made"
-print(merges, "merges")
+@case
+def no_value_comes_into_another_column():
+    first = int(os.environ.get("MANIAC_SEED", 1))
+    last = first + int(os.environ.get("MANIAC_CASES", 60)) - 1
+    merges = 0
+    for seed in range(first, last + 1):
+        log = []
+        try:
+            merges += history(seed, log)
+        except Exception as error:
+            sys.exit("\n".join([*log, f"seed {seed}: {error!r}"]))
+    assert merges > last - first, f"only {merges} merges were made"
+    print(merges, "merges")
+
+
+run_case(globals())

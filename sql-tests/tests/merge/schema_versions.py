@@ -6,7 +6,8 @@ import sqlite3
 import tempfile
 
 from branching import assert_same, call, dump, open_store, rows
-from following import fails, run_case, value
+from cases import case, run_case
+from harness import fails, value
 
 SETUP = """CREATE TABLE item(id TEXT PRIMARY KEY, name TEXT, price INT);
 INSERT INTO item VALUES ('a', 'apple', 1), ('b', 'bread', 2), ('c', 'cocoa', 3), ('d', 'dates', 4), ('e', 'endive', 5), ('f', 'fig', 6);
@@ -73,6 +74,7 @@ def assert_refused(db, message):
     assert_same(db, before)
 
 
+@case
 def same_upgrade():
     """A pull waits until both clones have run an upgrade, and then keeps the edits of both."""
     scripts = [(stamped(2, sql), *rest) for sql, *rest in UPGRADES]
@@ -95,6 +97,7 @@ def same_upgrade():
         assert_same(a, b)
 
 
+@case
 def undecided_upgrades():
     """Each upgrade is a conflict. It merges with the options, and the corrections of what is listed."""
     for upgrade, reason, options, correction, query in [
@@ -123,6 +126,7 @@ def undecided_upgrades():
         assert_as_plain(a, "".join([SETUP, *EDITS, upgrade]), query)
 
 
+@case
 def orders_of_upgrades():
     """Clones converge whichever of them upgrades or syncs first."""
     two = stamped(2, CONVERT)
@@ -156,6 +160,7 @@ def orders_of_upgrades():
             assert_as_plain(db, "".join([SETUP, *edits, two]))
 
 
+@case
 def unexplained_differences():
     """A difference between two runs of an upgrade is a conflict, unless the edits explain it."""
     # The upgrade computes a value from two columns, and each clone has edited one of them.
@@ -189,6 +194,7 @@ def unexplained_differences():
     fails(lambda: call(b, "pull"), "1 conflict", "may have computed these values")
 
 
+@case
 def pruned_history():
     """Edits before an upgrade merge after the log is pruned, and their conflicts are found."""
     prune = "SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc();"
@@ -209,6 +215,7 @@ def pruned_history():
     fails(lambda: call(b, "pull"), "1 conflict")
 
 
+@case
 def rules_across_an_upgrade():
     """The rules local, renumber and sum apply to the edits before and after an upgrade."""
     a, b = (
@@ -235,6 +242,7 @@ def rules_across_an_upgrade():
     ]
 
 
+@case
 def automatic_ids():
     """Rows with automatic ids are renumbered across an upgrade, or are listed as conflicts."""
     setup = """CREATE TABLE note(id INTEGER PRIMARY KEY, text); CREATE VIRTUAL TABLE search USING fts5(text);
@@ -280,6 +288,7 @@ def automatic_ids():
         b.execute("INSERT INTO search(search) VALUES ('integrity-check')")
 
 
+@case
 def lookup_tables():
     """A lookup table that each side has numbered differently merges by its unique column."""
     extract = """CREATE TABLE kind(id INTEGER PRIMARY KEY, name UNIQUE); INSERT INTO kind(name) SELECT DISTINCT kind FROM pet;
@@ -324,6 +333,7 @@ def lookup_tables():
         )
 
 
+@case
 def bookkeeping():
     """Each migration tool's own table tells a merge which upgrades a side has run."""
     for table, columns, row in [
@@ -371,6 +381,7 @@ def bookkeeping():
         assert dump(b)[table] == dump(dev)[table]
 
 
+@case
 def branches():
     """Branches wait for each other's upgrades as clones do."""
     main = open_store()

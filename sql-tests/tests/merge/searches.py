@@ -5,7 +5,8 @@ import random
 import sqlite3
 
 from branching import SCALE, SEED, call, numbers, open_store, rows
-from following import fails, run_case, value
+from cases import case, run_case
+from harness import fails, value
 
 
 def triggers(name, add, remove, table="notes"):
@@ -123,6 +124,7 @@ def write(db, rng, key):
     db.execute(rng.choice(statements))
 
 
+@case
 def devices():
     """Three devices write at random, and every index is right after each pull."""
     for seed in range(SEED * 100, SEED * 100 + 2 * SCALE):
@@ -165,6 +167,7 @@ def diverge(name, setup, ours, theirs):
     return db
 
 
+@case
 def computed_by_the_application():
     """Documents that the application computes follow a rule, and conflict if both sides wrote."""
     index = "REPLACE INTO s(rowid, text) SELECT id, upper(title || ' ' || body) FROM notes"
@@ -198,6 +201,7 @@ def computed_by_the_application():
     ]
 
 
+@case
 def unusual_triggers():
     """A merge copes with triggers that are new, read other tables, or cannot be understood."""
     create = "CREATE VIRTUAL TABLE s USING fts5(text);"
@@ -248,6 +252,7 @@ def unusual_triggers():
     assert value(db, "SELECT table_name FROM maniac_conflicts") == "s"
 
 
+@case
 def cost():
     """A merge of two edits changes only a small part of a large index."""
     by_column = triggers(

@@ -9,20 +9,9 @@ import shutil
 import subprocess
 import threading
 
-from following import (
-    MANIAC,
-    ROOT,
-    STORE,
-    Service,
-    assert_equal_to_file,
-    catch_up,
-    connect,
-    create,
-    maniac,
-    maniac_json,
-    run_case,
-    value,
-)
+from cases import case, run_case
+from following import STORE, assert_equal_to_file, catch_up, create
+from harness import MANIAC, ROOT, Service, connect, maniac, maniac_json, value
 from polling import eventually
 
 SCHEMA = """
@@ -116,6 +105,7 @@ def undo(flag, *arguments):
     assert not errors, (errors, output)
 
 
+@case
 def preview_and_apply():
     """A preview changes nothing, and both ways to apply it equal a replay without the mistake."""
     db = fill(create())
@@ -164,6 +154,7 @@ def preview_and_apply():
     assert "first copy" in revert(1, "--apply", "--yes", code=1)
 
 
+@case
 def selection():
     """An undo can be limited to one row or one table of a range of versions."""
     db = fill(create("encoding = 'UTF-16le'"))
@@ -191,7 +182,8 @@ def selection():
         assert "virtual table own" in revert(end, "--table", "own_data", code=1)
 
 
-def conflicts():
+@case
+def smoke_conflicts():
     """A later write that the undo would lose or invalidate is a conflict of the expected kind."""
     db = fill(create())
     with Service():
@@ -245,7 +237,8 @@ def conflicts():
             assert value(db, "SELECT group_concat(v, ' ') FROM t") == expected
 
 
-def reused_keys():
+@case
+def smoke_reused_keys():
     """An undo does not mistake a new row for the deleted one whose key it has."""
     db = create()
     db.executescript(
@@ -281,7 +274,8 @@ def reused_keys():
         assert "its parent's id" in revert(both, "--table", "card", code=CONFLICT)
 
 
-def counters_change_once():
+@case
+def smoke_counters_change_once():
     """Of two concurrent undos of a counter only one applies, and only --force repeats it."""
     db = create()
     db.execute("INSERT INTO t VALUES (1, 100)")
@@ -301,7 +295,8 @@ def counters_change_once():
         assert value(db, "SELECT v FROM t") == 113
 
 
-def counters_change_once_across_branches():
+@case
+def smoke_counters_change_once_across_branches():
     """An undo is not repeated by way of a branch, or with another spelling of its key."""
     db = create()
     db.execute("INSERT INTO t VALUES (1, 100)")
@@ -337,6 +332,7 @@ def counters_change_once_across_branches():
         assert value(db, "SELECT v FROM t") == 100
 
 
+@case
 def rowids_come_back():
     """A restored row gets its hidden rowid back, unless another row has taken it."""
     db = create()
@@ -376,6 +372,7 @@ def rowids_come_back():
         assert value(db, "SELECT a FROM f('x') JOIN u ON u.rowid = f.rowid") == 1
 
 
+@case
 def dropped_objects():
     """A dropped table or column comes back with its rows, indexes and triggers."""
     db = create()
@@ -417,6 +414,7 @@ def dropped_objects():
         assert_equal_to_file()
 
 
+@case
 def resync_and_branch():
     """A version of several transactions needs --yes, and a fix on a branch merges into the file."""
     db = create(journal_mode="delete")
@@ -442,6 +440,7 @@ def resync_and_branch():
     maniac("merge", "app.db", "fix", "--apply", "--assume-locks", code=CONFLICT)
 
 
+@case
 def foreign_files():
     """The command refuses to write to a file that another SQLite library may be using."""
 
@@ -495,6 +494,7 @@ def foreign_files():
     assert maniac_json("sql", "app.db", "SELECT count(*) AS n FROM t NOT INDEXED") == [{"n": 1}]
 
 
+@case
 def loaded_extension():
     """With --load, an undo keeps an index that needs the application's collation."""
     # The entry point needs only sqlite3_create_collation, the 44th function of SQLite's table.
@@ -526,7 +526,8 @@ def loaded_extension():
         ).split() == ["v", "b", "cc", "aaa"]
 
 
-def oldest_sqlite():
+@case
+def the_oldest_sqlite_keeps_its_computed_values():
     """The application's SQLite rounds 484.5 * 1.19 up, and the command's own rounds it down."""
 
     def application(script):
@@ -603,7 +604,8 @@ def oldest_sqlite():
     assert "probably computes its expression differently" in done.stderr, done.stderr
 
 
-def commit_after_the_plan():
+@case
+def smoke_commit_after_the_plan():
     """The application holds the write lock until the command has made its plan and waits."""
     db = create()
     db.executescript(
@@ -658,6 +660,7 @@ def writer():
     assert outcome == [True]
 
 
+@case
 def random_histories(journal_mode="wal", capture=Service):
     """An undo equals a replay without the mistakes, or is refused if a later write overlaps."""
     seed = int(os.environ.get("MANIAC_SEED", 1))
@@ -687,7 +690,7 @@ def random_histories(journal_mode="wal", capture=Service):
 
     maniac("follow", "app.db", "--once")
     with capture():
-        for case in range(int(os.environ.get("MANIAC_CASES", 15))):
+        for number in range(int(os.environ.get("MANIAC_CASES", 15))):
             start = catch_up()
             written = set()
             mistakes = []
@@ -711,7 +714,7 @@ def random_histories(journal_mode="wal", capture=Service):
                 arguments = (f"{start}..{end}", *COUNTER, "--yes")
                 if flag == "--apply" and journal_mode != "wal":
                     arguments += ("--assume-locks",)
-                print(seed, case, flag, mistakes, later)
+                print(seed, number, flag, mistakes, later)
                 if is_independent:
                     undo(flag, *arguments)
                 else:
@@ -722,11 +725,13 @@ def random_histories(journal_mode="wal", capture=Service):
         assert_equal_to_file()
 
 
+@case
 def random_histories_with_a_journal():
     """The random histories also hold for a file with a rollback journal."""
     random_histories("delete")
 
 
+@case
 def random_histories_without_a_capture():
     """The command then reads the file itself, which must not release its SQLite's locks."""
     random_histories(capture=contextlib.nullcontext)

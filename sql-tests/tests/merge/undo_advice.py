@@ -13,7 +13,8 @@ import shlex
 import subprocess
 
 from branching import SCALE, SEED, call, open_store, rows
-from following import MANIAC, run_case
+from cases import case, run_case
+from harness import MANIAC
 
 SCHEMA = """PRAGMA foreign_keys = ON;
 CREATE TABLE users(id INTEGER PRIMARY KEY {0}, name TEXT UNIQUE, token TEXT UNIQUE, posts DEFAULT 0);
@@ -130,7 +131,8 @@ class Mistake:
         return listed
 
 
-def random_mistakes():
+@case
+def random_mistakes_change_no_unlisted_row():
     seen = collections.Counter()
     for seed in range(SEED * 1000, SEED * 1000 + int(os.environ.get("MANIAC_CASES", 60)) * SCALE):
         print("seed", seed)

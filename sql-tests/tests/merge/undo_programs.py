@@ -15,7 +15,8 @@ import shlex
 import subprocess
 import sys
 
-from following import MANIAC, ROOT, Service, connect, contents, value
+from cases import case, run_case
+from harness import MANIAC, ROOT, Service, connect, contents, value
 
 sys.path[1:1] = [str(ROOT / ".venv/hosts" / name) for name in ("orms", "programs")]
 
@@ -176,4 +177,42 @@ def main(case):
         sys.exit(f"failed: {', '.join(failed)}")
 
 
-main(sys.argv[2])
+@case
+def mistakes_in_trees_are_undone_or_refused():
+    main("trees")
+
+
+@case
+def mistakes_in_django_are_undone():
+    main("django")
+
+
+@case(torture="it needs `tools/setup.sh programs`; `make torture` runs it")
+def mistakes_in_trac_are_undone():
+    main("trac")
+
+
+@case(torture="it needs `tools/setup.sh programs`; `make torture` runs it")
+def mistakes_in_isso_are_undone():
+    main("isso")
+
+
+@case(torture="it needs `tools/setup.sh programs`; `make torture` runs it")
+def mistakes_in_optuna_are_undone():
+    main("optuna")
+
+
+@case(torture="it needs `tools/setup.sh programs`; `make torture` runs it")
+def mistakes_in_sqlite_utils_are_undone():
+    main("sqlite_utils")
+
+
+@case(torture="it needs `tools/setup.sh programs`; `make torture` runs it")
+def mistakes_in_roundup_are_undone():
+    main("roundup")
+
+
+if sys.argv[2].isidentifier():
+    run_case(globals())
+else:
+    main(sys.argv[2])

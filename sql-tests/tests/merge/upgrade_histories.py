@@ -16,7 +16,7 @@ import tempfile
 import time
 
 from branching import SEED, call, open_store, rows
-from following import run_case
+from cases import case, run_case
 
 TRANSACTION = re.compile(
     r"^\s*(BEGIN( TRANSACTION)?|COMMIT|END TRANSACTION|VACUUM|PRAGMA foreign_keys[^;]*);",
@@ -246,6 +246,7 @@ def step(empty, upgrade, rng, counts):
         return "wrong", (actual - expected, expected - actual)
 
 
+@case(needs="MANIAC_HISTORIES")
 def histories():
     """Each upgrade of each project gives plain SQLite's result, or stops at listed conflicts."""
     total = collections.Counter()

@@ -606,16 +606,3 @@ fn merged_indexes_are_sound_and_hold_what_the_model_says() {
         .min(counts.refused);
     assert!(least > 0 || cases < 40, "merges of each kind");
 }
-
-#[test]
-fn search_indexes_follow_their_rows() {
-    maniac_sql_tests::python::run_cases(
-        "merge/searches.py",
-        &[
-            "devices",
-            "computed_by_the_application",
-            "unusual_triggers",
-            "cost",
-        ],
-    );
-}

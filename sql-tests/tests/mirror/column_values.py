@@ -8,7 +8,8 @@ import sqlite3
 import struct
 import sys
 
-from following import DIST, ROOT, duckdb, maniac, run_case
+from cases import case, run_case
+from harness import DIST, ROOT, duckdb, maniac
 from polling import eventually
 
 sys.path.insert(0, str(ROOT / "clients/python"))
@@ -37,6 +38,7 @@ def store(script, name="app"):
     return db
 
 
+@case
 def numbers():
     """A column without a numeric type gets the narrowest type that holds its current values."""
     db = store(
@@ -87,6 +89,7 @@ def numbers():
     assert run("SELECT sum(repaired_tables + rejected_values) FROM maniac_status()") == ["0"]
 
 
+@case
 def mapped_numbers():
     """A hash and a filter that were written for texts keep their meaning."""
     db = store("CREATE TABLE t(id INTEGER PRIMARY KEY, pin, kind, v)")
@@ -104,6 +107,7 @@ def mapped_numbers():
     assert run("SELECT v FROM app.past ORDER BY id, from_version") == ["9", "a", "8", "10"]
 
 
+@case
 def tenants():
     """A tenant without values does not make the numbers of the others texts."""
     store("CREATE TABLE t(v); INSERT INTO t VALUES (999), (1500)", "tenant_a")
@@ -123,7 +127,8 @@ def tenants():
     assert run("SELECT min(v) FROM shops.t WHERE tenant = 'a'") == ["999"]
 
 
-def routing_and_events():
+@case
+def routed_queries_and_events_have_the_stored_values():
     """A mirror has a standard geometry as WKB. Routed queries and events keep the stored values."""
     standard = [
         geometry(kind << 1 | order, size)
@@ -168,7 +173,8 @@ def routing_and_events():
     assert row["v"] == "7", row
 
 
-def older_mirror():
+@case
+def an_older_mirror_keeps_its_types_until_a_resync():
     """A mirror from an earlier release keeps its column types until a resync."""
     db = store(
         "CREATE TABLE a(v PRIMARY KEY, geom POINT); CREATE TABLE b(v PRIMARY KEY, geom POINT)"
@@ -193,7 +199,8 @@ def older_mirror():
             assert rows == [expected], (call, table, rows)
 
 
-def conversions():
+@case
+def a_conversion_holds_back_no_table():
     """A mapping that only converts a column holds back no new table. One that conceals it does."""
     harmless = [
         "x::TIMESTAMP",
@@ -238,7 +245,8 @@ def conversions():
         assert bool(tables) == is_harmless, mapping
 
 
-def masks():
+@case
+def a_masked_column_is_protected_like_an_excluded_one():
     """A column that an expression replaces is as well protected as an excluded one."""
     changes = [
         "ALTER TABLE users RENAME email TO mail",

@@ -7,6 +7,7 @@ import ctypes
 import multiprocessing
 import re
 
+from cases import case, run_case
 from iceberg_readers import ROOT, PyIceberg, start_duckdb
 
 GDAL = ctypes.CDLL(str(next(ROOT.glob(".venv/hosts/gdal/pyogrio.libs/libgdal*"))))
@@ -110,7 +111,7 @@ def edit(expected, linear):
     return expected, linear
 
 
-def check(expected, linear):
+def check(run, url, expected, linear):
     """Requires that the native mirror, the lake and Iceberg have the expected geometries."""
     run(
         "CALL maniac_wait('hot'); CALL maniac_wait('cold'); CALL maniac_wait('ice'); CALL maniac_iceberg('ice')"
@@ -130,20 +131,27 @@ def check(expected, linear):
     ) == [(0, 0)]
 
 
-# GDAL has its own process, because the locks of a file do not work within one.
-with multiprocessing.get_context("fork").Pool(1) as writer:
-    layers = writer.apply(create)
-    run, url = start_duckdb()
-    run("CALL maniac_attach('map.gpkg', schema := 'hot')")
-    run(
-        "CALL maniac_attach('map.gpkg', schema := 'cold', lake := 'lake', tables := ['l_*', 'typed'])"
-    )
-    run(
-        "CALL maniac_attach('map.gpkg', schema := 'ice', lake := 'lake', tables := ['l_all'], iceberg := true)"
-    )
-    for mirror in "hot", "cold":
-        run(f"CALL maniac_map('{mirror}', 'typed', computed := {{geom: 'ST_GeomFromWKB(geom)'}})")
-    check(*layers)
+@case(python="venv")
+def geometries_from_gdal_arrive_as_wkb():
+    # GDAL has its own process, because the locks of a file do not work within one.
+    with multiprocessing.get_context("fork").Pool(1) as writer:
+        layers = writer.apply(create)
+        run, url = start_duckdb()
+        run("CALL maniac_attach('map.gpkg', schema := 'hot')")
+        run(
+            "CALL maniac_attach('map.gpkg', schema := 'cold', lake := 'lake', tables := ['l_*', 'typed'])"
+        )
+        run(
+            "CALL maniac_attach('map.gpkg', schema := 'ice', lake := 'lake', tables := ['l_all'], iceberg := true)"
+        )
+        for mirror in "hot", "cold":
+            run(
+                f"CALL maniac_map('{mirror}', 'typed', computed := {{geom: 'ST_GeomFromWKB(geom)'}})"
+            )
+        check(run, url, *layers)
 
-    layers = writer.apply(edit, layers)
-    check(*layers)
+        layers = writer.apply(edit, layers)
+        check(run, url, *layers)
+
+
+run_case(globals())

@@ -1,7 +1,8 @@
 //! Mirrors beside the transactions and triggers of their host.
 
 use maniac_sql_tests::dice::sample;
-use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases_with, sampled_versions};
+use maniac_sql_tests::python::{Host, VERSIONS, prints, run_case, sampled_versions};
+use maniac_sql_tests::tools::python;
 use maniac_sql_tests::tools::workspace_root;
 
 #[test]
@@ -48,15 +49,10 @@ fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
     for version in sampled_versions() {
         let host = workspace_root().join(".venv/hosts").join(version);
         let count = if version == VERSIONS[0] { 3 } else { 2 };
-        let cases: Vec<_> = sample(
-            count,
-            ["schema_changes", "readers_without_a_mirror", "evolutions"],
-        )
-        .collect();
-        run_cases_with(
-            "mirror/indexes.py",
-            &cases,
-            &[("PYTHONPATH", host.as_os_str())],
-        );
+        let cases = ["schema_changes", "readers_without_a_mirror", "evolutions"];
+        for case in sample(count, cases) {
+            let environment = [("PYTHONPATH", host.as_os_str())];
+            run_case(&python(), "mirror/indexes.py", case, &environment);
+        }
     }
 }

@@ -7,10 +7,10 @@ import contextlib
 import glob
 import os
 import shutil
-import sys
 
 import duckdb
 
+from cases import run_case
 from lake_catalog import DIST, open_store
 from polling import eventually
 
@@ -164,4 +164,4 @@ def readers_without_a_mirror():
     assert sorted(rows) == sorted(mirror.app.execute("SELECT id FROM t WHERE a = 7"))
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -10,7 +10,9 @@ import subprocess
 import sys
 import threading
 
-from following import DIST, MANIAC, ROOT, STORE, Service, create, maniac, store
+from cases import case, run_case
+from following import STORE, create, store
+from harness import DIST, MANIAC, ROOT, Service, maniac
 from polling import eventually
 from repairs import assert_repaired
 from shells import duckdb
@@ -125,12 +127,14 @@ def exits(name):
     host.assert_file_has(counts, "7|1")
 
 
-def a_file_that_is_attached_later_is_checkpointed():
+@case
+def smoke_a_file_that_is_attached_later_is_checkpointed():
     job("ATTACH 'later.duckdb'; CREATE TABLE later.t AS SELECT 1")
     job(f"FROM maniac_status(); {LAKE}; CREATE TABLE lake.t AS SELECT 1")
     assert not list(pathlib.Path().glob("*.wal"))
 
 
+@case
 def an_exit_beside_another_extension_does_not_crash():
     """Under load, LOAD often runs on a worker thread, so that only the late hook exists."""
 
@@ -143,7 +147,8 @@ def an_exit_beside_another_extension_does_not_crash():
         list(pool.map(run_jobs, "abcd"))
 
 
-def a_closed_instance_spares_a_reopened_file(shell=SHELL):
+@case
+def smoke_a_closed_instance_spares_a_reopened_file(shell=SHELL):
     """The first instance has not guarded the file, and must leave it to the second."""
     script = f"""{LOAD}; ATTACH 'later.duckdb'; CREATE TABLE later.t AS SELECT 1 AS n;
 .open later.duckdb
@@ -153,11 +158,13 @@ INSERT INTO t VALUES (2); CREATE TABLE u AS SELECT 3; CHECKPOINT;
     assert run([shell, *FLAGS, "later.duckdb", "-c", "SELECT sum(n), (FROM u) FROM t"]) == "3|3"
 
 
+@case
 def the_newest_shell_spares_a_reopened_file():
-    a_closed_instance_spares_a_reopened_file(NEWEST_SHELL)
+    smoke_a_closed_instance_spares_a_reopened_file(NEWEST_SHELL)
 
 
-def a_detach_checkpoints():
+@case
+def smoke_a_detach_checkpoints():
     create()
     shell = duckdb("reports.duckdb")
     shell(f"{LAKE}; CALL maniac_attach('app.db', lake := 'lake', tiered := true)")
@@ -166,7 +173,8 @@ def a_detach_checkpoints():
     assert not list(pathlib.Path().glob("*.wal"))
 
 
-def short_runs_find_a_write_to_a_large_table():
+@case
+def smoke_short_runs_find_a_write_to_a_large_table():
     insert_rows(create(), 300_000)
     job("CALL maniac_attach('app.db')")
     run([SHELL, "reports.duckdb", "-c", "DELETE FROM app.t WHERE id = 7"])
@@ -176,7 +184,8 @@ def short_runs_find_a_write_to_a_large_table():
     assert_repaired("reports.app.t")
 
 
-def overdue_work_that_fails_or_lasts_is_a_warning():
+@case
+def smoke_overdue_work_that_fails_or_lasts_is_a_warning():
     app = create()
     app.execute("INSERT INTO t VALUES (1, 1)")
     pathlib.Path("rates.csv").write_text("rate\n2\n")
@@ -202,7 +211,8 @@ def overdue_work_that_fails_or_lasts_is_a_warning():
     assert "the refresh of view slow has failed" in printed, printed
 
 
-def a_store_that_nothing_follows_is_refused():
+@case
+def smoke_a_store_that_nothing_follows_is_refused():
     for journal_mode in "wal", "delete":
         os.mkdir(journal_mode)
         os.chdir(journal_mode)
@@ -248,7 +258,8 @@ def a_store_that_nothing_follows_is_refused():
         os.chdir("..")
 
 
-def a_mirror_follows_the_application_to_its_store():
+@case
+def smoke_a_mirror_follows_the_application_to_its_store():
     create().execute("INSERT INTO t VALUES (1, 1)")
     job("CALL maniac_attach('app.db')")
     with contextlib.closing(store()) as db:
@@ -261,6 +272,7 @@ def a_mirror_follows_the_application_to_its_store():
     assert job("CALL maniac_attach('app'); SELECT count(*) FROM app.t") == "2"
 
 
+@case
 def a_reader_needs_no_write_access():
     def read_only_answers(sql):
         subprocess.run(["chmod", "-R", "a-w", STORE], check=True)
@@ -284,6 +296,7 @@ def a_reader_needs_no_write_access():
         assert read_only_answers("SELECT count(*) FROM t") == {"2"}
 
 
+@case
 def attaches_of_a_pool_wait_for_each_other():
     insert_rows(create(), 100_000)
     sys.path.insert(0, str(ROOT / ".venv/hosts/1.5.5"))
@@ -319,7 +332,8 @@ def create_shop(name="app.db"):
     return app
 
 
-def tenants_refuse_a_stopped_table():
+@case
+def smoke_tenants_refuse_a_stopped_table():
     acme = create_shop("acme.db")
     create_shop("globex.db")
     attach = "CALL maniac_attach_all('*.db', schema := 'shops', combine := true, config := 'mirror.toml')"
@@ -352,7 +366,8 @@ def write_service(more=""):
     pathlib.Path("maniac.toml").write_text(SERVICE.format(folder=os.getcwd()) + more)
 
 
-def a_query_refuses_only_a_stopped_table():
+@case
+def smoke_a_query_refuses_only_a_stopped_table():
     app = create_shop()
     write_service()
     with Service("serve", "maniac.toml"):
@@ -367,7 +382,8 @@ def a_query_refuses_only_a_stopped_table():
         assert query("app.db", "SELECT count(*) FROM t", "--no-wait") == "1"
 
 
-def serve_once_does_all_and_reports_each_failure():
+@case
+def smoke_serve_once_does_all_and_reports_each_failure():
     app = create_shop()
     write_service(
         '[[publish]]\nfile = "app.db"\nurl = "events.jsonl"\n[verify]\ninterval = "1 day"\n'
@@ -399,6 +415,7 @@ def serve_once_does_all_and_reports_each_failure():
     assert "notes" in pathlib.Path("events.jsonl").read_text()
 
 
+@case
 def serve_once_runs_beside_a_busy_writer():
     pathlib.Path("mirror.toml").write_text("")
     write_service('lake = "lake.ducklake"\n[verify]\ninterval = "1 second"\n')
@@ -408,5 +425,34 @@ def serve_once_runs_beside_a_busy_writer():
     assert not list(pathlib.Path().glob("*.wal"))
 
 
-case, *arguments = sys.argv[2].split(":")
-globals()[case](*arguments)
+@case
+def smoke_the_shell_leaves_no_log():
+    exits("shell 1.5.5")
+
+
+@case
+def the_newest_shell_leaves_no_log():
+    exits("shell 2.0.1")
+
+
+@case
+def python_leaves_no_log_with_duckdb_1():
+    exits("python 1.5.5")
+
+
+@case
+def python_leaves_no_log_with_duckdb_2():
+    exits("python 2.0.1")
+
+
+@case
+def node_leaves_no_log_with_duckdb_1():
+    exits("node 1.5.5")
+
+
+@case
+def node_leaves_no_log_with_duckdb_2():
+    exits("node 2.0.1")
+
+
+run_case(globals())

@@ -12,8 +12,9 @@ import subprocess
 import sys
 import time
 
+from cases import case, run_case
 from fake_clock import fake_clock_of_children, set_clock
-from following import DIST, ROOT, connect
+from harness import DIST, ROOT, connect
 from shells import duckdb
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -195,5 +196,35 @@ def main(kind):
         assert stored[0] <= 2 * stored[1]
 
 
+@case
+def smoke_a_few_nights_of_a_file():
+    main("file")
+
+
+@case
+def smoke_a_few_nights_of_a_lake():
+    main("lake")
+
+
+@case
+def smoke_a_few_nights_of_tiers():
+    main("tiers")
+
+
+@case(MANIAC_NIGHTS="10")
+def random_nights_of_a_file():
+    main("file")
+
+
+@case(MANIAC_NIGHTS="10")
+def random_nights_of_a_lake():
+    main("lake")
+
+
+@case(MANIAC_NIGHTS="10")
+def random_nights_of_tiers():
+    main("tiers")
+
+
 print(f"MANIAC_SEED={SEED}", file=sys.stderr)
-main(sys.argv[2])
+run_case(globals())

@@ -11,7 +11,8 @@ import pathlib
 import shutil
 import subprocess
 
-from following import DIST, MANIAC, ROOT, maniac, maniac_json, run_case
+from cases import case, run_case
+from harness import DIST, MANIAC, ROOT, maniac, maniac_json
 from monitored import free_port
 from polling import eventually
 from shells import Refusal, duckdb, sqlite
@@ -402,7 +403,8 @@ def check(kind, events=()):
             check_cell(kind, event, stack)
 
 
-def retained_history():
+@case
+def a_url_serves_its_retained_history():
     """Without its cache, a mirror of a URL still reads the versions before the newest checkpoint."""
     for kind in Bucket, Cluster:
         os.mkdir(kind.__name__)
@@ -434,7 +436,8 @@ def retained_history():
             other.close()
 
 
-def switched_link():
+@case
+def events_of_a_switched_link():
     """When a symbolic link is switched to another store, its consumers refuse to continue."""
     for name in "one", "two":
         maniac("sql", name, "--create", f"{SCHEMA}; UPDATE t SET v = {ord(name[0])}")
@@ -456,7 +459,8 @@ def switched_link():
             assert rows == source.rows()
 
 
-def names():
+@case
+def all_commands_take_the_same_names():
     """Each command and function takes each kind of source, or says why not."""
     os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
     for kind in Store, File, Bucket, Cluster:
@@ -503,11 +507,29 @@ def names():
             assert advice in shell_run.stderr, call
 
 
-run_case(
-    globals()
-    | {
-        kind.__name__.lower(): lambda kind=kind: check(kind)
-        for kind in (Store, File, Bucket, Cluster)
-    }
-    | {"restored_bucket": lambda: check(Bucket, ["restore"])}
-)
+@case
+def smoke_a_restored_bucket_is_not_spliced():
+    check(Bucket, ["restore"])
+
+
+@case
+def events_of_a_store():
+    check(Store)
+
+
+@case
+def events_of_a_file():
+    check(File)
+
+
+@case
+def events_of_a_bucket():
+    check(Bucket)
+
+
+@case
+def events_of_a_cluster():
+    check(Cluster)
+
+
+run_case(globals())

@@ -13,8 +13,9 @@ import sys
 import threading
 import urllib.parse
 
+from cases import case, run_case
 from descriptors import open_paths
-from following import DIST, ROOT, connect, run_case
+from harness import DIST, ROOT, connect
 from polling import eventually
 from repairs import assert_repaired
 
@@ -133,6 +134,7 @@ def health(url):
         return connection.getresponse().status
 
 
+@case
 def stores():
     """A set of tenants follows stores that appear, break and vanish, and takes a mirror's calls."""
     for name in "acme", "it's a.b":
@@ -196,6 +198,7 @@ def stores():
     db.close()
 
 
+@case
 def restart():
     """The tenants share one listing of the views, in which each finds its own."""
     for name in "abc":
@@ -233,6 +236,7 @@ def restart():
     db.close()
 
 
+@case
 def errors():
     """Wrong arguments, clashing names and a missing directory give errors that say what to do."""
     write("tenants/a.maniac", ORDERS)
@@ -276,6 +280,7 @@ def errors():
     db.close()
 
 
+@case
 def mappings():
     """A tenant's own configuration replaces the common one, and a wrong one stops only it."""
     for name in "abc":
@@ -303,6 +308,7 @@ def mappings():
     db.close()
 
 
+@case
 def combined_rows():
     """The combined views have no rows of another source, and a wait reports stale ones."""
     for name in "abc":
@@ -336,6 +342,7 @@ def combined_rows():
     db.close()
 
 
+@case
 def neighbours():
     """With one thread, a tenant advances beside a nonstop writer, a locked file and a failing mirror."""
     for name in "busy.maniac", "quiet.maniac", "failing.maniac", "locked.db":
@@ -408,7 +415,8 @@ def many(suffix, count):
     return db, paths
 
 
-def many_stores():
+@case
+def idle_stores_are_closed_and_reopened():
     """Idle stores are closed, and a mirror notices if one was replaced meanwhile."""
     db, paths = many(".maniac", 48)
 
@@ -432,12 +440,14 @@ def many_stores():
     db.close()
 
 
-def many_files():
+@case
+def idle_files_are_closed_and_reopened():
     """Idle plain files are closed, and are reopened when they change."""
     db, _ = many(".db", 80)
     db.close()
 
 
+@case
 def branches():
     """The branches of a store or a bucket are tenants, which come and go with their branches."""
     write(
@@ -615,7 +625,8 @@ def check_equal(db, tenants, is_settled):
             ), table
 
 
-def simulation():
+@case
+def random_tenants_equal_sqlite():
     """Each readable tenant equals SQLite, through random changes, outages and kills."""
     rng = random.Random(SEED)
     tenants = []

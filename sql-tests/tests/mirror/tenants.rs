@@ -1,37 +1,6 @@
-//! `maniac_attach_all`. The cases are in `tenants.py`.
+//! `maniac_attach_all`. The other cases are in `tenants.py`.
 
-use maniac_sql_tests::python::{Host, VERSIONS, prints, run_cases};
-
-#[test]
-fn tenants_are_attached_and_combined() {
-    run_cases(
-        "mirror/tenants.py",
-        &[
-            "stores",
-            "mappings",
-            "combined_rows",
-            "branches",
-            "neighbours",
-            "errors",
-            "restart",
-        ],
-    );
-}
-
-#[test]
-fn idle_stores_are_closed_and_reopened() {
-    run_cases("mirror/tenants.py", &["many_stores"]);
-}
-
-#[test]
-fn idle_files_are_closed_and_reopened() {
-    run_cases("mirror/tenants.py", &["many_files"]);
-}
-
-#[test]
-fn random_tenants_equal_sqlite() {
-    run_cases("mirror/tenants.py", &["simulation"]);
-}
+use maniac_sql_tests::python::{Host, VERSIONS, prints};
 
 #[test]
 fn a_closed_database_is_released_by_its_tenants() {

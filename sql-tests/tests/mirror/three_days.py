@@ -11,7 +11,8 @@ import pathlib
 import re
 import subprocess
 
-from following import ROOT, maniac, maniac_json, run_case
+from cases import case, run_case
+from harness import ROOT, maniac, maniac_json
 from monitored import free_port
 from shells import Refusal, duckdb, sqlite
 
@@ -272,7 +273,8 @@ def check_with_command(settings, code):
     return maniac("serve", "serve.toml", "--check", code=code)
 
 
-def invalid_options():
+@case
+def smoke_the_command_and_the_extension_refuse_the_same_options():
     """`maniac serve --check` and `maniac_attach` refuse the same options with the same reasons."""
     Store()
     lake = "lake = 'served.ducklake'"
@@ -293,7 +295,8 @@ def invalid_options():
     assert not os.path.exists("served.ducklake"), "the check has opened the lake"
 
 
-def hot_rows():
+@case
+def new_rows_of_each_source_stay_hot():
     """The age of a row is known to each kind of source, so `hot_for` keeps the new ones hot."""
     for source_kind in (Store, File, Bucket, Cluster):
         os.mkdir(source_kind.__name__)
@@ -314,7 +317,8 @@ def hot_rows():
             assert shell(hot) == ["100"], source_kind
 
 
-def cluster_log():
+@case
+def the_log_of_a_clusters_url_names_the_versions_that_it_lacks():
     """The table was created before the cluster, so the log of the URL must say what it lacks."""
     os.environ.update(MANIAC_CACHE_DIR=os.path.abspath("cache"), MANIAC_LOG="off")
     with contextlib.closing(Cluster()) as source, contextlib.closing(duckdb()) as shell:
@@ -326,15 +330,29 @@ def cluster_log():
         assert shell(kinds.format(source.store)) == []
 
 
-run_case(
-    {
-        "cluster_log": cluster_log,
-        "store_into_tiers": lambda: check_cell(Store, Tiers),
-        "store": lambda: check_all_targets(Store),
-        "file": lambda: check_all_targets(File),
-        "bucket": lambda: check_all_targets(Bucket),
-        "cluster": lambda: check_all_targets(Cluster),
-        "invalid_options": invalid_options,
-        "hot_rows": hot_rows,
-    }
-)
+@case
+def smoke_a_tiered_mirror_resumes_with_its_options():
+    check_cell(Store, Tiers)
+
+
+@case
+def each_target_resumes_from_a_store():
+    check_all_targets(Store)
+
+
+@case
+def each_target_resumes_from_a_plain_file():
+    check_all_targets(File)
+
+
+@case
+def each_target_resumes_from_a_bucket():
+    check_all_targets(Bucket)
+
+
+@case
+def each_target_resumes_from_a_cluster():
+    check_all_targets(Cluster)
+
+
+run_case(globals())

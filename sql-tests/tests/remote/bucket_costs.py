@@ -6,17 +6,9 @@ import pathlib
 import shutil
 import subprocess
 
-from following import (
-    MANIAC,
-    assert_equal_to_file,
-    connect,
-    create,
-    fails,
-    maniac,
-    run_case,
-    store,
-    value,
-)
+from cases import case, run_case
+from following import assert_equal_to_file, create, store
+from harness import MANIAC, connect, fails, maniac, value
 from polling import eventually
 
 BUCKET = pathlib.Path("bucket").absolute()
@@ -70,6 +62,7 @@ def flip(file, offset):
     file.write_bytes(data)
 
 
+@case
 def small_commits(megabytes_per_hour=23, requests_per_commit=1.12):
     """An hour of one small commit a second stays within these costs, and can be restored."""
     db = open_store()
@@ -99,13 +92,15 @@ def small_commits(megabytes_per_hour=23, requests_per_commit=1.12):
     assert is_equal(restored(db, "salvaged"), db)
 
 
+@case
 def encrypted_small_commits():
     """Encryption adds little to the costs of small commits."""
     os.environ["MANIAC_KEY"] = "ab" * 32
     small_commits(megabytes_per_hour=30, requests_per_commit=1.2)
 
 
-def compressed_objects():
+@case
+def compressed_objects_are_read_in_ranges_and_repaired():
     """Packs and log pieces are compressed in the bucket, read in ranges, and repaired."""
     db = open_store()
     fill(db, 18)
@@ -151,6 +146,7 @@ def compressed_objects():
     assert is_equal(restored(db, "whole"), db)
 
 
+@case
 def resumed_upload():
     """An upload that is killed does not send its packs again when it resumes."""
     fill(create(), 20)
@@ -186,6 +182,7 @@ def resumed_upload():
         db.close()
 
 
+@case
 def restored_file():
     """A restored file has a store that follows it without comparing it first."""
     fill(create(name="lost.db"), 1)

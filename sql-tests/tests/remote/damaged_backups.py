@@ -14,8 +14,10 @@ import subprocess
 import traceback
 from signal import SIGTERM, SIGUSR1
 
+from cases import case, run_case
 from deploying import HOME, Disk, Instance, restored
-from following import MANIAC, STORE, connect, contents, create, maniac, run_case, value
+from following import STORE, create
+from harness import MANIAC, connect, contents, maniac, value
 from polling import eventually
 
 BUCKET = HOME / "backups/app"
@@ -189,12 +191,14 @@ def run_trials(names):
     assert not failures, "\n".join(failures)
 
 
-def sample():
+@case
+def a_damaged_pack_or_key_file_loses_no_row():
     """A damaged pack or a lost key file loses no row."""
     run_trials(["store/chunks:shorten", "store/KEY:delete", "bucket/chunks:delete"])
 
 
-def matrix():
+@case(torture="takes minutes; make torture runs this")
+def each_kind_of_file_and_object_is_repaired():
     """No kind of damage to any kind of file or object loses a row."""
     run_trials([name for name in TRIALS if re.search(os.environ.get("MANIAC_TRIALS", ""), name)])
 

@@ -11,8 +11,10 @@ import shutil
 import subprocess
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1
 
+from cases import case, run_case
 from deploying import APPLICATION, HOME, URL, Disk, Instance, histories, restored
-from following import MANIAC, ROOT, connect, create, maniac, maniac_json, run_case
+from following import create
+from harness import MANIAC, ROOT, connect, maniac, maniac_json
 from polling import eventually
 
 LEASE = HOME / "backups/app/lease"
@@ -105,7 +107,8 @@ class Deployment:
         self.owner = Instance(disk=disk).started()
 
 
-def random_deployments():
+@case
+def random_deployments_lose_no_commit():
     """After steps in a random order, each commit is in the bucket or in a diverged history."""
     rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
     for name in "key", "wrong":
@@ -129,6 +132,7 @@ def random_deployments():
     assert len(histories()) == steps.count("partition") + steps.count("kill_and_move")
 
 
+@case
 def the_same_store_resumes():
     """The store that holds a lease resumes it at once, and a copy of that store must wait."""
     first = Instance(lease="1 day").started()
@@ -148,6 +152,7 @@ def the_same_store_resumes():
     Instance(disk=copy).logs("waiting for the lease").started().signal(SIGTERM).exits(0)
 
 
+@case
 def handovers():
     """A handover stops the owner only for a live successor, and loses no commit."""
 
@@ -172,7 +177,8 @@ def handovers():
     assert first.commits() | second.commits() | third.commits() == restored()
 
 
-def captures_stand_by():
+@case
+def a_second_capture_stands_by():
     """Other captures of a prefix stand by, and their own commits become diverged histories."""
 
     def capture(disk=None):
@@ -214,7 +220,8 @@ def captures_stand_by():
     assert [restored(url) for url in histories()[1:]] == [{"first", "draining", "late", "later"}]
 
 
-def first_starts():
+@case
+def only_an_empty_prefix_starts_empty():
     """A first start passes on the application's exit code, and needs an empty prefix."""
 
     def run(*command, url=URL, disk=None):
@@ -253,7 +260,8 @@ def first_starts():
     assert first.commits() < restored(URL, "--at", version)
 
 
-def a_file_goes_back_in_time():
+@case
+def abandoned_history_of_a_file():
     """A file that is restored to an old version continues, and the later versions are kept."""
     for value in "good", "mistake":
         insert("app.db", value)
@@ -267,7 +275,8 @@ def a_file_goes_back_in_time():
     assert restored(URL, "--at", 2) == {"good", "mistake"}
 
 
-def a_stale_disk_goes_back_in_time():
+@case
+def smoke_a_stale_disk_goes_back_in_time():
     """A file that is restored beside a stale store is kept, with a warning."""
     first = Instance().started().signal(SIGTERM).exits(0)
     version = maniac_json("log", first.disk.file)[0]["version"]
@@ -286,7 +295,8 @@ def a_stale_disk_goes_back_in_time():
     assert restored() == first.commits() | again.commits()
 
 
-def a_link_to_a_new_volume():
+@case
+def smoke_a_link_to_a_new_volume():
     """A file that is a dangling symbolic link is restored to the link's target."""
     first = Instance().started().signal(SIGTERM).exits(0)
     disk = Disk()
@@ -298,6 +308,7 @@ def a_link_to_a_new_volume():
     assert restored() == first.commits() | second.commits()
 
 
+@case
 def lost_objects():
     """An incomplete bucket allows no handover, and its owner's next start repairs it."""
     disk = Disk()
@@ -321,6 +332,7 @@ def lost_objects():
     assert Instance(disk=disk).started().signal(SIGTERM).exits(0).commits() | {large} < restored()
 
 
+@case
 def a_paused_owner_keeps_its_application():
     """An owner whose capture is paused hands over only after it has captured every commit."""
 
@@ -342,7 +354,8 @@ def a_paused_owner_keeps_its_application():
     assert commits | owner.commits() | successor.commits() == restored()
 
 
-def a_kill_ends_the_process_group():
+@case
+def no_application_outlives_its_backup():
     """When `maniac run` is killed, even the children of its application end."""
     application = ["sh", "-c", "sleep 600 & echo $!; wait"]
     instance = Instance(command=[MANIAC, "run", "app.db", "--remote", URL, "--", *application])
@@ -354,7 +367,8 @@ def a_kill_ends_the_process_group():
     eventually(lambda: not os.path.exists(f"/proc/{grandchild}/exe"))
 
 
-def a_store_goes_back_in_time():
+@case
+def abandoned_history_of_a_store():
     """A store that is restored to an old version replaces the history only on request."""
     maniac(
         "sql",
@@ -382,7 +396,8 @@ def a_store_goes_back_in_time():
     assert [restored(url) for url in histories()] == [{"good", "mistake"}]
 
 
-def a_restored_store_gets_another_key():
+@case
+def abandoned_history_with_another_key():
     """A restored store that changes its key leaves the old history under the old key."""
     os.environ["MANIAC_KEY"] = "ab" * 32
     maniac(
@@ -408,7 +423,8 @@ def a_restored_store_gets_another_key():
     assert restored() == {"new"}
 
 
-def recipes():
+@case
+def the_recipes_run_in_a_namespace():
     """Runs the entrypoint as process 1, and then the unit's command on another disk."""
     server = HOME / "server"
     server.write_text(f"#!/bin/sh\nexec {shlex.join(APPLICATION)}")

@@ -11,8 +11,9 @@ import sys
 import time
 from signal import SIGKILL, SIGTERM, SIGUSR1
 
+from cases import case, run_case
 from deploying import APPLICATION, URL, Disk, Instance, restored
-from following import MANIAC, connect, maniac, maniac_json, run_case
+from harness import MANIAC, connect, maniac, maniac_json
 from polling import eventually
 
 WAITING = "waiting to upload the last commits"
@@ -55,6 +56,7 @@ def await_status(instance, code):
     return " ".join(eventually(status).stderr.split())
 
 
+@case
 def a_signal_in_an_outage():
     owner = Instance().started()
     owner.disk.set_online(False)
@@ -74,6 +76,7 @@ def a_signal_in_an_outage():
     await_status(successor, 0)
 
 
+@case
 def an_exit_in_an_outage():
     """A supervisor waits to restart the application, and that restart uploads the rest."""
     disk = Disk()
@@ -89,14 +92,16 @@ def an_exit_in_an_outage():
     assert owner.commits() | restarted.signal(SIGTERM).exits(0).commits() == restored()
 
 
-def a_stop_on_a_full_disk():
+@case
+def smoke_the_last_capture_uses_the_reserved_space():
     owner = Instance().started()
     maniac("sql", f"{owner.disk.file}.maniac", "SELECT maniac_retain(NULL, NULL, '900 TB')")
     commit(commit(owner)).logs("paused").signal(SIGTERM).exits(0)
     assert owner.commits() == restored()
 
 
-def a_second_signal():
+@case
+def an_unfinished_owner_is_reported_until_it_is_acknowledged():
     """The report outlives the first successor, and an acknowledgement ends it for good."""
     owner = Instance().started()
     eventually(restored, retried=AssertionError)
@@ -118,7 +123,8 @@ def a_second_signal():
     await_status(Instance().started(), 0)
 
 
-def omitted_buckets():
+@case
+def a_remembered_bucket_is_the_same_as_a_named_one():
     """Each service without a named bucket holds the lease, and rebuilds a corrupt store."""
     disk = Instance().started().signal(SIGTERM).exits(0).disk
     (disk.path / "named.toml").write_text('[[database]]\nfile = "app.db"')
@@ -164,6 +170,7 @@ def lose_power():
     return owner, earlier
 
 
+@case
 def a_power_loss():
     owner, _ = lose_power()
     restarted = Instance(disk=owner.disk).started().logs("as in a power loss")
@@ -172,6 +179,7 @@ def a_power_loss():
     assert owner.commits() | restarted.signal(SIGTERM).exits(0).commits() == restored()
 
 
+@case
 def an_operator_after_a_power_loss():
     """A file that was put back in place stays, and the status reports what may be missing."""
     owner, earlier = lose_power()
@@ -185,6 +193,7 @@ def an_operator_after_a_power_loss():
     assert UNFINISHED in await_status(restarted, PROBLEM)
 
 
+@case
 def a_restore_right_after_a_kill():
     owner, _ = lose_power()
     for suffix in "", "-wal", "-shm":
@@ -196,6 +205,7 @@ def a_restore_right_after_a_kill():
     assert len(owner.commits() - values(owner.disk.file)) == 1
 
 
+@case
 def a_crashing_release():
     """The old release is stopped once, however often the new one is started."""
     old = Instance().started()
@@ -213,6 +223,7 @@ def a_crashing_release():
     old.exits(0)
 
 
+@case
 def a_shell_wrapper():
     """The server needs six seconds to stop, while its shell ends at the signal."""
     program = APPLICATION[-1].removesuffix("commit()\n") + "import time; time.sleep(6); commit()"
@@ -223,7 +234,8 @@ def a_shell_wrapper():
     assert owner.commits() == restored()
 
 
-def a_commit_after_the_download():
+@case
+def a_successor_keeps_its_first_download():
     """The successor's store has the very files that it downloaded before it asked for the lease."""
     disk = Instance().started().signal(SIGTERM).exits(0).disk
     with contextlib.closing(connect(disk.file)) as db:
@@ -243,7 +255,8 @@ def a_commit_after_the_download():
     assert written == {name: (chunks / name).stat().st_mtime_ns for name in written}
 
 
-def a_cold_start_after_many_commits():
+@case
+def an_orderly_stop_shortens_the_next_cold_start():
     """The successor downloads the small database, and not the log of its commits."""
     owner = Instance().started()
     with contextlib.closing(connect(owner.disk.file)) as db:

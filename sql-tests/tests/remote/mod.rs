@@ -1,7 +1,6 @@
 //! Backups, restores and replicas in object storage.
 
 mod backups;
-mod bucket_costs;
 mod bucket_kills;
 mod bucket_leaders;
 mod bucket_maintenance;
@@ -11,8 +10,4 @@ mod bucket_safety;
 mod bucket_stalls;
 mod bucket_writers;
 mod buckets;
-mod damaged_backups;
-mod deployments;
-mod endings;
-mod ownership;
 mod partial_stores;

@@ -13,8 +13,9 @@ import time
 from signal import SIGKILL, SIGTERM, SIGUSR1
 
 from applications import web_client
+from cases import case, run_case
 from deploying import APPLICATION, HOME, MINIO, URL, Disk, Instance, histories, restored
-from following import DIST, MANIAC, ROOT, connect, maniac, maniac_json, run_case
+from harness import DIST, MANIAC, ROOT, connect, maniac, maniac_json
 from monitored import request, scrape
 from polling import eventually
 
@@ -133,7 +134,8 @@ def block_copy(disk):
     return clone
 
 
-def a_clone_waits():
+@case
+def a_clone_of_the_volume_waits_and_uploads_nothing():
     owner = start(new_file(Disk(), "production")).started()
     await_backup(owner, {"production"})
     clone = block_copy(owner.disk)
@@ -152,7 +154,8 @@ def a_clone_waits():
     assert not histories()
 
 
-def a_shared_outage():
+@case
+def a_shared_outage_leaves_the_lease_with_its_owner():
     """The owner keeps its lease through an outage, even if the standby is back first."""
     owner = Instance(lease="12 seconds").started()
     standby = Instance(lease="12 seconds").logs("waiting for the lease")
@@ -171,6 +174,7 @@ def a_shared_outage():
     assert owner.signal(SIGTERM).exits(0).commits() == restored()
 
 
+@case
 def an_emptied_prefix():
     """The owner fills an emptied prefix again, and the standby does not start meanwhile."""
     owner = start(new_file(Disk(), "first")).started()
@@ -191,6 +195,7 @@ def an_emptied_prefix():
     assert last.signal(SIGTERM).exits(0).commits() | {"first"} == restored()
 
 
+@case
 def a_prefix_that_keeps_only_its_root():
     """That is the result if a server lets a busy owner write its root again after a deletion."""
     disk = new_file(Disk(), "first")
@@ -208,6 +213,7 @@ def a_prefix_that_keeps_only_its_root():
     owner.signal(SIGTERM).exits(0)
 
 
+@case
 def a_predecessor_reappears():
     """The owner repairs a prefix that has gone back to the time of its predecessor."""
     predecessor = start(new_file(Disk(), "first")).started()
@@ -226,7 +232,8 @@ def a_predecessor_reappears():
     assert not histories()
 
 
-def a_folder_is_put_back():
+@case
+def smoke_a_folder_that_was_put_back_is_backed_up():
     """If the application's folder is put back while it runs, the backup follows the folder."""
     disk = new_file(Disk(), "good")
     owner = start(disk).started()
@@ -248,6 +255,7 @@ def a_folder_is_put_back():
     assert not histories()
 
 
+@case
 def a_folder_is_put_back_while_stopped():
     """A folder that was put back while stopped replaces the backup only on request."""
     disk = new_file(Disk(), "good")
@@ -265,6 +273,7 @@ def a_folder_is_put_back_while_stopped():
     assert values(disk.file) == restored() == {"good"}
 
 
+@case
 def a_volume_is_rolled_back():
     """A start on an old snapshot of the volume is refused until its files are moved away."""
     disk = new_file(Disk(), "good")
@@ -281,7 +290,8 @@ def a_volume_is_rolled_back():
     assert values(snapshot.file) == {"bad"}
 
 
-def a_store_is_put_back():
+@case
+def a_store_that_was_put_back_replaces_the_history_and_reports_it():
     """A store that is put back replaces the history, and the lost commits are reported."""
     disk = Disk()
     store = disk.path / "app.maniac"
@@ -300,7 +310,8 @@ def a_store_is_put_back():
     owner.signal(SIGTERM).exits(0)
 
 
-def pocketbase_restores_itself():
+@case
+def pocketbase_restores_its_own_backup():
     """The backup follows when PocketBase restores one of its own backups."""
     disk = Disk()
     program = ROOT / ".venv/hosts/pocketbase/bin/pocketbase"
@@ -338,6 +349,7 @@ def set_page_size(disk, size):
     execute(disk.file, "PRAGMA journal_mode = WAL")
 
 
+@case
 def a_new_page_size():
     """A new page size starts a new history, which keeps the retention and the encryption."""
     (HOME / "key").write_bytes(os.urandom(32))
@@ -362,6 +374,7 @@ def a_new_page_size():
     assert values(new_disk.file) == {"small", "large"}
 
 
+@case
 def a_new_page_size_while_stopped():
     """A page size that has changed while stopped starts a new history if the file is current."""
     disk = new_file(Disk(), "first")
@@ -383,6 +396,7 @@ def a_new_page_size_while_stopped():
     assert "third" in restored(histories("replaced")[-1])
 
 
+@case
 def a_new_page_size_beside_another_instance():
     """A new page size keeps earlier versions, and does not override a successor's history."""
     standby = new_file(Disk(), "first")
@@ -409,6 +423,7 @@ def a_new_page_size_beside_another_instance():
     successor.signal(SIGTERM).exits(0)
 
 
+@case
 def a_corrupt_version_is_restored_with_a_warning():
     disk = new_file(Disk(), "good")
     maniac("follow", disk.file, "--remote", URL, "--once")
@@ -421,6 +436,7 @@ def a_corrupt_version_is_restored_with_a_warning():
     assert restored(URL, "--at", re.search(r"--at (\S+)`", warning)[1]) == {"good"}
 
 
+@case
 def a_bad_file_keeps_the_history():
     """A missing, empty or corrupt file makes the backup unhealthy, and replaces nothing."""
     disk = new_file(Disk(), "good")
@@ -444,7 +460,8 @@ def a_bad_file_keeps_the_history():
     owner.logs("is corrupt, so it does not replace")
 
 
-def a_diverged_history_is_reported():
+@case
+def a_diverged_history_is_a_problem_until_it_is_acknowledged():
     """A diverged history makes the owner unhealthy until the operator acknowledges it."""
     old = Instance().started()
     await_backup(old, old.commits())
@@ -486,7 +503,8 @@ def maniac_errors(*arguments):
     return subprocess.run([MANIAC, *arguments], capture_output=True, text=True).stderr
 
 
-def a_bucket_is_down_at_the_start():
+@case
+def an_unreachable_bucket_is_a_problem_of_the_backup():
     """A service whose bucket is down starts, and reports the backup but not the store as down."""
     disk = new_file(Disk(), "first")
     disk.set_online(False)
@@ -502,7 +520,8 @@ def a_bucket_is_down_at_the_start():
     service.signal(SIGTERM).exits(0)
 
 
-def recoveries_by_time():
+@case
+def smoke_a_recovery_by_time_cannot_be_misread():
     """A time without a zone is accepted only where local time is always UTC."""
 
     def follow():
@@ -542,7 +561,8 @@ def recoveries_by_time():
     assert values("a.db") == values("c.db") == values("d.db") == {"good"}
 
 
-def the_key_is_withheld():
+@case
+def the_application_cannot_read_the_key_from_its_parents_as_root():
     """The application finds the key neither in its own environment nor in its parents'."""
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o777)

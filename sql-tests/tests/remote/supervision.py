@@ -10,8 +10,10 @@ import socket
 import subprocess
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1
 
+from cases import case, run_case
 from deploying import APPLICATION, HOME, URL, Disk, Instance, histories, restored
-from following import DIST, MANIAC, ROOT, connect, create, maniac, maniac_json, run_case
+from following import create
+from harness import DIST, MANIAC, ROOT, connect, maniac, maniac_json
 from monitored import BEARER, request, token_file
 from polling import eventually
 
@@ -91,6 +93,7 @@ def mirror(store):
     return done.stderr if done.returncode else ""
 
 
+@case
 def a_worker_is_restarted():
     """A killed worker is restarted with the same configuration and lease, and loses nothing."""
     instance = configured("").started()
@@ -106,6 +109,7 @@ def a_worker_is_restarted():
     assert instance.signal(SIGTERM).exits(0).commits() == restored()
 
 
+@case
 def a_running_store_is_rebuilt():
     """A store that is damaged or removed beside the application is rebuilt from the file."""
     disk = Disk()
@@ -125,6 +129,7 @@ def a_running_store_is_rebuilt():
     assert "corrupt-1" in maniac("erase", disk.file)
 
 
+@case
 def a_store_that_was_made_writable_is_kept():
     """A store that no longer follows its file is not taken for corrupt, and keeps its rows."""
     instance = starts(configured("").started(), 1)
@@ -143,6 +148,7 @@ def a_store_that_was_made_writable_is_kept():
     assert not os.path.exists(f"{store}.corrupt-1")
 
 
+@case
 def only_a_current_file_is_trusted():
     """A damaged store is rebuilt without a flag only if its file is not behind the bucket."""
     (HOME / "key").write_bytes(os.urandom(32))
@@ -179,6 +185,7 @@ def only_a_current_file_is_trusted():
     assert restored(URL, "--at", version) - restored() == {"newer"}
 
 
+@case
 def losses_are_reported():
     """A rebuild reports the lost versions and refs, and the store's consumers notice it."""
     disk = Disk()
@@ -209,6 +216,7 @@ def losses_are_reported():
     assert "resync" in errors, errors
 
 
+@case
 def starts_during_an_outage():
     """Without its bucket, the application starts only with `--start-offline` and a local file."""
 
@@ -243,6 +251,7 @@ def starts_during_an_outage():
     assert restored() == current
 
 
+@case
 def ports_come_first():
     """An instance opens its ports before it waits for the lease or starts its application."""
     with socket.create_server(("127.0.0.1", 0)) as taken:

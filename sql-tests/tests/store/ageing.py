@@ -7,6 +7,7 @@ import os
 import random
 import sys
 
+from cases import case, run_case
 from fake_clock import fake_clock_of_children, set_clock
 
 if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
@@ -17,18 +18,8 @@ import contextlib
 import pathlib
 import select
 
-from following import (
-    STORE,
-    Service,
-    catch_up,
-    connect,
-    contents,
-    create,
-    duckdb,
-    run_case,
-    store,
-    value,
-)
+from following import STORE, catch_up, create, store
+from harness import Service, connect, contents, duckdb, value
 from monitored import LAKE, free_port, shop
 
 HOUR = 3600
@@ -99,6 +90,7 @@ def store_ages(db, history, directory, sync=lambda: None):
     )
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def store_and_bucket():
     """A store and its bucket level off."""
     db = connect("shop.maniac?vfs=maniac")
@@ -106,6 +98,7 @@ def store_and_bucket():
     store_ages(db, db, "shop.maniac")
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def followed_file():
     """The store that follows a plain file levels off, and so does its bucket."""
     db = create()
@@ -113,6 +106,7 @@ def followed_file():
         store_ages(db, store(), STORE, catch_up)
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def cluster_node():
     """A node's store and its bucket level off."""
     db = connect("node.maniac?vfs=maniac")
@@ -125,6 +119,7 @@ def cluster_node():
         store_ages(db, db, "node.maniac")
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def short_connections():
     """A store and its bucket level off although each connection makes only one commit."""
     with contextlib.closing(shop()) as db:
@@ -138,6 +133,7 @@ def short_connections():
     age(step, 5)
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def frequent_checkpoints():
     """A store and its log level off although each commit is followed by a checkpoint."""
     db = shop()
@@ -152,6 +148,7 @@ def frequent_checkpoints():
     age(step, 8)
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def tiers():
     """A tiered mirror levels off, and still has the rows of its store."""
     db = connect("shop.maniac?vfs=maniac")
@@ -183,6 +180,7 @@ def tiers():
         ]
 
 
+@case(torture="it takes several minutes; `make torture` runs it")
 def idle_tiers():
     """Without a commit, rows cool by their key's age, follow a warm-up rule, and go cold at 30 days."""
     db = shop()

@@ -10,7 +10,8 @@ import random
 import resource
 import tempfile
 
-from following import DIST, connect, run_case, value
+from cases import case, run_case
+from harness import DIST, connect, value
 from page_cache import bytes_read_from_disk, evict
 
 STORE = "shop.maniac?vfs=maniac"
@@ -59,6 +60,7 @@ def on_a_cold_store(read):
         return pool.apply(read)
 
 
+@case
 def a_lookup_reads_few_pages():
     read = on_a_cold_store(bytes_of_a_lookup)
 
@@ -66,6 +68,7 @@ def a_lookup_reads_few_pages():
     assert 0 < read <= 8 * PAGE_BYTES, read
 
 
+@case
 def a_scan_reads_ahead():
     faults = on_a_cold_store(faults_of_a_scan)
 

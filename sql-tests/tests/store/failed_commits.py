@@ -10,6 +10,8 @@ import signal
 import sqlite3
 import sys
 
+from cases import case, run_case
+
 STORE = "file:shop.maniac?vfs=maniac"
 BRANCH = STORE + "&branch=side"
 PLAIN = "file:plain.db?vfs=unix"
@@ -67,6 +69,7 @@ def with_a_branch():
     connect(STORE).execute("SELECT maniac_branch_create('side')")
 
 
+@case
 def store_is_full():
     """A commit to two branches of a full store changes neither, and later commits work."""
     with_a_branch()
@@ -80,6 +83,7 @@ def store_is_full():
     assert shown(BRANCH) == [("mine", 1), ("old", 1), ("other", 1), ("xxxxx", 1)]
 
 
+@case
 def store_is_full_beside_a_file():
     """If the store is full, the plain file in the same commit stays unchanged."""
     make(STORE)
@@ -93,6 +97,7 @@ def store_is_full_beside_a_file():
     )
 
 
+@case
 def file_is_full():
     """If the plain file is full, both branches in the same commit stay unchanged."""
     with_a_branch()
@@ -107,6 +112,7 @@ def file_is_full():
     )
 
 
+@case
 def file_is_full_after_a_store_has_shrunk():
     """If the plain file is full, a store that the same commit has shrunk gets its pages back."""
     make(STORE, 50, "PRAGMA auto_vacuum = FULL;")
@@ -126,4 +132,4 @@ signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
-globals()[sys.argv[2]]()
+run_case(globals())

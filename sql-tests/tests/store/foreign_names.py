@@ -8,6 +8,8 @@ import unittest
 
 import apsw
 
+from cases import case, run_case
+
 loader = apsw.Connection(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
@@ -15,6 +17,7 @@ loader.execute("SELECT maniac_default_vfs()").fetchall()
 raises = unittest.TestCase().assertRaises
 
 
+@case(python="venv")
 def bare_names():
     """Each name follows an unreadable page, and precedes bytes that look like a parameter."""
     memory = mmap.mmap(-1, 2 * mmap.PAGESIZE)
@@ -51,6 +54,7 @@ class Shim(apsw.VFS):
         return apsw.VFSFile("", name, flags)
 
 
+@case(python="venv")
 def shim():
     """A VFS on top of ours reads stores, and also writes plain files."""
     _registered = Shim("shim", "")
@@ -65,4 +69,4 @@ def shim():
     assert db.execute("SELECT * FROM t").get == 7
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

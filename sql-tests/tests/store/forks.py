@@ -14,6 +14,7 @@ import sys
 import threading
 import unittest
 
+from cases import case, run_case
 from polling import eventually
 
 loader = sqlite3.connect(":memory:")
@@ -59,7 +60,8 @@ def in_child(work):
     return printed
 
 
-def inherited():
+@case
+def an_inherited_connection_names_the_fork():
     """A child cannot use an inherited connection, and does not disturb the parent's use."""
     db = create()
 
@@ -82,6 +84,7 @@ def inherited():
     assert count(connect()) == 1
 
 
+@case
 def during_an_open():
     """Another thread holds the lock on the table of open stores, while it waits for a file lock."""
     create().close()
@@ -95,6 +98,7 @@ def during_an_open():
         in_child(insert)
 
 
+@case
 def during_a_sync():
     """The thread of maniac_sync merges rows, and so often holds the mutex of SQLite's allocator."""
     db = create()
@@ -113,6 +117,7 @@ def during_a_sync():
     )
 
 
+@case
 def pool():
     """Workers inherit the key, and upload with threads of their own."""
     loader.execute("SELECT maniac_key(randomblob(32))").fetchall()
@@ -149,14 +154,16 @@ def daemonize(work):
     return in_child(run)
 
 
-def daemon_after_a_close():
+@case
+def smoke_daemon_after_a_close():
     """A daemon can use a store that its parent has closed."""
     create().close()
     daemonize(insert)
     assert count(connect()) == 1
 
 
-def daemon_with_a_connection():
+@case
+def smoke_daemon_with_a_connection():
     """A daemon that closes an inherited connection does not close its own files by that."""
     db = create()
 
@@ -169,14 +176,16 @@ def daemon_with_a_connection():
     assert count(db) == 1
 
 
-def daemon_logs():
+@case(MANIAC_LOG="info")
+def smoke_daemon_logs():
     """The caller sets MANIAC_LOG to info."""
     printed = daemonize(lambda: create().execute("SELECT maniac_checkpoint()").fetchall())
     log = os.environ.get("MANIAC_LOG_FILE")
     assert "checkpoint" in (pathlib.Path(log).read_text() if log else printed)
 
 
-def closed_standard_streams():
+@case
+def smoke_closed_standard_streams():
     """A store's files never take the descriptors of closed standard streams."""
 
     def print_beside_a_store():
@@ -202,6 +211,7 @@ def application():
     return respond
 
 
+@case
 def gunicorn():
     """Workers that Gunicorn forks from a master with an open connection can all write."""
     sys.path.append(str(pathlib.Path(__file__).parents[3] / ".venv/hosts/orms"))
@@ -229,4 +239,9 @@ def gunicorn():
     assert counts == [(12, 1)]
 
 
-globals()[sys.argv[2]]()
+@case(MANIAC_LOG="info", MANIAC_LOG_FILE="maniac.log")
+def smoke_daemon_logs_to_a_file():
+    smoke_daemon_logs()
+
+
+run_case(globals())

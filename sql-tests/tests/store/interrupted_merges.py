@@ -4,6 +4,8 @@ import itertools
 import sqlite3
 import sys
 
+from cases import case, run_case
+
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
@@ -64,9 +66,19 @@ def run(call, begin):
         db.execute("PRAGMA application_id = 7")
 
 
-CASES = {
-    "merged": ("SELECT maniac_merge('b')", ""),
-    "applied": ("SELECT maniac_apply(:changeset)", ""),
-    "applied_in_a_transaction": ("SELECT maniac_apply(:changeset)", "BEGIN"),
-}
-run(*CASES[sys.argv[2]])
+@case
+def merged():
+    run("SELECT maniac_merge('b')", "")
+
+
+@case
+def applied():
+    run("SELECT maniac_apply(:changeset)", "")
+
+
+@case
+def applied_in_a_transaction():
+    run("SELECT maniac_apply(:changeset)", "BEGIN")
+
+
+run_case(globals())

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use maniac_sql_tests::bucket::Bucket;
 use maniac_sql_tests::cluster::Node;
-use maniac_sql_tests::python::run_cases;
 use maniac_sql_tests::{Expect, Tools};
 
 /// Runs a statement that would never end in a `sqlite3` of its own, interrupts it, and returns when
@@ -84,13 +83,5 @@ fn serving_ends() {
         directory.path(),
         "1.maniac",
         &format!("SELECT {start}; SELECT maniac_serve()"),
-    );
-}
-
-#[test]
-fn merges_and_changesets_are_whole_or_undone() {
-    run_cases(
-        "store/interrupted_merges.py",
-        &["merged", "applied", "applied_in_a_transaction"],
     );
 }

@@ -13,7 +13,8 @@ import sqlite3
 import struct
 from concurrent.futures import ThreadPoolExecutor
 
-from following import connect, fails, maniac, maniac_json, run_case, value
+from cases import case, run_case
+from harness import connect, fails, maniac, maniac_json, value
 from polling import eventually
 
 STORE = "shop.maniac"
@@ -78,6 +79,7 @@ def insert(branch, timeout):
         db.execute("INSERT INTO t(body) VALUES ('patient')")
 
 
+@case
 def suspended_in_an_append():
     """While a suspended writer holds the append lock, others fail or wait, and can read."""
     with suspended_writer("OFF", holds_append_lock) as writer, ThreadPoolExecutor() as threads:
@@ -106,6 +108,7 @@ def suspended_in_an_append():
         db.execute("INSERT INTO t VALUES (2, 0)")
 
 
+@case
 def suspended_in_an_fsync():
     """A suspended writer that holds only the sync lock does not block other branches."""
     with suspended_writer("FULL", holds_only_sync_lock):
@@ -125,7 +128,8 @@ def hold_lock(has_lock):
     signal.pause()
 
 
-def holder_of_a_write_lock():
+@case
+def smoke_a_blocked_writer_learns_who_holds_the_lock():
     """A blocked writer learns which process holds the lock, which ends with that process."""
     maniac("sql", STORE, "--create", "CREATE TABLE t(x)")
     has_lock = processes.Event()
@@ -149,7 +153,8 @@ def holder_of_a_write_lock():
     assert maniac_json("status", STORE)["write_locks"] == []
 
 
-def deleted_store():
+@case
+def smoke_a_connection_to_a_deleted_store_fails():
     """Connections to a deleted store fail, except one that reads a fixed version."""
     maniac("sql", STORE, "--create", "CREATE TABLE t(x); INSERT INTO t VALUES ('old')")
     reader = open_store()
@@ -179,6 +184,7 @@ def deleted_files():
     return [name for name in names if f"{STORE}/" in name and name.endswith("(deleted)")]
 
 
+@case
 def idle_connections():
     """Idle connections do not keep the files that garbage collection has deleted."""
     rewrite = "UPDATE t SET body = randomblob(1000); SELECT maniac_gc(); SELECT maniac_gc()"
@@ -204,6 +210,7 @@ def idle_connections():
     assert value(pool[0], "SELECT sum(length(body)) FROM t") == 2_000_000
 
 
+@case
 def reset_after_a_foreign_checkpoint():
     """A connection can reset to an old branch after another process has made a checkpoint."""
     db = open_store()
@@ -224,7 +231,8 @@ def create_and_insert(name, barrier):
     db.executescript("CREATE TABLE IF NOT EXISTS t(x); INSERT INTO t VALUES (1)")
 
 
-def empty_files():
+@case
+def smoke_an_empty_file_becomes_a_store():
     # Four processes open the same empty file at once.
     """An empty file becomes a store, unless a plain connection may be using it."""
     for round_number in range(10):
@@ -262,7 +270,8 @@ def empty_files():
     open_store(name="app.db").execute("CREATE TABLE t(x)")
 
 
-def advice_to_import():
+@case
+def the_advice_to_import_works():
     """A plain file becomes a store, and a store becomes an encrypted one, as the errors say."""
     loader = sqlite3.connect(":memory:")
     sqlite3.connect("app.db").executescript("CREATE TABLE t(x); INSERT INTO t VALUES ('secret')")

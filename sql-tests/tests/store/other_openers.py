@@ -7,6 +7,8 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+from cases import case, run_case
+
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(sys.argv[1])
@@ -35,6 +37,7 @@ def refused(db, sql, words):
         raise AssertionError(f"{sql} was not refused")
 
 
+@case
 def shared_cache():
     """Connections stay isolated from each other although they ask for a shared cache."""
     connect().executescript(
@@ -57,6 +60,7 @@ def shared_cache():
     check("")
 
 
+@case
 def no_locks():
     """A reader sees one snapshot although it opens the store with `nolock` or `immutable`."""
     writer = connect()
@@ -72,6 +76,7 @@ def no_locks():
         assert reader.execute("SELECT x FROM b").fetchall() == a, parameter
 
 
+@case
 def locks_of_a_plain_file():
     """A refused ATTACH of a plain file leaves this process's locks on that file intact."""
 
@@ -89,6 +94,7 @@ def locks_of_a_plain_file():
     assert count() == 2
 
 
+@case
 def import_that_waits():
     """An import waits for the write lock like any writer, and can be interrupted meanwhile."""
     plain().close()
@@ -124,4 +130,4 @@ def import_that_waits():
     assert db.execute("SELECT x FROM t").fetchall() == [(1,)]
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -7,6 +7,7 @@ import sqlite3
 import subprocess
 import sys
 
+from cases import case, run_case
 from descriptors import open_paths
 from polling import eventually
 
@@ -50,6 +51,7 @@ def insert():
     )
 
 
+@case
 def other_process():
     """A new connection sees what another process has committed since the last one closed."""
     create("own")
@@ -61,6 +63,7 @@ def other_process():
     assert len(request("SELECT * FROM maniac_changes(0, maniac_head())")) == 4
 
 
+@case
 def deleted():
     """A store that is deleted after its last connection has closed does not come back."""
     create("old")
@@ -72,6 +75,7 @@ def deleted():
     assert values() == ["new"]
 
 
+@case
 def replaced():
     """A new connection opens the store that has the name now."""
     create("old")
@@ -85,6 +89,7 @@ def replaced():
     assert values("moved.maniac") == ["old"]
 
 
+@case
 def overwritten():
     """The files are restored in place from a copy, whose history has diverged."""
     create("first")
@@ -98,6 +103,7 @@ def overwritten():
     assert values() == ["first", "copy", "last"]
 
 
+@case
 def wrong_key():
     """A store that has just been closed does not open without its key."""
     for name in "ab":
@@ -112,6 +118,7 @@ def wrong_key():
         raise AssertionError(f"a closed store was opened with {parameters!r}")
 
 
+@case
 def forked():
     """Children that inherit an idle store commit beside their parent, and close its files."""
     create("parent")
@@ -131,6 +138,7 @@ def forked():
     assert values().count("child") == 40
 
 
+@case
 def many_stores():
     """Few stores stay idle at a time, and finally they leave no file, thread or mapping."""
     threads = len(os.listdir("/proc/self/task"))
@@ -144,4 +152,4 @@ def many_stores():
     assert ".maniac" not in pathlib.Path("/proc/self/maps").read_text()
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -8,6 +8,7 @@ import sqlite3
 import sys
 import time
 
+from cases import case, run_case
 from polling import eventually
 
 loader = sqlite3.connect(":memory:")
@@ -74,6 +75,7 @@ def check(name, states):
     assert connect(name).execute("SELECT * FROM maniac_fsck").fetchall() == []
 
 
+@case
 def versions():
     """A checkpoint compresses the log, whose versions and changes stay the same."""
     db = connect()
@@ -108,6 +110,7 @@ def encrypt():
     os.environ["MANIAC_KEYFILE"] = os.path.abspath("key")
 
 
+@case
 def encrypted_versions():
     """The same holds for an encrypted store, whose log contains no plain text."""
     encrypt()
@@ -117,6 +120,7 @@ def encrypted_versions():
     )
 
 
+@case
 def corrupt_block():
     """A corrupt block of a compressed segment is reported, and only its versions are lost."""
     db = connect()
@@ -142,6 +146,7 @@ def corrupt_block():
     raise AssertionError("a version was read from a corrupt block")
 
 
+@case
 def large_values():
     """Updates beside a large value do not store that value again."""
     db = connect()
@@ -167,6 +172,7 @@ def restore(name, at=None):
     return one(loader, "SELECT maniac_restore(?, ?, ?)", BUCKET.as_uri(), name, at)
 
 
+@case
 def bucket():
     """A bucket gets the compressed segments, and every version can be restored from them."""
     db = connect()
@@ -208,11 +214,13 @@ def bucket():
     check("salvaged.maniac", dict(list(states.items())[::7]))
 
 
+@case
 def encrypted_bucket():
     encrypt()
     bucket()
 
 
+@case
 def replica():
     """A replica continues in a segment that has been compressed since it last read it."""
     db = connect()
@@ -255,6 +263,7 @@ def status(db):
     return db.execute("SELECT history_bytes, oldest_version FROM maniac_store").fetchone()
 
 
+@case
 def max_size():
     """The history is pruned to its maximum size, apart from tagged versions."""
     db = connect()
@@ -292,6 +301,7 @@ def max_size():
         assert one(db, "SELECT maniac_retain()") == "1 hour"
 
 
+@case
 def min_free():
     """The history is pruned while the disk has less free space than the minimum."""
     db = connect()
@@ -306,6 +316,7 @@ def min_free():
     assert oldest > 100, (history, oldest)
 
 
+@case
 def not_uploaded():
     """History that has not been uploaded is kept even beyond the maximum size."""
     db = connect()
@@ -330,4 +341,4 @@ def not_uploaded():
     assert restore("middle.maniac", uploaded + 50) == uploaded + 50
 
 
-globals()[sys.argv[2]]()
+run_case(globals())

@@ -1,6 +1,5 @@
 //! Materialized views, translated views and routed queries.
 
 mod materialized_views;
-mod routing;
 mod translated_views;
 mod view_meanings;

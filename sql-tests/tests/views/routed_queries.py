@@ -1,8 +1,6 @@
 """Compares random queries over awkward values, routed to a mirror and in SQLite.
 
-Usage: routed_queries.py EXTENSION DRIVER[,TARGET]
-
-DRIVER is sqlite3 or apsw, whose versions of SQLite differ. TARGET is lake or tiered.
+MANIAC_DRIVER is sqlite3 or apsw, whose versions of SQLite differ. MANIAC_TARGET is lake or tiered.
 MANIAC_SEED and MANIAC_CASES choose the queries.
 """
 
@@ -15,8 +13,11 @@ import sys
 
 import duckdb
 
+from cases import case, run_case
+
 EXTENSION = sys.argv[1]
-DRIVER, _, TARGET = sys.argv[2].partition(",")
+DRIVER = os.environ.get("MANIAC_DRIVER", "sqlite3")
+TARGET = os.environ.get("MANIAC_TARGET", "")
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 CASES = int(os.environ.get("MANIAC_CASES", 60 if TARGET else 240))
 dice = random.Random(SEED)
@@ -345,73 +346,110 @@ def write_row(table, key, stray=None):
     db.execute(f"INSERT OR REPLACE INTO {table} VALUES (?{', ?' * len(row)})", [key, *row])
 
 
-# Fill the store.
-db = open_store()
-declared = ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
-for statement in f"""PRAGMA synchronous = OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, {declared}); CREATE TABLE b(id INT, {declared});
-        CREATE TABLE k(id INT PRIMARY KEY DESC, {declared}) WITHOUT ROWID; CREATE VIEW v AS SELECT * FROM a WHERE id % 3;
-        CREATE INDEX a_i ON a(i, s); CREATE INDEX a_d ON a(d DESC); CREATE INDEX b_c ON b(c); CREATE INDEX b_n ON b(n)""".split(
-    ";"
-):
-    db.execute(statement)
-for table, count in ("a", 40), ("b", 12), ("k", 15):
-    for key in range(count):
-        write_row(table, key)
+def fill_store():
+    declared = ", ".join(f"{name} {column[0]}" for name, column in COLUMNS.items())
+    for statement in f"""PRAGMA synchronous = OFF; CREATE TABLE a(id INTEGER PRIMARY KEY, {declared}); CREATE TABLE b(id INT, {declared});
+            CREATE TABLE k(id INT PRIMARY KEY DESC, {declared}) WITHOUT ROWID; CREATE VIEW v AS SELECT * FROM a WHERE id % 3;
+            CREATE INDEX a_i ON a(i, s); CREATE INDEX a_d ON a(d DESC); CREATE INDEX b_c ON b(c); CREATE INDEX b_n ON b(n)""".split(
+        ";"
+    ):
+        db.execute(statement)
+    for table, count in ("a", 40), ("b", 12), ("k", 15):
+        for key in range(count):
+            write_row(table, key)
 
-# Attach a mirror that accepts routed queries.
-mirror = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true", "threads": 1})
-mirror.load_extension(f"{EXTENSION}.duckdb_extension")
-if TARGET:
-    mirror.execute(
-        f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
-    )
-options = {
-    "": "",
-    "lake": ", lake := 'lake'",
-    "tiered": ", lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 second', flush_rows := 3",
-}[TARGET]
-mirror.execute(
-    f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})"
-).fetchall()
 
-# Run each query in SQLite and through the router, and collect the differences.
-reasons = collections.Counter()
-failures = []
-for case in range(CASES):
-    if case % 25 == 24:
-        write_row(pick("a", "k"), 1, pick(None, pick(*COLUMNS)))
-    generator = Generator()
-    if case % 6 == 0:
-        sql, order = generator.report()
-    else:
-        sql, order = generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
-
-    (routed,) = db.execute("SELECT maniac_route_sql(?)", [f"/*+ mirror */ {sql}"]).fetchall()[0]
-    expected = answer(sql, generator.parameters)
-    actual = answer(routed, generator.parameters)
-    # Whether SQLite overflows depends on the rows that its plan happens to evaluate.
-    if expected[1] is None:
-        continue
-
-    outcome = db.execute(
-        "SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1"
-    ).fetchall()[0][0]
-    reasons[outcome[:90]] += 1
-
-    in_sqlite = comparable(*expected, order)
-    in_router = comparable(*actual, order)
-    if in_sqlite != in_router:
-        if in_sqlite[0] != in_router[0]:
-            difference = (in_sqlite[0], in_router[0])
-        else:
-            difference = ([*in_sqlite[1] - in_router[1]][:3], [*in_router[1] - in_sqlite[1]][:3])
-        failures.append(
-            f"case {case}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}"
+def attach_mirror():
+    """Returns a DuckDB connection with a mirror that accepts routed queries."""
+    mirror = duckdb.connect("olap.db", config={"allow_unsigned_extensions": "true", "threads": 1})
+    mirror.load_extension(f"{EXTENSION}.duckdb_extension")
+    if TARGET:
+        mirror.execute(
+            f"LOAD '{os.environ['DUCKLAKE']}'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
         )
+    options = {
+        "": "",
+        "lake": ", lake := 'lake'",
+        "tiered": ", lake := 'lake', tiered := true, flush_interval := '1 hour', hot_for := '1 second', flush_rows := 3",
+    }[TARGET]
+    mirror.execute(
+        f"CALL maniac_attach('db.maniac', routing := true, on_mismatch := '{pick('widen', 'widen', 'null', 'round')}'{options})"
+    ).fetchall()
+    return mirror
 
-print(*(f"{count:6} {reason}" for reason, count in reasons.most_common()), sep="\n")
-assert not failures, (
-    f"{len(failures)} failed with MANIAC_SEED={SEED} MANIAC_CASES={CASES}\n"
-    + "\n".join(sorted(failures, key=len)[:8])
-)
-assert reasons["mirror"] > CASES / 3, reasons
+
+def compare_queries():
+    """Runs each query in SQLite and through the router, and fails if any differ."""
+    reasons = collections.Counter()
+    failures = []
+    for number in range(CASES):
+        if number % 25 == 24:
+            write_row(pick("a", "k"), 1, pick(None, pick(*COLUMNS)))
+        generator = Generator()
+        if number % 6 == 0:
+            sql, order = generator.report()
+        else:
+            sql, order = generator.query([pick(*KINDS) for _ in range(pick(1, 2, 3))], pick(1, 2))
+
+        (routed,) = db.execute("SELECT maniac_route_sql(?)", [f"/*+ mirror */ {sql}"]).fetchall()[0]
+        expected = answer(sql, generator.parameters)
+        actual = answer(routed, generator.parameters)
+        # Whether SQLite overflows depends on the rows that its plan happens to evaluate.
+        if expected[1] is None:
+            continue
+
+        outcome = db.execute(
+            "SELECT iif(route = 'mirror', route, reason) FROM maniac_route_log LIMIT 1"
+        ).fetchall()[0][0]
+        reasons[outcome[:90]] += 1
+
+        in_sqlite = comparable(*expected, order)
+        in_router = comparable(*actual, order)
+        if in_sqlite != in_router:
+            if in_sqlite[0] != in_router[0]:
+                difference = (in_sqlite[0], in_router[0])
+            else:
+                difference = (
+                    [*in_sqlite[1] - in_router[1]][:3],
+                    [*in_router[1] - in_sqlite[1]][:3],
+                )
+            failures.append(
+                f"case {number}: {sql}\n  {generator.parameters}\n  SQLite, routed: {difference}"
+            )
+
+    print(*(f"{count:6} {reason}" for reason, count in reasons.most_common()), sep="\n")
+    assert not failures, (
+        f"{len(failures)} failed with MANIAC_SEED={SEED} MANIAC_CASES={CASES}\n"
+        + "\n".join(sorted(failures, key=len)[:8])
+    )
+    assert reasons["mirror"] > CASES / 3, reasons
+
+
+def check():
+    fill_store()
+    with attach_mirror():
+        compare_queries()
+
+
+@case(duckdb="1.5.5")
+def random_queries_agree_in_the_oldest_hosts():
+    check()
+
+
+@case(duckdb="2.0.1", python="venv", MANIAC_DRIVER="apsw")
+def random_queries_agree_in_the_newest_hosts():
+    check()
+
+
+@case(duckdb="1.5.5", python="venv", MANIAC_DRIVER="apsw", MANIAC_TARGET="lake")
+def random_queries_agree_in_a_lake():
+    check()
+
+
+@case(duckdb="1.5.5", python="venv", MANIAC_DRIVER="apsw", MANIAC_TARGET="tiered")
+def random_queries_agree_in_tiers():
+    check()
+
+
+db = open_store()
+run_case(globals())

@@ -11,6 +11,7 @@ import zoneinfo
 
 import duckdb
 
+from cases import case, run_case
 from routing import check, connect, plain, route, run
 
 
@@ -19,6 +20,7 @@ def by(key):
     return f"SELECT {key}, count(*) FROM e GROUP BY 1 ORDER BY 1"
 
 
+@case(duckdb="1.5.5")
 def time_grains():
     """Superset and Metabase compute the modifiers of their weeks and quarters."""
     db = connect(True)
@@ -41,6 +43,7 @@ def time_grains():
     check(db, by("printf('%.2f', amount)"), "printf()")
 
 
+@case(duckdb="1.5.5")
 def ties():
     """A query whose rows tie gets SQLite's order, or stays in SQLite if that order is unknown."""
     db = connect(True)
@@ -75,6 +78,7 @@ def ties():
     )
 
 
+@case(duckdb="1.5.5")
 def ordered_sums():
     """Rows that are inserted again have another position in the mirror, and a large sort spills."""
     db = connect(True)
@@ -99,6 +103,7 @@ def ordered_sums():
         check(db, "SELECT sum(price * 0.1 * n) FROM t", elsewhere)
 
 
+@case(duckdb="1.5.5")
 def low_estimates():
     """The formula expects a match within a few rows. A later connection knows that there was none."""
     db = connect(True)
@@ -110,6 +115,7 @@ def low_estimates():
     assert run(db, "SELECT id FROM t LIMIT 1") == "bypassed"
 
 
+@case(duckdb="1.5.5")
 def peewee_functions():
     """The definitions stand in for peewee's, and have their module and names."""
 
@@ -133,6 +139,7 @@ def peewee_functions():
                 check(db, by(f"{name}(?, at)"), expected, [unit])
 
 
+@case(duckdb="1.5.5")
 def django_time_zones():
     """Django's date functions are routed in any time zone, for the years 1900 to 2099."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
@@ -201,4 +208,4 @@ def django_time_zones():
 plain.executescript("""CREATE TABLE e(id INTEGER PRIMARY KEY, k INT, at DATETIME, amount REAL);
     INSERT INTO e SELECT id, nullif(k, 7), iif(id % 99, datetime(id * 1900001 - 9e8, 'unixepoch'), NULL)
         || printf('.%06d', iif(k, id * 19500 % 999000 + 500, 999900)), id * 0.01 FROM t LIMIT 2000""")
-globals()[sys.argv[2]]()
+run_case(globals())

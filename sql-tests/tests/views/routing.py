@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 
+from cases import case, run_case
 from polling import eventually
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "clients/python"))
@@ -93,6 +94,7 @@ def error_of(call):
     raise AssertionError("the call succeeded")
 
 
+@case(duckdb="1.5.5")
 def decisions():
     """A query goes to the engine with the lower estimated cost. Simple ones bypass the router."""
     db = connect(True)
@@ -130,6 +132,7 @@ def decisions():
     eventually(lambda: run(connect(), REPORT) == "mirror: the mirror has the lower estimated cost")
 
 
+@case(duckdb="1.5.5")
 def results():
     """A routed query has SQLite's columns, rows, order and errors."""
     db = connect(True, detect_types=sqlite3.PARSE_DECLTYPES)
@@ -177,6 +180,7 @@ def results():
     assert row["day"] == datetime.date(2024, 1, 2)
 
 
+@case(duckdb="1.5.5")
 def money():
     """The command has a SQLite that compensates its sums, and Python's may have none."""
     db = connect(True)
@@ -206,6 +210,7 @@ def money():
         check(db, sql, engine if sqlite3.sqlite_version_info >= (3, 43) else "mirror")
 
 
+@case(duckdb="1.5.5")
 def everyday_reports():
     """Common reports over times and JSON are routed, unless the mirror could answer differently."""
     db = connect(True)
@@ -251,6 +256,7 @@ def everyday_reports():
         check(db, f"SELECT {result} FROM e", "mixes formats")
 
 
+@case(duckdb="1.5.5")
 def slow_queries():
     """The mirror's table is replaced by one whose scan does not end."""
     with attach() as mirror:
@@ -261,6 +267,7 @@ def slow_queries():
             eventually(lambda: reason in run(connect(), REPORT))
 
 
+@case(duckdb="1.5.5")
 def sqlalchemy_url():
     """The parameter `analytics` of a SQLAlchemy URL turns routing on and off."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
@@ -282,6 +289,7 @@ def sqlalchemy_url():
             )
 
 
+@case(duckdb="1.5.5")
 def node():
     """The Node.js package routes queries with both drivers. The checks are in routing.js."""
     hosts = pathlib.Path(duckdb.__file__).parents[2] / "node"
@@ -296,6 +304,7 @@ def node():
             )
 
 
+@case(duckdb="1.5.5")
 def connection_state():
     """A query stays in SQLite once the connection has a setting that changes its meaning."""
     for change, sql, reason in [
@@ -341,6 +350,7 @@ def connection_state():
         check(db, sql, reason)
 
 
+@case(duckdb="2.0.1")
 def snapshots():
     """A query is routed only if the mirror can show the version that its connection sees."""
     mirror = attach(", batch_interval := '1 hour'")
@@ -378,6 +388,7 @@ def snapshots():
     mirror.close()
 
 
+@case(duckdb="2.0.1")
 def changes():
     """Routing follows changes of the schema, of the values' types and of the mirror."""
     mirror = attach()
@@ -408,6 +419,7 @@ def changes():
     check(db, REPORT, "leaves out or maps")
 
 
+@case(duckdb="1.5.5")
 def outages():
     """Queries run in SQLite while their mirror is stopped, behind or detached."""
     child = f"import sqlite_maniac as m, pathlib; m._LIB = pathlib.Path({str(DIST)!r}); db = m.connect('shop.maniac', analytics=True); print(flush=True); input()"
@@ -445,6 +457,7 @@ def outages():
     assert run(db, HINT + REPORT) in ("store: the mirror is down", "bypassed")
 
 
+@case(duckdb="1.5.5")
 def forks():
     """A child uses its parent's mirror, and does not keep the socket when the parent detaches."""
     mirror = attach()
@@ -463,6 +476,7 @@ def forks():
         os.kill(child, signal.SIGKILL)
 
 
+@case(duckdb="1.5.5")
 def invalid_requests(other_user=None):
     """The server answers no malformed request and no other user, and keeps serving."""
     db = connect(True)
@@ -497,7 +511,8 @@ def invalid_requests(other_user=None):
     check(db, REPORT)
 
 
-def other_users():
+@case(duckdb="1.5.5")
+def other_users_get_no_answer_as_root():
     """A process of the user `nobody` gets no answer."""
     invalid_requests(other_user=65534)
 
@@ -507,6 +522,7 @@ def is_query_running():
     return os.popen(f"cat /proc/{os.getpid()}/task/*/comm 2>&1").read().count("maniac routing") >= 3
 
 
+@case(duckdb="1.5.5")
 def interrupts():
     """Both interrupt() and a progress handler stop a query that runs in the mirror."""
     db = connect(True)
@@ -530,6 +546,7 @@ def interrupts():
     check(db, REPORT)
 
 
+@case(duckdb="2.0.1")
 def concurrent_writers():
     """Each transaction keeps the sum of k, and each thread must see its own last commit."""
     total = connect(True).execute("SELECT sum(k) FROM t").fetchall()[0][0]
@@ -556,6 +573,7 @@ def concurrent_writers():
     assert seen == [(True, "mirror: a hint asks for the mirror")] * 90, set(seen)
 
 
+@case(duckdb="1.5.5")
 def command():
     """`maniac sql` routes a query if a mirror is running."""
     script = f"DELETE FROM t WHERE id = 1; {HINT} SELECT count(*) FROM t; SELECT route FROM maniac_route_log"
@@ -570,6 +588,7 @@ def command():
         assert output() == ["count(*)", str(ROWS - 1), "route", "mirror"]
 
 
+@case(duckdb="1.5.5")
 def django_reports():
     """Django's aggregates, date functions and JSON lookups are routed."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
@@ -644,6 +663,7 @@ def django_reports():
         check(connection.connection, sql.replace("%s", "?"), "mirror: ", parameters)
 
 
+@case(duckdb="1.5.5")
 def idle_mirrors():
     """The package keeps its mirror while a connection is open, and closes it afterwards."""
     sqlite_maniac._mirrors._IDLE_SECONDS = 0.05
@@ -656,6 +676,7 @@ def idle_mirrors():
     eventually(lambda: route(connect(), REPORT)["tier"] is None)
 
 
+@case(duckdb="1.5.5")
 def encryption():
     """The queries of an encrypted store are routed."""
     pathlib.Path("key").write_text("5a" * 32)
@@ -671,4 +692,4 @@ plain.executescript(f"""CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, n INT, pri
     INSERT INTO t SELECT i, i % 10, i / 2, i % 7 / 2.0, date('2024-01-01', (i % 300) || ' days'), 'Row ' || i FROM c;
     CREATE INDEX by_n ON t(n)""")
 if __name__ == "__main__":
-    globals()[sys.argv[2]]()
+    run_case(globals())

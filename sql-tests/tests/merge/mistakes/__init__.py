@@ -9,7 +9,7 @@ import contextlib
 import datetime
 import unittest.mock
 
-from following import connect
+from harness import connect
 
 SCHEMA = """
 SELECT s.name, c.name, c.type, c."notnull", c.dflt_value, c.pk FROM sqlite_schema s, pragma_table_info(s.name) c;

@@ -5,7 +5,7 @@ import re
 
 from roundup import configuration, init, instance, password
 
-from following import ROOT
+from harness import ROOT
 
 from . import Program
 
