@@ -1,9 +1,7 @@
 //! Encodes manifests and manifest lists (Iceberg specification, "Manifests", "Manifest Lists" and
 //! appendix A).
 //!
-//! A *manifest* is an Avro file with an entry for each of some data or delete files. A snapshot's
-//! *manifest list* names its manifests. Tables are published without partitions, so the partition
-//! fields are empty.
+//! Tables are published without partitions, so the partition fields are empty.
 
 use std::sync::LazyLock;
 

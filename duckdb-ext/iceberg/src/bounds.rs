@@ -1,14 +1,13 @@
 //! Combines the statistics of row groups, and serializes them as a file's bounds (Iceberg
 //! specification, appendix D).
-//!
-//! The *bounds* are a column's minimum and maximum, by which readers skip files.
 
 use crate::schema::Type;
 
 /// Bounds of strings are truncated to this many characters.
 const MAX_CHARACTERS: usize = 64;
 
-/// A minimum or maximum. Values of one column always have the same variant.
+/// A column's minimum or maximum, by which readers skip files. Values of one column always have the
+/// same variant.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
 pub(crate) enum Bound {
     /// A boolean, an integer, an unscaled decimal, or days or microseconds since the epoch.

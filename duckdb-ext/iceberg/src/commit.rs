@@ -1,9 +1,5 @@
 //! Writes the metadata files for a table's next state. No reader sees them until `records` has
 //! committed that state.
-//!
-//! A *snapshot* is one published state of a table. Its *manifest list* names *manifests*, whose
-//! *entries* describe its data and delete files. The *version hint* is a file with the number of
-//! the current metadata file, for readers that use no catalog.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -1,9 +1,5 @@
-//! Determines the files that a table's next snapshot consists of. Entries of the previous snapshot
-//! are reused, so only new files are read or written.
-//!
-//! An *entry* describes one data or delete file in an Iceberg snapshot. Its *source* is a text that
-//! identifies what the file was derived from, such as the path of the lake's file. A *delete file*
-//! lists the positions of deleted rows. The *hot tier* is the native tables of a tiered mirror.
+//! Determines the files that a table's next snapshot consists of. Each [`Entry`] of the previous
+//! snapshot is reused if it can be, so only new files are read or written.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,8 +1,5 @@
 //! Reads the footers of Parquet files, to learn whether Iceberg readers can use them, and their
 //! column statistics.
-//!
-//! A *chunk* is one column's part of a row group. A *field id* identifies a column in the file,
-//! whatever its name is now.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -41,7 +38,7 @@ struct StoredField {
     chunks: Vec<Chunk>,
 }
 
-/// The statistics of a column in one row group.
+/// The statistics of a *chunk*, which is one column's part of a row group.
 struct Chunk {
     values: i64,
     nulls: Option<i64>,

@@ -1,7 +1,6 @@
 //! Reads a schema's columns and files from the lake's catalog (DuckLake specification, "Tables").
 //!
-//! The publisher describes those files to Iceberg readers. A catalog row is current while its
-//! `end_snapshot` is NULL.
+//! The publisher describes those files to Iceberg readers.
 
 use std::collections::HashMap;
 

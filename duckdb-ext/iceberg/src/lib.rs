@@ -7,6 +7,12 @@
 //! result in a [`Listing`]. [`rest::respond`] answers catalog requests from those listings. Writing
 //! the lake, choosing when to publish, and running the HTTP server are left to other crates.
 //!
+//! These terms have no type:
+//!
+//! - The *version hint* is a file with the number of a table's current metadata file, for readers
+//!   that use no catalog.
+//! - "Format 1" is an earlier format of the publisher's own records, and not a version of Iceberg.
+//!
 //! ```text
 //!   publisher          runs a publication, and commits it for all tables at once
 //!     lake             lists the columns and files of the lake's tables

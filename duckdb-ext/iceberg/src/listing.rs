@@ -1,6 +1,4 @@
-//! Shares the result of a mirror's last publication with other threads.
-//!
-//! A *publication* writes Iceberg metadata for the current state of the mirror's tables.
+//! Shares the result of a mirror's last [`Publication`](crate::Publication) with other threads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,4 @@
 //! The entries of manifests, as the publisher keeps them.
-//!
-//! In Iceberg, a *manifest* is a file that lists some of a snapshot's data or delete files.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +13,14 @@ pub(crate) enum Content {
     Deletes = 1,
 }
 
-/// A data file or a delete file of a table.
+/// An *entry* of a [`Manifest`], which describes a data file or a delete file of a table. A delete
+/// file lists the positions of deleted rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub content: Content,
     pub file: FileLocation,
-    /// Identifies what the file was derived from. While that is unchanged, the entry is reused.
+    /// Identifies what the file was derived from, such as the path of the lake's file. While that
+    /// is unchanged, the entry is reused.
     pub source: String,
     /// The names that the columns have in a data file, by field id.
     pub columns: BTreeMap<i32, String>,
@@ -47,7 +47,8 @@ pub(crate) struct SnapshotKey {
     pub sequence: i64,
 }
 
-/// A manifest file. Snapshots share it until one of its entries is removed.
+/// A *manifest*: an Avro file with an [`Entry`] for each of some data or delete files of a
+/// snapshot. Snapshots share it until one of its entries is removed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub file: FileLocation,

@@ -1,15 +1,8 @@
 //! Runs the publications of one mirror.
 //!
-//! A publication writes new files under unique names, and then commits them in the lake's catalog.
-//! The files of an interrupted publication are found and discarded when the state is next read.
-//!
-//! The terms of this file:
-//! - A *publication* writes Iceberg metadata for the current state of the mirror's tables.
-//! - An *own* file is one that the publisher wrote, as opposed to a data file of the lake.
-//! - A *pin* is a row in the catalog that keeps a published file from being deleted.
-//! - A *version hint* is a file with the number of a table's current metadata file, for readers
-//!   that use no catalog. It is written after the commit.
-//! - The *head* is the version and the time of the last publication.
+//! A [`Publication`] writes new files under unique names, and then commits them in the lake's
+//! catalog. The version hints are written after that commit. The files of an interrupted
+//! publication are found and discarded when the state is next read.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -29,6 +22,9 @@ use crate::storage::{FileLocation, Storage, list_own_files};
 use crate::table::History;
 
 /// What a publication shows.
+///
+/// A *publication* writes Iceberg metadata for the current state of a mirror's tables. It adds
+/// [`Pins`] for the files that it refers to, so that DuckLake's cleanup spares them.
 pub struct Publication {
     /// The source's version that the lake has.
     pub version: Version,

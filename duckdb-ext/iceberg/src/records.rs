@@ -1,10 +1,9 @@
 //! Keeps the publisher's state in three tables beside DuckLake's own, in the lake's catalog. One
 //! transaction therefore publishes all tables and pins their files. docs/format.md describes them.
 //!
-//! A *publication* writes Iceberg metadata for a mirror's tables. A *pin* is a row that keeps a
-//! file from being deleted. Its `last_sequence` is that of the last snapshot that needs the file,
-//! or NULL while later ones may share it. The pin of a current manifest also stores its contents.
-//! An *own* file is one that the publisher wrote, as opposed to a data file of the lake.
+//! The `last_sequence` of a [pin](maniac_sink::Pins) is that of the last snapshot that needs the
+//! file, or NULL while later ones may share it. The pin of a current manifest also stores its
+//! contents.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -26,7 +25,7 @@ use crate::table::FORMAT;
 const SCHEMAS: &str = "maniac_iceberg_schemas";
 const TABLES: &str = "maniac_iceberg_tables";
 
-/// The row of a published schema.
+/// The row of a published schema, with the version and the time of its last publication.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) struct Head {
     /// The source's version at the last publication in which no table failed.

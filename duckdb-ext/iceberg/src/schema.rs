@@ -1,13 +1,12 @@
 //! Iceberg's types, and their forms in JSON and in DuckDB's SQL.
-//!
-//! "Format 1" is an earlier format of the publisher's own records, and not a version of Iceberg.
 
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// A column, or a part of a nested column. Its id is the field id in Parquet files.
+/// A column, or a part of a nested column. Its id is the *field id*, which identifies it in Parquet
+/// files, whatever its name is now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Field {
     pub id: i32,

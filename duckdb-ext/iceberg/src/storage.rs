@@ -8,9 +8,6 @@
 //! ```
 //!
 //! No name ends in `.parquet`, because `ducklake_delete_orphaned_files` would delete such a file.
-//!
-//! A *publication* writes Iceberg metadata for a mirror's tables, and *pins* the files that it
-//! refers to, so that DuckLake's cleanup spares them.
 
 use std::cell::RefCell;
 use std::fmt::Write;

@@ -1,8 +1,5 @@
 //! The snapshots and schemas of a published table, and its metadata file (Iceberg specification,
 //! "Table Metadata").
-//!
-//! A table is *published* when Iceberg metadata describes it. "Format 1" is an earlier format of
-//! the publisher's own records, and not a version of Iceberg.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +31,7 @@ pub(crate) struct History {
     pub metadata_number: Option<i64>,
 }
 
+/// A *published* table, which is one that Iceberg metadata describes.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Table {
     uuid: Uuid,
@@ -51,6 +49,8 @@ pub(crate) struct Table {
     old_schemas: Vec<Schema>,
 }
 
+/// One published state of a table. Its *manifest list* is a file that names each
+/// [`Manifest`](crate::manifest::Manifest) of it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub key: SnapshotKey,

@@ -1,11 +1,4 @@
 //! The error type of the DuckDB extension.
-//!
-//! A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database. A
-//! *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows.
-//!
-//! `on_mismatch` is the option that says what a mirror does with a value that does not fit its
-//! column's type.
 
 use maniac_base::Kind;
 

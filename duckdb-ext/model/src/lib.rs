@@ -13,6 +13,9 @@
 //! - [`sql::Sql`] is a statement in which all names and values are quoted.
 //! - [`error::Error`] is the error type of the extension.
 //!
+//! docs/concepts.md introduces mirrors, lakes and tiers, and `maniac_sink` has their definitions.
+//! The terms of mappings and column types are on the first page of [`schema`].
+//!
 //! This example finds out how a table appears in a mirror:
 //!
 //! ```

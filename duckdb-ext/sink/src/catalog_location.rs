@@ -1,13 +1,17 @@
 //! Finds the tables of a lake's catalog. See docs/design/lakes.md#schema-pins.
-//!
-//! A lake is a DuckLake. Its *catalog* is a set of ordinary tables in another database, which list
-//! the lake's snapshots, tables and files. A mirror reads some of them directly.
 
 use maniac_duckdb_host::{Row, Session, quoted_catalog};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
 /// The database and the schema that contain a lake's catalog.
+///
+/// The *catalog* is a set of ordinary tables in another database, which list the lake's snapshots,
+/// tables and files. A mirror reads some of them directly.
+///
+/// - A row of the catalog is *current* while its `end_snapshot` is NULL.
+/// - A *delete file* lists the deleted rows of one data file.
+/// - A table's rows are *inlined* if the catalog stores them, instead of a Parquet file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CatalogLocation {
     /// The name under which DuckLake has attached the database.

@@ -1,8 +1,4 @@
-//! The connection on which a mirror writes to its target.
-//!
-//! The target is a schema in a DuckDB database (*native* tables) or in a DuckLake. The *applier* is
-//! the worker that writes the mirror's batches, and the *state row* records its identity and the
-//! applied version. *Locators* are indexes in memory from keys to rowids.
+//! The connection on which a mirror writes to its [`Target`].
 
 use std::sync::Arc;
 

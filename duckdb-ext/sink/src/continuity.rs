@@ -8,15 +8,10 @@
 //!
 //! A catalog on a server can go back, and other clients can then reuse the snapshot ids. So a check
 //! looks for the *anchor*, the newest snapshot of the previous check, by its id and its time. It
-//! looks for the mirror's last commit by a unique mark. It reads no snapshot before the anchor.
+//! looks for the mirror's last commit by a unique mark in its `extra_info`. It reads no snapshot
+//! before the anchor.
 //!
 //! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
-//!
-//! The terms of this file:
-//! - A *set-back* is the loss of acknowledged commits, for example in a failover of PostgreSQL.
-//! - `extra_info` is a JSON object that DuckLake stores with a snapshot. The mirror's *label* and a
-//!   transaction's *mark* are some of its members.
-//! - An *applier* is the worker that writes a mirror, from one attach until the detach.
 
 use std::time::Duration;
 
@@ -36,6 +31,9 @@ use crate::lake_files::LakeFiles;
 const ID_GAP: i64 = 100_000;
 
 /// The reason why a mirror must read its state from the lake again.
+///
+/// One reason is a *set-back*: the loss of acknowledged commits, for example in a failover of
+/// PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Discontinuity {
     /// The lake was attached again, or the snapshots that would prove its state have expired.

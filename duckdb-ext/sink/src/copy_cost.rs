@@ -1,14 +1,9 @@
-//! Chooses the cheaper of two ways to bring a table up to date.
-//!
-//! - *Follow*: apply the changes incrementally. Decode them, reduce them to one per key, then find,
-//!   delete and insert each changed row.
-//! - *Copy*: reload the table at the batch's last version, without decoding its changes.
+//! Chooses the cheaper of two ways to bring a table up to date: to follow its changes, or to copy
+//! it. See [`Strategy`].
 //!
 //! The choice is made from estimated row counts, before a commit is decoded. While a mirror lags,
-//! the cost of following a table accumulates over batches. A backlog therefore never spends more on
-//! following a table than one copy would cost.
-//!
-//! A *backlog* is a series of batches during which the mirror stays behind its source.
+//! the cost of following a table accumulates over batches. Until it has caught up, it therefore
+//! never spends more on following a table than one copy would cost.
 
 use std::collections::HashMap;
 
@@ -65,6 +60,10 @@ pub struct CopyCosts {
 }
 
 /// The way in which a batch updates a table.
+///
+/// - To *follow* a table is to apply its changes incrementally: decode them, reduce them to one per
+///   key, and then find, delete and insert each changed row.
+/// - To *copy* it is to reload it at the batch's last version, without decoding its changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strategy {
     /// Apply the changes row by row.

@@ -1,9 +1,9 @@
-//! Delta tables, which override rows of a base table.
+//! Writes delta tables, which override rows of a base table.
 //!
-//! A delta has the column `_maniac_gone`, followed by the base table's columns. Each delta row
-//! hides the base rows with the same key.
+//! A *delta* has the column `_maniac_gone`, followed by the base table's columns. Each delta row
+//! hides the base rows with the same key. It is either the key's new row, or a *tombstone*, in
+//! which that column is true, and which says that the key has no row.
 //!
-//! Such a row is either the key's new row, or a *tombstone*, which says that the key has no row.
 //! Deltas let a view show changes on top of a table that the mirror must not write: a snapshot of a
 //! lake, or another mirror's table. In this file, `table` describes the base table, and `name` is
 //! the name of the delta.

@@ -154,7 +154,8 @@ pub enum Changes<'c> {
     EndOfPieces,
 }
 
-/// A batch that is about to be written.
+/// A batch that is about to be written. A *batch* is a series of the source's commits that a mirror
+/// applies in one transaction.
 pub struct Batch<'b> {
     /// The source's commits, in version order.
     pub commits: &'b [Commit],

@@ -1,9 +1,8 @@
 //! Tests a column against a set of integer keys with `_maniac_among(column, handle)`.
 //!
 //! For a full scan, this predicate is cheaper than a join with a temporary table. DuckDB pushes it
-//! into the scan, and materializes the other columns only for matching rows.
-//!
-//! The *handle* is the number under which the set is registered with the session.
+//! into the scan, and materializes the other columns only for matching rows. It finds the set by
+//! the handle under which that is registered with the session.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,13 +1,11 @@
 //! Finds the files that a lake's catalog lists and its storage lacks, and restores them.
 //!
 //! If the answer to a commit is lost, DuckLake deletes the transaction's files although the catalog
-//! may list them. Tables can be loaded again, but histories and definitions cannot. So their new
-//! files are copied to the mirror's *spare file* before the commit
+//! may list them. Tables can be loaded again, but history tables and the [`DEFINITION_TABLES`]
+//! cannot. So their new files are copied to the mirror's *spare file* before the commit
 //! (docs/design/lakes.md#catalog-failures).
 //!
-//! A *history* is a table that keeps earlier versions of rows, and the *definitions* are the
-//! `DEFINITION_TABLES`. *Cold storage* has the old files of a tiered mirror, under absolute paths.
-//! A catalog row is current while its `end_snapshot` is NULL.
+//! The catalog lists the files in cold storage under absolute paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! Reads a lake's snapshots. A mirror labels each of its own with its source and its version, as
-//! JSON in the snapshot's `extra_info`.
+//! Reads a lake's snapshots and their [labels](crate#terms).
 
 use std::collections::HashSet;
 

@@ -8,30 +8,26 @@
 //! to them. [`netting`] reduces a batch to the changes that a sink writes. Reading the source and
 //! deciding when to apply a batch are left to the `mirror` crate, and DuckDB's C API to `host`.
 //!
+//! # Terms
+//! Most terms are defined on their types: [`Target`] (and native tables), [`Lake`],
+//! [`CatalogLocation`], [`Batch`], [`netting::Net`] (net changes and patches), [`state::StateRow`],
+//! [`Owner`] (and fencing), [`Locators`] and [`Fork`] (and overlays). The modules [`delta`] and
+//! [`tiered`] define theirs on their first pages. These have no type:
+//!
+//! - A snapshot's *label* is its commit message and the JSON object in its `extra_info`. A mirror
+//!   labels each of its own snapshots with its source and its version.
+//! - A key is *plain* if its values cannot collide with those of another plain key in the mirror's
+//!   column types. Other keys may *clash*, as 1 and '1' do in a VARCHAR.
+//! - A table has *drifted* if its rows or columns differ from those that the mirror has written.
+//!
+//! # Modules
+//!
 //! ```text
 //!   interface              the trait that every sink implements
 //!   capabilities           the properties of each kind of target
 //!   native/                tables in a DuckDB database
 //!   ducklake/              tables in a DuckLake
 //!   tiered/                native tables for hot rows, on top of a lake
-//!
-//!   target, connection     the database and schema of a mirror, and its session
-//!   state, owner           the metadata tables: applied version, owning process, columns
-//!   continuity, lake_files prove that a lake still has the mirror's commits and files
-//!   lake_snapshots         reads a lake's snapshots and their labels
-//!   netting                reduces a batch to one change per key
-//!   copy_cost              chooses between applying changes and reloading a table
-//!   upsert                 turns net changes into statements, using key_filter and rows_job
-//!   locator/               finds rows by keys that are not a single integer
-//!   history_draft          changes a few rows of a history in a lake, without reading the others
-//!   plain_keys             checks that distinct source keys stay distinct in the mirror
-//!   delta                  tables that override rows of another table
-//!   forking/               tables shared between the mirrors of two branches
-//!   maintenance            maintenance settings, requests and reports
-//!   ranges                 sets of rowids or timestamps
-//!   repairs                reports the tables that a mirror repairs
-//!   wal                    checkpoints DuckDB's write-ahead log
-//! ```
 
 #![warn(missing_docs)]
 

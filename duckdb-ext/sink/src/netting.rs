@@ -1,8 +1,5 @@
-//! Reduces a batch to one net change per table and key, so that each row is written only once.
-//!
-//! A batch is a series of the source's commits that a mirror applies in one transaction. The source
-//! reports only the changed columns of an update, so its net change may be a *patch* instead of a
-//! whole row.
+//! Reduces a [`Batch`](crate::Batch) to one [`Net`] per table and key, so that each row is written
+//! only once.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -10,7 +7,10 @@ use std::collections::hash_map::Entry;
 use maniac_model::source::{Commit, Row, RowChange, TableChanges, Value};
 use maniac_model::sql::Sql;
 
-/// The net effect of all changes to one key.
+/// A *net change*: the combined effect of all changes of a batch on one key.
+///
+/// The source reports only the changed columns of an update, so a net change may be a *patch*,
+/// which has only some of the row's values.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Net {
     /// The key did not exist before the batch.

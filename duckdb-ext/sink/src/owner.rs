@@ -1,13 +1,15 @@
 //! Identifies the process that applies a mirror, and checks whether it is still running.
-//!
-//! An *applier* is the worker that writes a mirror. Its token is stored in the mirror's state row,
-//! and a batch commits only while it is still there, which *fences* out a previous owner.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use maniac_disk::os::{host_id, process_start_time};
 
 /// The identity of an applier. It serves as the fencing token in the state row.
+///
+/// The *owner* of a mirror is the applier whose token the [`StateRow`](crate::state::StateRow)
+/// holds, and a batch commits only while its token is still there. A *takeover* is another
+/// process's attach of the same mirror, which replaces the token. The previous owner is then
+/// *fenced*: its writes fail.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Owner {
     /// The host name and boot id.

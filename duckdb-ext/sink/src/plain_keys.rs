@@ -1,7 +1,5 @@
-//! Checks whether distinct SQLite keys stay distinct in the mirror's column types.
-//!
-//! A key is *plain* if its values cannot collide with those of another plain key in that
-//! conversion.
+//! Checks whether keys are [plain](crate#terms), so that distinct SQLite keys stay distinct in the
+//! mirror's column types.
 
 use maniac_base::Version;
 use maniac_model::error::Result;

@@ -6,10 +6,6 @@
 //!
 //! Each load of a schema has a new object id, and enters the cache once. If the id is the same
 //! before the pin and after a DDL statement, both connections have used that one load.
-//!
-//! To *pin* a load is to hold it in this way, and the *holder* is the second connection. The
-//! session calls `before` and `after` around each DDL statement, and aborts the transaction if one
-//! of them returns false.
 
 use std::sync::Weak;
 
@@ -23,6 +19,10 @@ use maniac_model::sql::{Sql, literal, sql};
 use crate::target::Target;
 
 /// Holds the schemas that the DDL statements of one transaction have used.
+///
+/// To *pin* a load of a schema is to hold it on a second connection, the *holder*. The session
+/// calls `before` and `after` around each DDL statement, and aborts the transaction if one of them
+/// returns false.
 pub struct SchemaPin {
     target: Target,
     pool: Weak<Sessions>,

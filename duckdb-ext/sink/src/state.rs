@@ -1,15 +1,10 @@
 //! Reads and writes a mirror's metadata tables, which commit atomically with its data.
 //!
-//! `_maniac_state` has one row with the source, the applied version and the owner.
-//! `_maniac_columns` describes the mirrored columns.
+//! `_maniac_state` has the [`StateRow`], and `_maniac_columns` describes the mirrored columns.
 //!
 //! The state row guarantees that each batch is applied exactly once. A batch updates it only if it
-//! holds the expected version and the applier's token. A repeated batch, or one from a previous
-//! owner, matches no row or conflicts, and is rolled back.
-//!
-//! An *applier* is the worker that writes a mirror, and the *owner* is the one whose token the row
-//! holds. Any other is *fenced*: its writes fail. The *attachment* is the source and the options of
-//! the last attach, and the *selection* is the set of source tables to mirror.
+//! holds the expected version and the token of the batch's [`Owner`](crate::Owner). A repeated
+//! batch, or one from a previous owner, matches no row or conflicts, and is rolled back.
 
 use std::time::Duration;
 
@@ -28,7 +23,8 @@ use maniac_model::sql::{Joined, Sql, literal, sql};
 /// Ends the type of a column in `_maniac_columns`, if it has read numbers as times.
 const FROM_NUMBERS: &str = " FROM NUMBERS";
 
-/// The state row.
+/// The *state row*: the single row of `_maniac_state`, which records a mirror's source, its applied
+/// version and its [`Owner`](crate::Owner).
 #[derive(Clone, Debug, PartialEq)]
 pub struct StateRow {
     /// The id of the source store.

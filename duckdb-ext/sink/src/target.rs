@@ -14,7 +14,9 @@ use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use parking_lot::Mutex;
 
-/// The schema that holds a mirror, in a DuckDB database or a DuckLake.
+/// The schema that holds a mirror, in a DuckDB database or in a [`Lake`].
+///
+/// The tables of an ordinary DuckDB database are called *native* tables.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Target {
     /// The name of the attached database.
@@ -37,7 +39,12 @@ pub(crate) enum TargetKind {
     Lake,
 }
 
-/// A target in a DuckLake. The features that exist only for a lake receive one of these.
+/// A target in a DuckLake, which is called a *lake*. The features that exist only for a lake
+/// receive one of these.
+///
+/// A lake keeps its rows in Parquet files, and lists those in its
+/// [catalog](crate::CatalogLocation). Each commit makes a *snapshot*, which is a numbered state of
+/// the whole lake.
 #[derive(Clone, Copy)]
 pub struct Lake<'t>(&'t Target);
 

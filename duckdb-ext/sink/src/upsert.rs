@@ -1,9 +1,8 @@
-//! Applies a table's net changes: completes patched rows, deletes old rows, and inserts new ones.
+//! Applies a table's [net changes](crate::netting::Net): completes patched rows, deletes old rows,
+//! and inserts new ones.
 //!
-//! A *net change* is the combined effect of a batch on one key, and a *patch* is an update that has
-//! only some of the row's values. A table's *projection* is its resolved mapping, which may compute
-//! columns and filter rows. A *locator* is an index in memory from keys to rowids, and a
-//! `KeyFilter` is a SQL predicate that tests a set of integers.
+//! It finds the old rows with the help of a [`KeyFilter`] or the [`Locators`](crate::Locators),
+//! where those suit the key.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

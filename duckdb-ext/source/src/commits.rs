@@ -1,12 +1,8 @@
-//! Decodes a branch's log entries into commits.
+//! Decodes a branch's log entries into [commits](maniac_model::source::Commit).
 //!
-//! An entry is *unreadable* if SQLite's pages are malformed at its version, and a *gap* is a run of
-//! such entries. `wanted` selects the tables that the mirror has. `follows` decides for each commit
-//! whether a table's rows are decoded. The others are *left out*, and the mirror reloads them or
-//! reads them in pieces.
-//!
-//! A virtual table keeps its data in ordinary *shadow tables*, whose changes are converted to its
-//! own.
+//! `wanted` selects the tables that the mirror has. `follows` decides for each commit whether a
+//! table's rows are decoded or left out. The changes of shadow tables are converted to those of
+//! their [virtual tables](crate::virtual_tables).
 
 use std::collections::HashSet;
 use std::ops::{ControlFlow, Range};

@@ -1,6 +1,4 @@
 //! Maps a plain SQLite file to its store, and starts following it.
-//!
-//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -10,6 +10,11 @@
 //! - [`tenants`] lists many sources by a pattern, and keeps only some of them open.
 //! - [`LocalSource::read`] and [`relation`] return the system tables, such as `maniac_log`.
 //!
+//! # Terms
+//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store. The
+//! manual calls it a followed file. [`TenantAddress`](maniac_model::source::TenantAddress) defines
+//! tenants, and [`LocalSource`] replicas.
+//!
 //! # Example
 //! Counts the tables at the head of a branch. The store must have been created in SQLite.
 //!

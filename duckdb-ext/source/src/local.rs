@@ -2,12 +2,6 @@
 //!
 //! `wanted` selects the tables that a mirror has. `Database::open` returns `None` for an empty
 //! database, which has no tables.
-//!
-//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store. A
-//! virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its *module*,
-//! such as FTS5.
-//!
-//! A virtual table's *directory* is the shadow table that has one row for each of its rows.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;

@@ -1,9 +1,8 @@
 //! Scans a table's pages in parallel, and decodes only the requested columns.
 //!
-//! The interior pages of the b-tree yield the list of all pages, from which readers take runs.
-//! Between calls a reader keeps only a page index and a cell index, so it borrows nothing.
-//!
-//! A *run* is a range of consecutive pages in that list. A *cell* is one row's entry in a page.
+//! The interior pages of the b-tree yield the list of all pages, from which readers take runs of
+//! consecutive ones. Between calls a reader keeps only a page index and a cell index, so it borrows
+//! nothing.
 
 use std::ops::Range;
 use std::sync::Arc;

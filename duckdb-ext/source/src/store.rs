@@ -1,9 +1,7 @@
 //! Opens stores by their location, and converts their errors to the extension's.
 //!
-//! A cluster or a bucket is read through a *replica*, which is a local store in a cache directory.
-//! A `Bookmark` identifies a commit by its version and its time, since a restored store reuses
-//! version numbers. The *timeline* increases when a new replica cannot confirm that it continues
-//! the old one, which makes mirrors reload their tables.
+//! A source remembers a commit by a `Bookmark` and not by its version alone, since a restored store
+//! reuses version numbers.
 
 use std::any::Any;
 use std::path::Path;
@@ -40,6 +38,9 @@ struct OpenStream {
 }
 
 /// A branch of a local store, or of the local replica of a cluster or a bucket.
+///
+/// A *replica* is a local store in a cache directory. The source's *timeline* increases when a new
+/// replica cannot confirm that it continues the old one, which makes mirrors reload their tables.
 #[derive(Clone)]
 pub struct LocalSource {
     opened: Arc<RwLock<OpenStream>>,

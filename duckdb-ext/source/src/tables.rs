@@ -1,7 +1,4 @@
 //! Converts SQLite's table definitions to source tables.
-//!
-//! A virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its
-//! *module*, such as FTS5.
 
 use std::sync::Arc;
 

@@ -1,11 +1,6 @@
 //! Translates the date and time functions (<https://sqlite.org/lang_datefunc.html>).
 //!
-//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
-//! to SQLite, and that the mirror answers instead. A `Value` is a translated expression, and its
-//! `Class` is the type that it has in SQLite. `Class::Time` is a text there, in a known format, and
-//! a DATE or TIMESTAMP here. `Instant` is one whose fraction has an unknown number of digits, and
-//! `Ordered` is one of unknown format. A translating function returns `None` if it has no exact
-//! translation.
+//! A translating function returns `None` if it has no exact translation.
 
 use maniac_model::schema::{ColumnType, TimeFormat};
 use maniac_model::sql::{Sql, literal, sql};

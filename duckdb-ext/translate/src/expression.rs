@@ -1,11 +1,4 @@
 //! Translates operators, literals and subquery expressions (<https://sqlite.org/lang_expr.html>).
-//!
-//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
-//! to SQLite, and that the mirror answers instead. A `Scope` has the names that are visible at one
-//! point of the statement. A `Value` is a translated expression, and its `Class` is its storage
-//! class in SQLite. `Class::Numeric` mixes integers and reals, and may have a flag: a second
-//! expression that is true in the rows in which the value is an integer. The functions of `guard`
-//! add checks that fail at run time where DuckDB's result could differ.
 
 use maniac_model::schema::REJECTS_TABLE;
 use maniac_model::source::Value as Constant;

@@ -1,10 +1,4 @@
 //! Translates calls of scalar, aggregate and window functions.
-//!
-//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
-//! to SQLite, and that the mirror answers instead. A `Value` is a translated expression, and its
-//! `Class` is its storage class in SQLite. A value that mixes integers and reals may have a flag: a
-//! second expression that is true in the rows in which it is an integer. `without_flag` drops that
-//! where the value comes from another row. `guard::unless` adds a check that fails at run time.
 
 use maniac_model::sql::{Joined, Sql, literal, sql};
 use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Literal, Over};

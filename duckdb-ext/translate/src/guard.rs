@@ -1,10 +1,7 @@
-//! Builds the runtime checks of a routed query.
+//! Builds the runtime checks of a [`RoutedQuery`](crate::RoutedQuery).
 //!
 //! Some translations are exact only for certain data. A check raises an error on other data, and
 //! the router then runs the query in SQLite.
-//!
-//! A routed query is one that an application has sent to SQLite, and that the mirror answers
-//! instead.
 
 use maniac_model::sql::{Sql, literal, sql};
 

@@ -1,8 +1,4 @@
 //! Translates FROM clauses.
-//!
-//! A `Relation` is a translated table or subquery with its columns. A hidden column is a name of
-//! the rowid, which `*` omits. A `Scope` has the names that are visible at one point of the
-//! statement.
 
 use maniac_model::sql::{Sql, sql};
 use maniac_sqlite_format::Collation;

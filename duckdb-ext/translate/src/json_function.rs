@@ -1,7 +1,7 @@
 //! Translates the JSON functions.
 //!
-//! Their result is a tagged text, which encodes either a number or a text (see `runtime::json`).
-//! `None` means that the call has no exact translation.
+//! Their result is a [tagged text](crate::runtime::json). A translating function returns `None` if
+//! it has no exact translation.
 
 use maniac_model::sql::{literal, sql};
 

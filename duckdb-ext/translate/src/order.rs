@@ -1,8 +1,8 @@
 //! Translates ORDER BY and LIMIT.
 //!
-//! Where rows tie, SQLite returns them in the order of its plan. A routed query, which the mirror
-//! answers in place of SQLite, reproduces that with further sort keys. `InputOrder` is what the
-//! client has learned from that plan.
+//! Where rows tie, SQLite returns them in the order of its plan. A
+//! [`RoutedQuery`](crate::RoutedQuery) reproduces that with further sort keys, from the
+//! [`InputOrder`] that the client has learned from that plan.
 
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;
@@ -14,7 +14,7 @@ use crate::value::Value;
 
 pub(crate) type OrderBy<'a> = Option<&'a [SortedColumn<'a>]>;
 
-/// The order of a relation's rows.
+/// The order of a relation's rows. It is *total* if it leaves no tie between different rows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Order {
     /// Each sort key with its direction.

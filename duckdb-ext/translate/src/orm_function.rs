@@ -1,9 +1,8 @@
 //! Translates the date functions that Django (`db/backends/sqlite3/_functions.py`) and peewee
 //! define on their connections.
 //!
-//! They occur only in a routed query, which the mirror answers in place of SQLite. `Class::Time`
-//! and `Class::Instant` are times that SQLite stores as text. `None` means that a call has no exact
-//! translation.
+//! They occur only in a [`RoutedQuery`](crate::RoutedQuery). A translating function returns `None`
+//! if it has no exact translation.
 
 use maniac_model::schema::TimeFormat;
 use maniac_model::sql::{Sql, literal, sql};

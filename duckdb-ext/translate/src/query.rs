@@ -1,12 +1,4 @@
 //! Translates SELECT statements (<https://sqlite.org/lang_select.html>).
-//!
-//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
-//! to SQLite, and that the mirror answers instead. `refuse_if` refuses only the latter. A
-//! `Relation` is a translated query with its columns, and with the `Order` that its reader must
-//! still establish. An order is total if it leaves no tie between different rows. `Role` says how a
-//! query's rows are used. A column's `Class` is its storage class in SQLite. If that mixes integers
-//! and reals, its `Storage` distinguishes them, for example by a flag: a second expression that is
-//! true for an integer.
 
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::InputOrder;

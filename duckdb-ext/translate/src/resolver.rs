@@ -1,7 +1,4 @@
 //! Resolves the names of tables, and inlines views.
-//!
-//! `routed` is the query that the mirror answers in place of SQLite, or `None` while a view is
-//! translated. A `Relation` is a translated table or query with its columns.
 
 use maniac_route::protocol::Query;
 use maniac_sqlite_format::{Schema, Table};
@@ -14,6 +11,7 @@ use crate::statement;
 pub type Tables<'a> = &'a dyn Fn(&Table) -> Outcome<Relation>;
 
 pub(crate) struct Resolver<'a> {
+    /// The routed query that is being translated. It is `None` for a view.
     routed: Option<&'a Query>,
     schema: &'a Schema,
     tables: Tables<'a>,

@@ -1,7 +1,4 @@
 //! Translates a routed query, whose result must have exactly SQLite's values and storage classes.
-//!
-//! A routed query is one that an application has sent to SQLite, and that the mirror answers
-//! instead.
 
 use maniac_model::sql::{Joined, Sql, sql};
 use maniac_route::protocol::{Cell, MAX_ROWS, Query};
@@ -12,7 +9,10 @@ use crate::resolver::{Resolver, Tables};
 use crate::runtime::json;
 use crate::value::Class;
 
-/// A query for DuckDB, and the conversion of its result.
+/// The translation of a routed query for DuckDB, and the conversion of its result.
+///
+/// A *routed query* is one that an application has sent to SQLite, and that the mirror answers
+/// instead. It may fail at run time, after which SQLite runs it.
 pub struct RoutedQuery {
     /// The query. Its columns are BIGINT, DOUBLE, VARCHAR or BLOB.
     pub sql: Sql,

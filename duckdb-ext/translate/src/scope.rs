@@ -1,9 +1,4 @@
 //! Resolves the names in a query.
-//!
-//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
-//! to SQLite, and that the mirror answers instead. A `Value` is a translated expression, and its
-//! `Class` is its storage class in SQLite. A value that mixes integers and reals may have a flag: a
-//! second expression that is true in the rows in which it is an integer.
 
 use std::cell::{Cell, OnceCell, RefCell};
 

@@ -1,8 +1,6 @@
 //! Translates `sum`, `total` and `avg`. A routed query gets SQLite's result to the last bit.
 //!
-//! A routed query is one that an application has sent to SQLite, and that the mirror answers
-//! instead. Where its sum is uncertain, it fails at run time, and SQLite runs it. A value that
-//! mixes integers and reals has a flag: a second expression that is true for an integer. See
+//! Where its sum is uncertain, it fails at run time, and SQLite runs it. See
 //! docs/design/routing.md#sums-of-reals.
 
 use maniac_model::sql::{Sql, sql};

@@ -1,9 +1,7 @@
 //! Describes a mirror's table with the columns that it has in SQLite.
 //!
-//! A mirror converts values to DuckDB's types, which can lose information. A `ColumnProfile`
-//! records whether all of a column's values have one `Representation` in SQLite, such as one format
-//! of timestamps, from which they can be recovered. An unmapped table is one that the mirror does
-//! not transform. A `Class` is the storage class that an expression has in SQLite.
+//! A mirror converts values to DuckDB's types, which can lose information. A [`ColumnProfile`] says
+//! whether SQLite's values can be recovered.
 
 use maniac_model::schema::{ColumnProfile, ColumnType, MirrorColumn, MirrorTable, Representation};
 use maniac_model::sql::{Joined, Sql, ident, sql};

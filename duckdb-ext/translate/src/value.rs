@@ -1,10 +1,7 @@
 //! Translated expressions, and the conversions between them (<https://sqlite.org/datatype3.html>).
 //!
-//! The translation is for a view of SQLite, or for a routed query: one that an application has sent
-//! to SQLite, and that the mirror answers instead. A view avoids the extension's functions, so that
-//! other readers can run it. A routed query may fail at run time, through `guard`, after which
-//! SQLite runs it. A value's flag is the expression in `Storage::Flag`. A tagged text encodes a
-//! number or a text from JSON (see `runtime::json`).
+//! A view avoids the extension's functions, so that other readers can run it. A
+//! [`RoutedQuery`](crate::RoutedQuery) may use them, and the checks of [`guard`].
 
 use maniac_model::schema::{ColumnType, TimeFormat};
 use maniac_model::source::Value as Constant;
@@ -105,11 +102,12 @@ pub(crate) enum Storage {
     Unknown,
     /// Every whole number is an integer.
     ByValue,
-    /// This expression is true for an integer, and NULL where that is unknown.
+    /// The value's *flag*: a second expression that is true in the rows in which the value is an
+    /// integer, and NULL where that is unknown.
     Flag(Sql),
 }
 
-/// An expression in DuckDB's SQL. Its text needs no further parentheses.
+/// A translated expression, in DuckDB's SQL. Its text needs no further parentheses.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Value {
     pub sql: Sql,

@@ -1,10 +1,6 @@
 //! What a mirror or a set of tenants stores, so that a later call can resume it by its name.
 //!
 //! `docs/format.md` describes the stored form. Anyone who can write to a lake can change it there.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *move* continues a mirror in
-//! another database or lake, and leaves its old schema behind.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -15,6 +11,8 @@ use super::options::{Options, is_default};
 use crate::error::{Error, Result};
 
 /// The source and the options with which a mirror was last attached.
+///
+/// A *move* continues a mirror in another database or lake, and leaves its old schema behind.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attachment {
@@ -38,7 +36,8 @@ pub struct Attachment {
     pub options: Options,
 }
 
-/// What a set of tenants stores.
+/// What a set of tenants stores. A *set* is all the [tenants](crate::source::TenantAddress) of one
+/// `maniac_attach_all` call.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TenantDefinition {

@@ -1,7 +1,4 @@
 //! The content of a configuration file: options, mappings and materialized views.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -3,8 +3,7 @@
 //! The options of a call take precedence over those of its configuration file, and those over the
 //! ones that the mirror has stored.
 //!
-//! An option is *given* if its field is not `None`. Its *key* is its section and its name, such as
-//! `ingestion.mode`.
+//! An option's key is its section and its name, such as `ingestion.mode`.
 
 use std::collections::BTreeMap;
 use std::fmt;

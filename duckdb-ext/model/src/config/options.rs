@@ -1,12 +1,6 @@
 //! Declares the options of a mirror. A field's name is its key in a configuration file and its
 //! parameter in SQL, and its comment is its description in `docs/config.schema.json` and in
 //! `docs/reference/options.md`.
-//!
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,13 +1,4 @@
 //! The options of a tiered mirror, parsed and with their defaults.
-//!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables. A *flush* is a batch of the
-//! lake tier.
-//!
-//! *Cold storage* is a second location for the lake's old files. The *temperature* of a range of
-//! rows measures how often and how recently queries have read it. A *warm-up rule* (the option
-//! `keep_hot`) keeps the rows that match a condition in the hot tier, always or during a *season*,
-//! which is a month or a weekday.
 
 use std::time::Duration;
 
@@ -181,7 +172,9 @@ fn temperature_policy(tiers: &Tiers) -> Result<Option<TemperaturePolicy>, Option
     }))
 }
 
-/// The parameters of the temperature model.
+/// The parameters of the temperature model, which keeps frequently used rows in the hot tier.
+///
+/// The *temperature* of a range of rows measures how often and how recently it has been accessed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TemperaturePolicy {
     /// The time after which an access counts half as much.
@@ -194,6 +187,9 @@ pub struct TemperaturePolicy {
 
 /// A predicate for rows to keep hot, with an optional schedule, as in `every January, 3 days
 /// ahead: year(d) = year(now()) - 1`.
+///
+/// A *warm-up rule*, which the option `keep_hot` gives, keeps the rows that match its predicate in
+/// the hot tier. It applies always, or during a *season*, which is a month or a weekday.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WarmUpRule {
     every: Season,

@@ -1,9 +1,4 @@
 //! Checks options without opening anything, for the extension and for `maniac serve --check`.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *tiered* mirror consists of
-//! two mirrors: the *lake tier* has all rows in a DuckLake, and the *hot tier* has the recent rows
-//! and changes in native DuckDB tables.
 
 use super::document::Document;
 use super::options::{OptionError, Options, Scope};

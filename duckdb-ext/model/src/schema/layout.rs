@@ -1,9 +1,4 @@
 //! The partitioning, sort order and indexes of a mapped table.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows. A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//!
-//! The *output columns* are those that the mapped table has in the mirror.
 
 use std::collections::BTreeSet;
 

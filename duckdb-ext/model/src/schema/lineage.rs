@@ -3,11 +3,8 @@
 //! SQLite alters most tables by copying them into a new one, often in several transactions. Nothing
 //! marks that copy, so it is recognized by its columns. See docs/design/mappings.md#lineage.
 //!
-//! A mapping is the user's rule that selects, renames or computes a table's columns. It *shows* a
-//! column whose values reach the mirror, and *conceals* the others. A new column that might hold
-//! concealed values is *withheld*: the table continues without it. If that is not enough, the table
-//! is *held back*, and receives no changes. The checks are heuristics that prefer a false alarm,
-//! because a leak into a lake's snapshots cannot be taken back.
+//! The checks are heuristics that prefer a false alarm, because a leak into a lake's snapshots
+//! cannot be taken back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +17,10 @@ use crate::error::{Error, Result};
 use crate::source::{SourceTable, TableChange};
 
 /// What a mirror with mappings remembers about the source's tables. All names are in lower case.
+///
+/// A [`Mapping`] *shows* a column whose values reach the mirror, and *conceals* the others. A new
+/// column that might hold concealed values is *withheld*: the table continues without it. If that
+/// is not enough, the table is *held back*, and receives no changes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lineage {
     /// The non-key columns that each table had when it was last mirrored. A dropped table stays

@@ -1,13 +1,6 @@
-//! Resolves a mapping against a source table.
+//! Resolves a [`Mapping`] against a source table, which yields its [`Projection`].
 //!
 //! Key columns are always included, because changed rows are found by them.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows. A table's *projection* is its mapping, resolved against its columns. An unmapped table
-//! has none.
-//!
-//! The *inputs* are the source columns, under the names by which expressions refer to them. The
-//! *outputs* are the columns that the table has in the mirror.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

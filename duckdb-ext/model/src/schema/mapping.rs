@@ -1,8 +1,4 @@
 //! Mappings as the user wrote them. `mapped_table` resolves them against a table.
-//!
-//! A mapping is a rule that selects, renames or computes a table's columns, and filters its rows.
-//! It may also ask for a *history table*, which keeps every version of each row, or a *soft-delete
-//! table*, which keeps the last version of deleted rows too.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -126,6 +122,10 @@ impl Mapping {
 }
 
 /// A table that keeps earlier or deleted rows of a mapped table.
+///
+/// A *history table* keeps every version of each row. A *soft-delete table* keeps the last version
+/// of deleted rows beside the current ones. The code that treats both alike calls either a history
+/// table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
     /// The name in the mirror.

@@ -1,13 +1,4 @@
 //! The definitions of mirrored tables, and the names of a mirror's metadata tables.
-//!
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
-//!   none.
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//!
-//! The *output columns* are those that the table has in the mirror.
 
 use std::sync::Arc;
 

@@ -1,11 +1,4 @@
-//! Policies for type mismatches.
-//!
-//! SQLite lets any column hold any value, whereas a column in DuckDB has one type. A value that
-//! does not fit that type is a *mismatch*.
-//!
-//! To *widen* a column is to give it a type that holds all its values, which needs a reload of its
-//! table. *Rejects* are values that do not fit their column's type. The mirror has NULL in their
-//! place, and lists them in `_maniac_rejects`.
+//! Policies for [type mismatches](crate::schema).
 
 use std::fmt;
 use std::str::FromStr;

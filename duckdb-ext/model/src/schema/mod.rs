@@ -1,4 +1,16 @@
 //! Converts source names, types and values to DuckDB's, and resolves mappings.
+//!
+//! A [`Mapping`] is the user's rule that selects, renames or computes a table's columns, and
+//! filters its rows. Resolved against those columns, it is the table's [`Projection`]. It may also
+//! ask for a [history table](History).
+//!
+//! SQLite lets any column hold any value, whereas a column in DuckDB has one type. A value that
+//! does not fit that type is a *mismatch*, and [`OnMismatch`] says what a mirror does with it:
+//!
+//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
+//!   its table.
+//! - *Rejects* are mismatches for which the mirror has NULL, and which it lists in
+//!   `_maniac_rejects`.
 
 mod conversion;
 mod layout;

@@ -1,7 +1,7 @@
 //! Assigns unique names that DuckDB and DuckLake accept.
 //!
-//! A *lake* is a DuckLake. It can *inline* small tables, which means that it stores their rows in
-//! its catalog database, whose reserved column names then apply too.
+//! A lake can store the rows of small tables in its catalog database, whose reserved column names
+//! then apply too.
 
 use std::collections::HashSet;
 

@@ -5,13 +5,8 @@
 //!   orders_facts    order_id, customer, created, day      SELECT "id", "customer", "created", TRY((created::DATE))
 //! ```
 //!
-//! `mapped_table` makes one of a mapping.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows.
-//!
-//! The *inputs* are the columns of the source table, and the *outputs* those of the mapped table. A
-//! user's expression may end in a `--` comment, so a line break follows it wherever it is embedded.
+//! A user's expression may end in a `--` comment, so a line break follows it wherever it is
+//! embedded.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +17,11 @@ use crate::sql::{Joined, Sql, ident, literal, sql};
 /// The extra column of a source scan that holds the row's key as JSON.
 pub const KEY_COLUMN: &str = "_maniac_key";
 
-/// A mapping resolved against the columns of its source table.
+/// A [`Mapping`](crate::schema::Mapping) resolved against the columns of its source table, by
+/// [`map_table`](crate::schema::map_table). An unmapped table has none.
+///
+/// The *inputs* are the source columns, under the names by which expressions refer to them. The
+/// *outputs*, or output columns, are those that the table has in the mirror.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Projection {
     /// The names by which expressions refer to the source columns, in source order.

@@ -2,10 +2,6 @@
 //!
 //! A mirror's conversions merge values: 1 and '1' in a VARCHAR, or two spellings of one TIMESTAMP.
 //! They can be inverted if all values of a column have the same representation in SQLite.
-//!
-//! A column's *profile* starts with all representations that its type allows, and each value
-//! removes those that it contradicts. Translated views and routed queries rely on a remaining one
-//! to answer as SQLite would.
 
 use super::ColumnType;
 use super::convert::{Cell, EXACT_IN_DOUBLE, Fitted, fit, is_utf8};
@@ -102,6 +98,10 @@ impl Representation {
 }
 
 /// The representations that all values seen in a column have in common.
+///
+/// A column's *profile* starts with all representations that its type allows, and each value
+/// removes those that it contradicts. Translated views and routed queries rely on a remaining one
+/// to answer as SQLite would.
 #[derive(Clone, Debug)]
 pub struct ColumnProfile {
     column_type: ColumnType,

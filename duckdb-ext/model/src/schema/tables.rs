@@ -1,7 +1,7 @@
 //! The tables of a mirror, found by their names in the source.
 //!
-//! A table's name in the mirror may differ from that in the source. It is *claimed* in `Names`,
-//! which keeps the names in the mirror's schema unique.
+//! A table's name in the mirror may differ from that in the source. [`Names`] keeps the names in
+//! the mirror's schema unique.
 
 use std::collections::HashMap;
 use std::ops::Deref;

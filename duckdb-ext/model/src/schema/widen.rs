@@ -11,9 +11,6 @@
 //!
 //! A column takes the first later type that holds all its values. `load::narrow` may undo that.
 //! A DOUBLE holds integers up to 2^53.
-//!
-//! *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
-//! and lists them in `_maniac_rejects`.
 
 use super::convert::{EXACT_IN_DOUBLE, fit};
 use super::decimal::{Decimal, MAX_WIDTH};

@@ -5,8 +5,7 @@
 //! ALTER. Tables that the batch creates or drops are exempt: they are loaded at the batch's last
 //! version, or have no rows.
 //!
-//! A batch is the commits that a mirror applies in one DuckDB transaction. The sink, which writes
-//! the mirror's tables, may be unable to rename a table that the same transaction has altered.
+//! The sink may also be unable to rename a table that the same transaction has altered.
 
 use std::collections::HashSet;
 

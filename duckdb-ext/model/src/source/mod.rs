@@ -1,9 +1,5 @@
 //! Defines the source of a mirror: a branch, read as tables at a version and as a stream of
 //! commits.
-//!
-//! A mirror *follows* a table by applying its changed rows. If that would cost more than reloading
-//! the table, its changes are *left out* of the decoded commit. To *squash* commits is to read them
-//! as one difference between two versions.
 
 mod coalesce;
 
@@ -150,6 +146,15 @@ pub struct TableChange {
 }
 
 /// A committed transaction of the branch, or several squashed into one.
+///
+/// To *squash* commits is to read them as one difference between two versions.
+///
+/// A mirror follows a table by applying its changed rows. If that would cost more than reloading
+/// the table, or if those rows are unknown, its changes are *left out* of the decoded commit. The
+/// mirror then reloads the table, or reads its changes in [pieces](ChangePieces).
+///
+/// A commit is *unreadable* if SQLite's pages are malformed at its version. A *gap* is a run of
+/// commits that are unreadable or have been pruned.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Commit {
     /// The version of the last transaction.
@@ -266,7 +271,8 @@ impl Identity {
     }
 }
 
-/// The name and the source of a tenant.
+/// The name and the source of a tenant. A *tenant* is one of the databases or branches that a
+/// pattern matches, and has a mirror of its own.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TenantAddress {
     /// The text that the wildcards of the pattern match.
@@ -320,8 +326,9 @@ pub trait Commits: Send {
     fn next(&mut self, follows: DecodeFilter<'_>) -> Result<Option<Commit>>;
 }
 
-/// The changes of one table, in pieces of a few megabytes. No key is in two pieces. A piece is a
-/// commit that has only rows of that table, or names the table as `unkeyed`.
+/// The changes of one table, in pieces. A *piece* is a few megabytes of those changes, in the form
+/// of a commit that has only rows of that table, or names the table as `unkeyed`. No key is in two
+/// pieces.
 pub type ChangePieces = Box<dyn Iterator<Item = Result<Commit>>>;
 
 /// A parallel scan of a table at a version. Each row goes to exactly one of its readers.

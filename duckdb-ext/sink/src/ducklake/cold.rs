@@ -1,10 +1,8 @@
-//! Moves a data file to cold storage by copying it and updating its path in the catalog.
+//! Moves a data file to [cold storage](crate::tiered) by copying it and updating its path in the
+//! catalog.
 //!
 //! The file keeps its id, so row ids, deletions and snapshots remain valid. An interrupted move
 //! leaves an unreferenced copy. The `clean` step later deletes the original.
-//!
-//! *Cold storage* is the directory or bucket that the user has named for the old files of a tiered
-//! mirror.
 
 use super::metadata::MetadataWriter;
 use crate::Connection;

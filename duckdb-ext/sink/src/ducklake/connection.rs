@@ -6,11 +6,8 @@
 //! (findings/ducklake-retry-backdates-deletions.sh). So the mirror turns those retries off, and
 //! repeats the whole transaction. Only an initial load, which deletes no rows, keeps them.
 //!
-//! A commit without retries is also fenced, because a takeover takes its snapshot id.
-//!
-//! A *takeover* is another process's attach of the same mirror, and a transaction is *fenced* if it
-//! cannot commit after one. A snapshot's *label* is its commit message and the JSON in its
-//! `extra_info`, which names the mirror and its version.
+//! A commit without retries is also [fenced](crate::Owner), because a takeover takes its snapshot
+//! id.
 
 use maniac_base::Version;
 

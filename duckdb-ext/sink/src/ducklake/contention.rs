@@ -4,12 +4,8 @@
 //! Every commit to a lake takes the next snapshot id, so a transaction wins only if no other one
 //! commits while it is open. After a loss, the mirror pauses for a random time and tries again.
 //!
-//! A long transaction would always lose to another mirror's batches. It therefore *reserves* the
-//! next snapshot id, with an empty snapshot whose label has a duration. Other mirrors begin no
-//! transaction while that snapshot is the newest, up to that duration.
-//!
-//! A snapshot's *label* is the JSON in its `extra_info`. A transaction is *starved* if it keeps
-//! losing, and is then given up for the time being.
+//! A long transaction would always lose to another mirror's batches. It therefore makes a
+//! [`Reservation`] of the next snapshot id.
 
 use std::hash::{BuildHasher, RandomState};
 use std::thread;
@@ -46,6 +42,8 @@ pub fn starvation_advice(lake: &Target) -> String {
 }
 
 /// The lost commits of the transaction that is being repeated.
+///
+/// A transaction is *starved* if it keeps losing, and is then given up for the time being.
 #[derive(Default)]
 pub(crate) struct Contention {
     losses: u32,
@@ -124,6 +122,9 @@ struct NewestSnapshot {
 }
 
 /// The members of a reservation's `extra_info`.
+///
+/// A *reservation* is an empty snapshot whose label has a duration. Other mirrors begin no
+/// transaction while that snapshot is the newest, up to that duration.
 #[derive(Deserialize)]
 struct Reservation {
     schema: String,

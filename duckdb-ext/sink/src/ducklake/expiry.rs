@@ -7,8 +7,8 @@
 //!
 //! A run reads only the snapshots that have crossed one of these ages since the previous run.
 //!
-//! All snapshots expire after the retention period. Before that they are *thinned*: only one of
-//! each minute or hour stays. Snapshots of other clients never expire here.
+//! All snapshots expire after the retention period, and before that by [`Thinning`]. Snapshots of
+//! other clients never expire here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

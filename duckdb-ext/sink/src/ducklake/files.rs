@@ -1,7 +1,6 @@
 //! Lists a mirror's data files from the lake's catalog (DuckLake specification, "Tables").
 //!
-//! Maintenance uses the list to plan compactions and moves. A catalog row is current while its
-//! `end_snapshot` is NULL. A *delete file* lists the deleted rows of one data file.
+//! Maintenance uses the list to plan compactions and moves.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,8 @@
 //! Owns all direct writes to DuckLake's metadata tables. Each method says why DuckLake's SQL cannot
 //! do its work. The tables are those of the DuckLake specification, version 1.0.
 //!
-//! The metadata tables form the lake's *catalog*. A mirror can also publish its tables as Iceberg
-//! metadata, whose files DuckLake's cleanup deletes too.
+//! A mirror can also publish its tables as Iceberg metadata, whose files DuckLake's cleanup deletes
+//! too.
 
 use maniac_base::Kind;
 use maniac_duckdb_host::Session;

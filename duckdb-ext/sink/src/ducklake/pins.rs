@@ -1,11 +1,8 @@
 //! Keeps the files that published Iceberg snapshots need from being deleted.
 //!
-//! DuckLake deletes a file some time after it was scheduled for deletion. A pinned file is *held*:
-//! its time in that schedule is set to the far future. The pins of all mirrors are in one table in
-//! the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
-//!
-//! A *pin* is a row of that table, which says that a mirror's Iceberg metadata refers to a file. An
-//! *own* file (`is_own = 1`) is one that Maniac wrote for Iceberg, and that DuckLake does not know.
+//! DuckLake deletes a file some time after it was scheduled for deletion. To hold a pinned file,
+//! its time in that schedule is set to the far future. The [`Pins`] of all mirrors are in one table
+//! in the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
 
 use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
@@ -19,8 +16,10 @@ const NEVER: &str = "TIMESTAMPTZ '9999-01-01 00:00:00+00'";
 
 /// The pins in a lake's catalog. Methods fail if DuckDB rejects a statement.
 ///
-/// A pin names a file that Maniac wrote by its path relative to the lake's data path, and a file of
-/// the lake by its base name.
+/// A *pin* is a row which says that a mirror's Iceberg metadata refers to a file, and so keeps that
+/// file from being deleted. An *own* file (`is_own = 1`) is one that Maniac wrote for Iceberg, and
+/// that DuckLake does not know. A pin names an own file by its path relative to the lake's data
+/// path, and a file of the lake by its base name.
 pub struct Pins<'p> {
     /// The session on which statements run.
     pub session: &'p Session,

@@ -1,10 +1,9 @@
 //! Replaces the rows and columns of a lake's table without replacing the table
 //! (docs/design/lakes.md#the-change-feed).
 //!
-//! `table_changes` follows a table's id. If a reload dropped the table and created another, the
-//! feed would show every row as inserted, and none as deleted.
-//!
-//! That function is the lake's *change feed*. To *promote* a column is to widen its type in place.
+//! The lake's change feed, `table_changes`, follows a table's id. If a reload dropped the table and
+//! created another, the feed would show every row as inserted, and none as deleted. A column's type
+//! is therefore widened in place, which DuckLake calls a promotion.
 
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident, sql};

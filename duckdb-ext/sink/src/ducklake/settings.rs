@@ -1,7 +1,5 @@
-//! Sets and checks the settings of DuckDB and DuckLake on which a mirror's writes depend.
-//!
-//! *Inlined* rows are stored in the lake's catalog instead of a Parquet file. The option `version`
-//! is the format of that catalog.
+//! Sets and checks the settings of DuckDB and DuckLake on which a mirror's writes depend, and the
+//! format of the catalog, which DuckLake reports as the option `version`.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Keeps the statistics in a lake's catalog true and small, so that an old lake plans its queries
 //! as well and as fast as a new one (docs/design/lakes.md#statistics).
 //!
-//! A *superseded* file is one that only earlier snapshots have. A catalog row is current while its
-//! `end_snapshot` is NULL.
+//! That includes deleting the statistics of superseded files, which only earlier snapshots have.
 
 use maniac_base::Version;
 use maniac_duckdb_host::Row;

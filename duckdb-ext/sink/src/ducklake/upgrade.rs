@@ -1,10 +1,7 @@
 //! Reads what earlier releases have left in a lake, so that an attach can convert it.
 //!
-//! They inlined rows. They also did not update the state row in every batch: while the row is
+//! They inlined rows. They also did not update the [`StateRow`] in every batch: while the row is
 //! *open*, the applied version is the maximum over the row and the labels of all later snapshots.
-//!
-//! *Inlined* rows are stored in the lake's catalog instead of a Parquet file. The *state row*
-//! records a mirror's applied version, and a snapshot's *label* is the JSON in its `extra_info`.
 
 use std::collections::BTreeSet;
 

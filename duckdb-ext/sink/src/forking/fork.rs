@@ -1,9 +1,14 @@
 //! The identity of a fork, and the names of its tables.
-//!
-//! The *base* mirror owns the forked table, and the *reader* is the mirror of the other branch. A
-//! *delta* is a table whose rows override those with the same keys in another table.
 
 /// A frozen version of a mirror table, which the mirror of another branch reads.
+///
+/// The *base* mirror owns the forked table, and the *reader* is the mirror of the other branch. The
+/// fork consists of a view of the unchanged rows, and of a [delta](crate::delta) with the *kept*
+/// originals of those that have changed since. To *materialize* a fork is to replace its view with
+/// a table.
+///
+/// The reader's table is an *overlay*: a view of the fork, and of a delta with that branch's own
+/// changes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fork {
     /// The schema of the mirror that owns the table.

@@ -1,4 +1,5 @@
-//! Preserves versions of a mirror's tables for other branches, by copy on write.
+//! Preserves versions of a mirror's tables for other branches, by copy on write. Each such version
+//! is a [`Fork`].
 //!
 //! ```text
 //!   shop.orders   rows up to the maximum key at the fork ── _maniac_fork_3 (view) ─┐
@@ -7,11 +8,6 @@
 //!
 //! A row is saved before it first changes. The view is materialized before the table is dropped or
 //! altered. Each mirror writes only to its own schema, so the two never conflict.
-//!
-//! Each such version is a *fork*. The reading mirror's table is an *overlay*: a view of the fork
-//! and of that branch's own changes. The saved rows are in a *delta*, whose first column, `GONE`,
-//! is true for a *tombstone*: a key that the fork must not show. To *materialize* a fork is to
-//! replace its view with a table.
 
 use std::sync::{Arc, Weak};
 

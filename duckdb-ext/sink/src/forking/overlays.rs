@@ -1,4 +1,4 @@
-//! Overlays: views over another mirror's forks that store only the rows that differ.
+//! Maintains overlays, which store only the rows that differ from another mirror's [`Fork`].
 //!
 //! ```text
 //!   a fork of shop.orders          rows whose keys are not in the delta ─┐
@@ -6,13 +6,6 @@
 //! ```
 //!
 //! An overlay is replaced by a full copy when its columns change or too many of its rows differ.
-//!
-//! A *fork* is a frozen version of the other mirror's table. It consists of a view of the unchanged
-//! rows, and of the *kept* originals of those that have changed since. A *delta* overrides rows by
-//! key, and its *tombstones* (`GONE`) stand for absent rows.
-//!
-//! Distinct keys of the source *clash* if they are equal in the mirror's column types, as 1 and '1'
-//! are in a VARCHAR. *Plain* keys cannot clash.
 
 use std::collections::{HashMap, HashSet};
 
@@ -33,6 +26,7 @@ const TOLERATED_ROWS: u64 = 100_000;
 /// A full copy replaces a large overlay once more than one row in this many differs.
 const ROWS_PER_DIFFERING: u64 = 10;
 
+/// The tables of this mirror that are overlays on the forks of other mirrors.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlays {
     /// The fork under each overlay, by mirror table name.

@@ -1,8 +1,4 @@
-//! Keeps a mirror's forks and overlays consistent while its tables change.
-//!
-//! A *fork* is a frozen version of one of this mirror's tables, which the mirror of another branch
-//! reads. An *overlay* is the reverse: a table of this mirror that is a view of another mirror's
-//! fork and of its own changes.
+//! Keeps a mirror's [forks and overlays](crate::Fork) consistent while its tables change.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -4,10 +4,8 @@
 //!   entry   [ the key's hash: 32 bits | tombstone: 1 bit | the lower 31 bits of the rowid ]
 //! ```
 //!
-//! It lets a batch find the changed rows of a native table without scanning its keys. DuckDB may
-//! renumber rows, so the caller verifies the index through *anchors*: sample rows whose rowids and
-//! hashes are remembered. The index *covers* the rows up to its last anchor. A *tombstone* is the
-//! entry of a deleted row.
+//! It lets a batch find the changed rows of a native table without scanning its keys. The tombstone
+//! bit is set in the entry of a deleted row.
 
 /// One indexed row in this many becomes an anchor. Fewer rows than this stay unindexed.
 const ROWS_PER_ANCHOR: usize = 256;
@@ -79,6 +77,9 @@ impl Run {
 }
 
 /// Has exactly one entry for each live row up to the last anchor.
+///
+/// DuckDB may renumber rows, so the caller verifies the index through *anchors*: sample rows whose
+/// rowids and hashes are remembered. The index *covers* the rows up to its last anchor.
 #[derive(Default)]
 pub(crate) struct RowIndex {
     /// In ascending order of rowids.

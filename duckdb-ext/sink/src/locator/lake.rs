@@ -10,10 +10,8 @@
 //! If a key is known to exist, and only one entry has its hash, that entry is therefore the key's.
 //! In every other case, the keys of the candidates are read and compared.
 //!
-//! The *wanted* keys are those that the caller looks up, and their *candidates* are the entries
-//! with the same hashes.
-//!
-//! A history has a second index, of whole rows, which confirms what a row holds without reading it.
+//! A history table has a second index, of whole rows, which confirms what a row holds without
+//! reading it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};

@@ -1,6 +1,7 @@
 //! Collects the rows that a statement on a lake's table passes to `_maniac_locate`.
 //!
-//! The rows serve a lookup of the *wanted* keys, and an index in memory from key hashes to rowids.
+//! The rows serve a lookup of the wanted keys, and a
+//! [`LakeIndex`](crate::locator::lake_index::LakeIndex).
 
 use std::sync::Arc;
 

@@ -6,10 +6,13 @@
 //!                 the rows after that anchor ────┘
 //! ```
 //!
-//! The index is in memory, and is built from the rows that lookups have to read anyway. DuckDB
-//! renumbers rows when a checkpoint removes deleted ones, but keeps their order. So each statement
-//! verifies that the candidates are where the index expects them, and that the last indexed row, an
-//! *anchor*, is too. Otherwise it is repeated with a shorter index. See
+//! The *wanted* keys are those that the caller looks up, and their *candidates* are the entries of
+//! the index with the same hashes.
+//!
+//! The [`RowIndex`] is in memory, and is built from the rows that lookups have to read anyway.
+//! DuckDB renumbers rows when a checkpoint removes deleted ones, but keeps their order. So each
+//! statement verifies that the candidates are where the index expects them, and that the last
+//! anchor is too. Otherwise it is repeated with a shorter index. See
 //! docs/design/mirrors.md#the-row-locator.
 //!
 //! In a lake, even those checks would read most of the key column. `lake` has its own index.
@@ -51,7 +54,8 @@ enum RowAccess {
     Delete,
 }
 
-/// The row indexes of one connection's tables, by mirror table name.
+/// The locators of one connection's tables, by mirror table name. A *locator* is an index in memory
+/// from a table's keys to its rowids.
 ///
 /// An index must be discarded if its table is replaced, or if deleted rows return.
 pub struct Locators {

@@ -1,8 +1,8 @@
 //! The state of one lookup, which `_maniac_locate` reads and updates during a statement.
 //!
-//! A lookup finds the rows of a native table that have the *wanted* keys. An index in memory
-//! predicts their rowids, the *candidates*. DuckDB may have renumbered the rows since, so the
-//! statement also visits *anchors*, sample rows that show whether the index is still right.
+//! A lookup finds the rows of a native table that have the wanted keys. DuckDB may have renumbered
+//! the rows since the [`RowIndex`](crate::locator::index::RowIndex) saw them, so the statement
+//! visits its anchors as well as the candidates.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;

@@ -4,9 +4,6 @@
 //! Every update that is not in place leaves a dead row, so a busy table would grow without bound. A
 //! table is rebuilt once its dead rows take more bytes than its live ones, at a small amortized
 //! cost per changed byte. Bytes are those of the uncompressed values.
-//!
-//! A *dead* row is a deleted one that still takes space, and a table with too many is *bloated*. An
-//! update *in place* is an UPDATE statement; any other is a deletion and an insert.
 
 use std::collections::HashMap;
 
@@ -27,6 +24,8 @@ const VALUE_BYTES: u64 = 8;
 const SAMPLE_ROWS: u64 = 20_000;
 
 /// The estimates of each table, by its name in the mirror.
+///
+/// A *dead* row is a deleted one that still takes space, and a table with too many is *bloated*.
 #[derive(Debug, Default)]
 pub(crate) struct Bloat {
     tables: HashMap<String, Usage>,

@@ -2,9 +2,8 @@
 //!
 //! DuckDB analyzes every value with every compression method. For mostly distinct strings, the
 //! search for duplicates wastes 15 to 20 percent of the load time. `USING COMPRESSION fsst` skips
-//! it, and selects the method that DuckDB would choose anyway.
-//!
-//! FSST (Fast Static Symbol Table) is DuckDB's compression of strings by their common substrings.
+//! it, and selects the method that DuckDB would choose anyway: FSST (Fast Static Symbol Table),
+//! which compresses strings by their common substrings.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -4,9 +4,8 @@
 //! counts dead rows, so it mistakes a small, busy table for a large one and joins it last
 //! (docs/design/mirrors.md#updates-in-place).
 //!
-//! Each key has one net change: `Replace` has its whole new row, and `Patch` only some values. The
-//! new values reach the UPDATE as texts, which a function of the extension looks up by key and
-//! DuckDB casts.
+//! The new values of each [`Net`] reach the UPDATE as texts, which a function of the extension
+//! looks up by key and DuckDB casts.
 
 use std::collections::HashMap;
 
@@ -28,7 +27,8 @@ const VALUES_PER_TEXT: u64 = 25;
 /// Strings longer than this many bytes are stored out of line, and leave garbage when overwritten.
 const SHORT_TEXT: usize = 12;
 
-/// An in-place update of one table.
+/// An update of one table *in place*, which is an UPDATE statement. Any other update is a deletion
+/// and an insert.
 pub(crate) struct Update<'c> {
     table: &'c MirrorTable,
     changes: &'c NetTable,

@@ -1,7 +1,5 @@
-//! Creates and drops the secondary indexes that mappings declare
-//! (docs/design/mappings.md#secondary-indexes).
-//!
-//! A *mapping* is the user's definition of how a source table appears in the mirror.
+//! Creates and drops the secondary indexes that a [`Mapping`](maniac_model::schema::Mapping)
+//! declares (docs/design/mappings.md#secondary-indexes).
 
 use crate::{Connection, Wal};
 use maniac_model::error::Result;

@@ -8,9 +8,6 @@
 //!
 //! Until the key exists, a query checks new rows for duplicates. That is almost free for ascending
 //! keys.
-//!
-//! A *native* table is one in a DuckDB database. *Drift* means that its rows differ from those that
-//! the mirror has written.
 
 use std::collections::HashMap;
 

@@ -1,9 +1,4 @@
 //! Describes the lake tier's tables and files.
-//!
-//! A tiered mirror keeps *hot* rows in native tables, and all rows in its *lake tier*. After each
-//! *flush*, a write of new changes to the lake, that tier publishes an inventory. The hot tier uses
-//! it to decide which rows it may drop. A row's *position* is its rowid or its time, and a *slice*
-//! is a range of positions.
 
 use std::collections::HashMap;
 
@@ -21,7 +16,10 @@ const SLICE_BITS: u32 = 17;
 /// Limits a time slice to about a thousand years, so that its bounds are valid timestamps.
 const MAX_TIME_BITS: u32 = 45;
 
-/// The lake tier's tables at one snapshot.
+/// An *inventory*: the lake tier's tables and files at one snapshot.
+///
+/// The lake tier publishes one after each flush. It also lists the *old* ranges of each table,
+/// which need not stay hot. The hot tier uses it to decide which rows it may evict.
 #[derive(Debug)]
 pub struct LakeInventory {
     /// The id of the snapshot.

@@ -1,7 +1,6 @@
 //! The tiering key, which determines the tier of a row.
 //!
-//! A tiered mirror keeps *hot* rows in native tables, and reads the others from its lake. A table's
-//! *visible* columns are those that it has in the mirror, after any mapping.
+//! It refers to the columns that a table has in the mirror, after any mapping.
 
 use crate::delta;
 use crate::netting::Net;
@@ -11,7 +10,11 @@ use maniac_model::schema::{Cell, ColumnType, MirrorTable, fit};
 use maniac_model::source::Row;
 use maniac_model::sql::{Sql, ident, sql};
 
-/// Maps each row to an integer *position*. Ranges of positions are assigned to tiers.
+/// Maps each row to an integer *position*: its rowid, its time, or 0 for a table that moves as a
+/// whole.
+///
+/// Ranges of positions are assigned to tiers. A *slice* is a range of positions that is moved, or
+/// whose accesses are counted, as a unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum TieringKey {
     /// The position is the rowid.

@@ -1,8 +1,4 @@
-//! The state shared by the two tiers of a mirror.
-//!
-//! The *hot tier* applies every batch to native tables. The *lake tier* catches up from time to
-//! time in a *flush*, and then publishes an *inventory*: its tables and files at one snapshot. A
-//! *merged table* is a view of the hot tier that reads old rows from such a snapshot.
+//! The state shared by the two [tiers](crate::tiered) of a mirror.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};

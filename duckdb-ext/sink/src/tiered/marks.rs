@@ -1,13 +1,10 @@
-//! Tracks changes to a merged table whose key is not its rowid.
+//! Tracks changes to a [`MergedTable`](crate::tiered::MergedTable) whose key is not its rowid.
 //!
 //! Such a table is tiered by time, so a key does not determine its row's tier. The hot table holds
-//! all rows outside the lake's ranges, and all rows changed after the lake's version. The delta
-//! holds only *marks*: changed keys, with the batch's version in the `GONE` column. A mark hides
-//! the lake's row and prevents eviction of the hot row.
-//!
-//! A *merged table* is a view of a native *hot* table and of a snapshot in the lake. Its *delta* is
-//! a second native table, here named by `marks`. To *evict* a row is to delete it from the hot
-//! table, so that the view reads it from the lake.
+//! all rows outside the lake's ranges, and all rows changed after the lake's version. The delta,
+//! which the parameter `marks` names, holds only *marks*: changed keys, with the batch's version in
+//! the `GONE` column. A mark hides the lake's row and prevents eviction of the hot row. That
+//! requires plain keys.
 
 use maniac_base::Version;
 

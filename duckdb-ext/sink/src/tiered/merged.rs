@@ -1,4 +1,5 @@
-//! Merged tables: views that combine hot rows with ranges from the lake (merge on read).
+//! Maintains [merged tables](crate::tiered), which combine hot rows with ranges from the lake
+//! (merge on read).
 //!
 //! ```text
 //!   _maniac_hot_7      rows outside the ranges ───────────────────────┐
@@ -6,16 +7,11 @@
 //!   lake.shop.orders   other rows within the ranges, at the snapshot ─┘
 //! ```
 //!
-//! The view names a fixed snapshot, and is replaced in the same transaction that trims the delta. A
-//! reader therefore always sees a matching view and delta, however far the lake has advanced.
+//! The view is pinned to a fixed snapshot, which comes from a [`LakeInventory`]. It is replaced in
+//! the same transaction that trims the delta. A reader therefore always sees a matching view and
+//! delta, however far the lake has advanced.
 //!
-//! This describes rowid tables. See `marks` for other keys.
-//!
-//! To *pin* is to choose the lake snapshot that the view reads, which comes from an *inventory* of
-//! the lake's tables. The *tiering key* gives each row the *position* to which the ranges refer:
-//! its rowid, its time, or 0 for a table that moves as a whole. A table without a rowid key is
-//! *marked*: its delta has only the changed keys, and its hot table has their rows. In a delta,
-//! `GONE` is true for a *tombstone*, which hides a row.
+//! This describes rowid tables. See [`marks`](super::marks) for other keys.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,18 @@
 //! Tiered mirrors, which keep hot rows in native tables and all rows in a lake.
 //!
-//! Each tier has its own applier and thread. The hot tier applies every batch, while the lake tier
-//! is flushed periodically. See docs/design/tiers.md.
+//! A *tiered* mirror consists of two mirrors, each with its own applier and thread. See
+//! docs/design/tiers.md.
+//!
+//! - The *hot tier* applies every batch to native tables. It has the recent rows and changes, which
+//!   are called *hot*.
+//! - The *lake tier* has all rows in a lake. It catches up periodically, and each of its batches is
+//!   a *flush*.
+//! - *Cold storage* is a directory or a bucket that the user has named for the lake's old files.
+//! - The hot tier *evicts* rows when it deletes them and leaves them to the lake, and *fetches*
+//!   them when it copies them back. Both *move* rows, one [slice](TieringKey) at a time.
+//! - A *merged table* is a view of a native *hot table*, of some [`Ranges`](crate::Ranges) of rows
+//!   at a fixed snapshot of the lake, and of a [delta](crate::delta) with later changes to those
+//!   ranges.
 //!
 //! ```text
 //!   store ──> hot tier (TieredSink) ──── unflushed rows ───────────────> TierLink

@@ -4,8 +4,8 @@
 //! track of a table is safe too, and only delays its moves until the next flush. For a table
 //! without a rowid key, each batch is recorded as key 0, to show that something changed.
 //!
-//! The hot tier of a tiered mirror needs them when it *moves* rows: it may leave a row to the lake
-//! only if the lake's copy is current. A *flush* brings the lake up to date.
+//! The hot tier needs them when it moves rows: it may leave a row to the lake only if the lake's
+//! copy is current.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -1,17 +1,7 @@
-//! Writes batches to the hot tier, and moves rows between it and the lake.
+//! Writes batches to the [hot tier](crate::tiered), and moves rows between it and the lake.
 //!
-//! The *hot tier* is a set of native tables with the recent rows, and the lake has all rows. The
-//! terms of this file:
-//! - A *merged* table is a view of a native *hot table*, of some *ranges* of rows at a *pinned*
-//!   snapshot of the lake, and of a *delta* with later changes to those ranges.
-//! - The *tiering key* gives each row its position in the ranges: its rowid, its time, or 0 for a
-//!   table that moves as a whole. A *slice* is the part of the ranges that one move covers.
-//! - A *flush* brings the lake up to date, and publishes an *inventory* of its tables. That also
-//!   lists the *old* ranges, which need not stay hot.
-//! - To *evict* rows is to leave them to the lake, and to *fetch* them is to copy them back.
-//! - If the key is not the rowid, the delta has only *marks*: the changed keys. That requires keys
-//!   that stay distinct in the mirror's column types.
-//! - A *temperature policy* keeps often used rows hot, and its *tracker* counts the accesses.
+//! The [`LakeInventory`] says which ranges may leave the hot tier, and each [`MergedTable`] records
+//! which have.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};

@@ -8,12 +8,7 @@
 //!   S = b / (b + 16 MiB)         b: the slice's bytes in the lake
 //! ```
 //!
-//! The three terms come from "A Hierarchical Storage Mechanism for Hot and Cold Data Based on
-//! Temperature Model" (DEXA 2024).
-//!
-//! A tiered mirror keeps *hot* rows in native tables, and reads old ones from its lake. A row's
-//! *position* is its rowid or its time, and a *slice* is a range of positions. With
-//! `TieringKey::Whole`, the whole table is one slice.
+//! With a [`TieringKey`] of `Whole`, the whole table is one slice.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,6 @@
 //! Limits the number of open sources, and looks for commits to the closed ones.
 //!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *plain file* is an ordinary
-//! SQLite file, whose commits a *capture* records in a store.
-//!
-//! A closed source has a *fingerprint*, which shows without opening it whether it may have a new
+//! A closed source is not opened for that, unless its fingerprint shows that it may have a new
 //! commit.
 
 use std::sync::{Arc, Weak};

@@ -1,10 +1,6 @@
 //! A source that holds no descriptor, thread or index while it is closed, and reopens on demand.
 //!
-//! The tenants of `maniac_attach_all` use it, since they may be thousands. Its *heads* are the
-//! newest versions of its branch and of its store. A `Bookmark` identifies a commit by its version
-//! and its time.
-//!
-//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
+//! The tenants of `maniac_attach_all` use it, since they may be thousands.
 
 use std::path::Path;
 use std::sync::Arc;

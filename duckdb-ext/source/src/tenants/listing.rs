@@ -1,8 +1,4 @@
 //! Lists the stores, files or branches that match a pattern, and derives the tenants' names.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *plain file* is an ordinary
-//! SQLite file, whose commits a *capture* records in a store.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Finds the sources of tenants, and keeps only the recently used ones open.
+//! Finds the sources of [tenants](maniac_model::source::TenantAddress), and keeps only the recently
+//! used ones open.
 
 mod cache;
 mod closable;

@@ -3,13 +3,8 @@
 //! The changes of shadow tables only tell which rows may differ. These rows are read at both
 //! versions and compared, so it does not matter how a module has moved them.
 //!
-//! A virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its
-//! *module*, such as FTS5.
-//!
-//! The *directory* is the shadow table that has one row for each row of the virtual table.
-//! sqlite-vec stores values in *chunks*, which are blobs with one *slot* for each row, and an
-//! R-tree stores coordinates in *nodes*. A table is *left out* of a commit if its changed rows are
-//! unknown, which makes the mirror reload it.
+//! If the changed rows of a table are unknown, it is left out of the commit, which makes the mirror
+//! reload it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

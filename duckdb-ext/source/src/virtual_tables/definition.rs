@@ -1,9 +1,4 @@
 //! Describes where the columns of a virtual table are stored.
-//!
-//! A virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its
-//! *module*, such as FTS5.
-//!
-//! The module sqlite-vec stores a column in *chunks*, which are blobs with one *slot* for each row.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,9 +1,6 @@
 //! Interprets the arguments of the modules FTS3, FTS4, FTS5, R*Tree and vec0 (sqlite-vec 0.1.9).
 //!
-//! A virtual table keeps its data in ordinary *shadow tables*. The *directory* is the one that has
-//! a row for each of its rows. sqlite-vec stores values in *chunks*, which are blobs with one
-//! *slot* for each row. It numbers the shadow tables and columns of each kind in the order of their
-//! declaration.
+//! sqlite-vec numbers the shadow tables and columns of each kind in the order of their declaration.
 
 use std::sync::Arc;
 

@@ -1,8 +1,4 @@
-//! Assembles the rows of a virtual table from its shadow tables.
-//!
-//! The *directory* is the shadow table that has one *entry* for each row, whose first value is the
-//! rowid. sqlite-vec stores a column in *chunks*, which are blobs with one *slot* for each row. A
-//! record's *payload* begins in its page, and may continue in a *chain* of overflow pages.
+//! Assembles the rows of a virtual table from its [shadow tables](super).
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

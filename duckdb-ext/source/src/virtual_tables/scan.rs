@@ -1,7 +1,5 @@
-//! Scans a virtual table by scanning its directory.
-//!
-//! The *directory* is the ordinary table in which the virtual table's module keeps one *entry* for
-//! each row. The other columns are looked up from that entry.
+//! Scans a virtual table by scanning its [directory](super). The other columns are looked up from
+//! each entry.
 
 use std::sync::Arc;
 

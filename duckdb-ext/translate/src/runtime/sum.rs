@@ -1,10 +1,6 @@
 //! Adds reals in SQLite's order, or rounds their exact sum if every order gives the same double.
 //!
 //! docs/design/routing.md#sums-of-reals derives the bounds.
-//!
-//! A unit is 2^-73, the step of the fixed-point numbers in which the exact sum is computed. The
-//! lowest bit of a term marks that it has lost a fraction of a unit, so an even `bits` means that
-//! the sum is exact.
 
 use super::Checked;
 
@@ -90,6 +86,10 @@ pub fn in_order(terms: &mut [i128]) -> Checked<f64> {
 }
 
 /// The aggregates of a sum's terms.
+///
+/// A *unit* is 2^-73, the step of the fixed-point numbers in which the exact sum is computed. The
+/// lowest bit of a term marks that it has lost a fraction of a unit, so an even `bits` means that
+/// the sum is exact.
 pub struct ExactSum {
     /// The sum of the terms in fixed point.
     pub units: i128,
