@@ -25,6 +25,15 @@ pub(crate) const NAMES: [&str; 6] = [
     "julianday",
 ];
 
+/// What a version of SQLite does with the fraction of a second.
+#[derive(Clone, Copy, PartialEq)]
+enum Fractions {
+    /// It caps a fraction at 0.999, so that it cannot round up to the next second.
+    Truncated,
+    /// It may round a fraction up to the next second.
+    Rounded,
+}
+
 /// Translates a function in `NAMES`, if both systems compute it alike.
 pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> Option<Value> {
     let (format, arguments) = match name {
@@ -37,55 +46,93 @@ pub(crate) fn call(name: &str, arguments: &[Value], routed: Option<&Query>) -> O
         _ => (arguments.first()?.constant_text()?, &arguments[1..]),
     };
     let (time, modifiers) = arguments.split_first()?;
-    let checked = range_check(time);
 
-    // `truncates` is true if SQLite caps a fraction at 0.999, so that it cannot round up to the
-    // next second. A routed query reports that of its SQLite. A view follows current versions.
-    let truncates = routed.is_none_or(|query| query.truncates_times);
+    // A routed query reports how its SQLite treats fractions. A view follows current versions.
+    let fractions = if routed.is_none_or(|query| query.truncates_times) {
+        Fractions::Truncated
+    } else {
+        Fractions::Rounded
+    };
     // Without modifiers, SQLite's rounding to milliseconds can be reproduced. Otherwise, `evaluate`
     // makes a routed query fail where that rounding could matter.
     let rounds = name == "julianday"
         && modifiers.is_empty()
         && !is_now(time)
         && routed.is_none_or(|query| query.rounds_to_milliseconds);
-    let time = if rounds {
-        to_milliseconds(time, truncates)?
+    let evaluated = if rounds {
+        to_milliseconds(time, fractions)?
     } else {
-        evaluate(format, time, modifiers, truncates)?
+        evaluate(format, time, modifiers, fractions)?
     };
 
+    Some(formatted(
+        Output::of(name, format)?,
+        &evaluated,
+        range_check(time),
+    ))
+}
+
+/// The form in which a function returns its time.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Output<'f> {
+    Date,
+    DateTime,
+    /// The seconds since 1970, as an integer.
+    UnixSeconds,
+    /// The same number as a text.
+    UnixSecondsText,
+    JulianDay,
+    /// A text in a format that means the same in DuckDB's `strftime`.
+    Text(&'f str),
+}
+
+impl<'f> Output<'f> {
+    /// Returns `None` if DuckDB cannot reproduce the format.
+    fn of(function: &str, format: &'f str) -> Option<Output<'f>> {
+        let is_portable = format
+            .split('%')
+            .skip(1)
+            .all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
+        match (function, format) {
+            (_, DATE) => Some(Output::Date),
+            ("datetime", _) => Some(Output::DateTime),
+            ("unixepoch", _) => Some(Output::UnixSeconds),
+            (_, "%s") => Some(Output::UnixSecondsText),
+            ("julianday", _) => Some(Output::JulianDay),
+            _ if is_portable && !format.is_empty() => Some(Output::Text(format)),
+            _ => None,
+        }
+    }
+}
+
+/// Converts a DATE or a TIMESTAMP to a function's result. `checked` adds the check of its range.
+fn formatted(output: Output<'_>, time: &Sql, checked: impl Fn(&Sql) -> Sql) -> Value {
     let seconds = || {
         sql!(
             "(epoch_ms(date_trunc('second', {})) // 1000)",
             checked(&sql!("CAST({time} AS TIMESTAMP)"))
         )
     };
-    // These conversions mean the same in DuckDB's `strftime`.
-    let is_portable = format
-        .split('%')
-        .skip(1)
-        .all(|rest| rest.starts_with(['Y', 'm', 'd', 'H', 'M', 'S', 'j', 'w', 'W']));
-    Some(match (name, format) {
-        (_, DATE) => Value::new(Class::Time(TimeFormat::DATE), sql!("CAST({time} AS DATE)")),
-        ("datetime", _) => Value::new(
+    match output {
+        Output::Date => Value::new(Class::Time(TimeFormat::DATE), sql!("CAST({time} AS DATE)")),
+        Output::DateTime => Value::new(
             Class::Time(TimeFormat::SECONDS),
             sql!("date_trunc('second', CAST({time} AS TIMESTAMP))"),
         ),
-        ("unixepoch", _) => Value::new(Class::Integer, seconds()),
-        (_, "%s") => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
+        Output::UnixSeconds => Value::new(Class::Integer, seconds()),
+        Output::UnixSecondsText => Value::new(Class::Text, sql!("CAST({} AS VARCHAR)", seconds())),
         // The Julian day is SQLite's count of milliseconds, divided by those of a day.
-        ("julianday", _) => Value::new(
+        Output::JulianDay => Value::new(
             Class::Real,
             sql!(
                 "(CAST(epoch_ms({}) + {UNIX_EPOCH} AS DOUBLE) / 86400000)",
-                checked(&time)
+                checked(time)
             ),
         ),
-        _ if is_portable && !format.is_empty() => {
+        Output::Text(format) => {
             Value::new(Class::Text, sql!("strftime({time}, {})", literal(format)))
         }
-        _ => return None,
-    })
+    }
 }
 
 /// Returns true for `'now'` in a view. In a routed query, SQLite reads the clock.
@@ -97,11 +144,11 @@ fn is_now(time: &Value) -> bool {
 }
 
 /// Returns a DATE or a TIMESTAMP that agrees with SQLite's time in the fields of `format`.
-fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) -> Option<Sql> {
+fn evaluate(format: &str, time: &Value, modifiers: &[Value], fractions: Fractions) -> Option<Sql> {
     let is_epoch = |modifier: &Value| modifier.constant_text() == Some("unixepoch");
     let sql = &time.sql;
     let is_routed = time.is_routed;
-    // Convert the argument to a time. `steps` are the modifiers that remain to be applied.
+    // Convert the argument to a time, which may consume the first modifier.
     let (mut parsed, has_fraction, steps) = match (time.class, modifiers) {
         (_, steps) if is_now(time) => (Sql::new(view_clock::NOW), false, steps),
         (Class::Ordered(ColumnType::Date | ColumnType::Timestamp) | Class::Instant, steps) => {
@@ -132,7 +179,7 @@ fn evaluate(format: &str, time: &Value, modifiers: &[Value], truncates: bool) ->
 
     if is_routed
         && has_fraction
-        && let Some(may_round) = rounding_risk(format, &parsed, time.class, steps, truncates)
+        && let Some(may_round) = rounding_risk(format, &parsed, time.class, steps, fractions)
     {
         // `unless` raises an error for such a time, after which SQLite runs the query.
         parsed = guard::unless(
@@ -156,7 +203,7 @@ fn rounding_risk(
     time: &Sql,
     class: Class,
     steps: &[Value],
-    truncates: bool,
+    fractions: Fractions,
 ) -> Option<Sql> {
     // The Julian day shows the fraction itself, so any fraction is a risk.
     if format == "%J" {
@@ -164,12 +211,16 @@ fn rounding_risk(
     }
     // This SQLite never rounds up to the next second. Only a text remains a risk, because it may
     // have more digits than DuckDB's microseconds.
-    if truncates && !matches!(class, Class::Text | Class::Json) {
+    if fractions == Fractions::Truncated && !matches!(class, Class::Text | Class::Json) {
         return None;
     }
 
     // From this number of microseconds on, SQLite may reach the next second.
-    let limit = if truncates { 999_999 } else { 999_499 };
+    let limit = if fractions == Fractions::Truncated {
+        999_999
+    } else {
+        999_499
+    };
     let discards_clock = steps.first().and_then(start_of).is_some();
     let involves_clock = format.contains(['H', 'M', 'S']) || steps.iter().any(shifts_clock);
     let may_change_second = format == "%s" || (!steps.is_empty() && involves_clock);
@@ -182,7 +233,7 @@ fn rounding_risk(
 }
 
 /// Rounds a time with the floating-point operations of SQLite's `computeJD`.
-fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
+fn to_milliseconds(time: &Value, fractions: Fractions) -> Option<Sql> {
     let time = match time.class {
         Class::Time(format) if !format.has_fraction() => return Some(time.sql.clone()),
         Class::Time(_)
@@ -203,7 +254,11 @@ fn to_milliseconds(time: &Value, truncates: bool) -> Option<Sql> {
         _ => return None,
     };
     // A truncating SQLite caps the fraction at 0.999, so that it cannot round up to a second.
-    let limit = if truncates { 999_000 } else { 999_999 };
+    let limit = if fractions == Fractions::Truncated {
+        999_000
+    } else {
+        999_999
+    };
     let fraction = sql!("CAST(least(microsecond({time}) % 1000000, {limit}) AS DOUBLE) / 1000000");
     let milliseconds = sql!("CAST(trunc((second({time}) + {fraction}) * 1000 + 0.5) AS BIGINT)");
     // Replace the seconds and their fraction, which `microsecond` returns together.
@@ -271,4 +326,33 @@ fn modified(time: &Sql, modifier: &Value) -> Option<Sql> {
 /// Converts a DATE or a TIMESTAMP to a TIMESTAMP, and fails outside the years 1000 to 9999.
 pub(crate) fn within_years(time: &Sql) -> Sql {
     sql!("make_timestamp({WITHIN_YEARS}(epoch_us({time})))")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_output_follows_from_the_function_and_its_format() {
+        for (function, format, expected) in [
+            ("date", DATE, Some(Output::Date)),
+            ("strftime", DATE, Some(Output::Date)),
+            ("datetime", "%Y-%m-%d %H:%M:%S", Some(Output::DateTime)),
+            ("unixepoch", "%s", Some(Output::UnixSeconds)),
+            ("strftime", "%s", Some(Output::UnixSecondsText)),
+            ("julianday", "%J", Some(Output::JulianDay)),
+            ("time", "%H:%M:%S", Some(Output::Text("%H:%M:%S"))),
+            ("strftime", "week %W", Some(Output::Text("week %W"))),
+            ("strftime", "%J", None),
+            ("strftime", "%Y %f", None),
+            ("strftime", "100%%", None),
+            ("strftime", "", None),
+        ] {
+            assert_eq!(
+                Output::of(function, format),
+                expected,
+                "{function}, {format}"
+            );
+        }
+    }
 }

@@ -441,7 +441,6 @@ fn coerced(value: &Value) -> Outcome<Value> {
 /// is NULL.
 fn arithmetic(left: &Value, sign: &'static str, right: &Value) -> Outcome<Value> {
     let is_routed = right.is_routed;
-    // `coerced` converts an operand to a number, since it may be a text, as `strftime` returns.
     let left = coerced(left)?;
     let right = coerced(right)?;
     // SQLite's result is a real if either operand is.

@@ -1,163 +1,213 @@
 //! Translates calls of scalar, aggregate and window functions.
 
 use maniac_model::sql::{Joined, Sql, literal, sql};
-use sqlite3_parser::ast::{Distinctness, Expr, FrameBound, FrameMode, FunctionTail, Literal, Over};
+use sqlite3_parser::ast::{Distinctness, Expr, FunctionTail, Literal, Over};
 
 use crate::error::{Outcome, Untranslatable};
-use crate::order::Order;
 use crate::scope::{Aggregates, Scope, unquote};
 use crate::sum_function::Aggregation;
 use crate::value::{Class, Value, ascii_lower, ascii_upper, choice, common_class, list};
+use crate::window::row_count;
 use crate::{date_function, guard, json_function, orm_function};
 
-/// The window functions whose result depends on the order of rows that tie.
-const POSITIONAL: [&str; 6] = [
-    "row_number",
-    "ntile",
-    "lag",
-    "lead",
-    "first_value",
-    "last_value",
-];
+/// The origin of a function's definition.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Origin<'n> {
+    /// SQLite's own function, unless the application has replaced it.
+    Builtin,
+    /// A date function of Django, with its name after `django_`.
+    Django(&'n str),
+    /// A date function of peewee.
+    Peewee,
+}
 
-const UNSUPPORTED_WINDOW: &str = "it has no exact translation of this window";
+impl<'n> Origin<'n> {
+    /// Classifies a lower-case name. `defines` says whether the connection has defined a function.
+    fn of(name: &'n str, defines: impl Fn(&str) -> bool) -> Origin<'n> {
+        if let Some(name) = name.strip_prefix("django_")
+            && defines(orm_function::DJANGO_MARKER)
+        {
+            Origin::Django(name)
+        } else if defines(&format!("peewee.{name}")) {
+            Origin::Peewee
+        } else {
+            Origin::Builtin
+        }
+    }
+}
 
-/// A translated OVER clause.
-struct Window {
-    /// PARTITION BY.
-    partition: Sql,
-    /// PARTITION BY and ORDER BY.
-    keys: Sql,
-    /// The frame with a leading space, or nothing.
-    frame: Sql,
-    /// True if the frame is measured in rows, so that it depends on the order of rows that tie.
-    counts_rows: bool,
+/// The rows from which a function computes its result, unless the call has an OVER clause.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    /// The current row.
+    Scalar,
+    /// The rows of a group.
+    Aggregate,
+    /// The rows of a group, of which `min` or `max` chooses one.
+    Extreme,
+}
+
+impl Kind {
+    fn of(name: &str, arguments: usize) -> Kind {
+        match name {
+            // With several arguments, these are scalar functions.
+            "min" | "max" if arguments == 1 => Kind::Extreme,
+            "count" | "sum" | "total" | "avg" | "group_concat" | "string_agg" => Kind::Aggregate,
+            _ => Kind::Scalar,
+        }
+    }
+}
+
+/// A call of an aggregate or a window function.
+struct Call<'c> {
+    name: &'c Sql,
+    kind: Kind,
+    distinct: Option<Distinctness>,
+    arguments: Vec<Value>,
+    /// The condition of FILTER.
+    filter: Option<Sql>,
+}
+
+impl Call<'_> {
+    /// Returns the FILTER clause with a leading space, or nothing.
+    fn filter_clause(&self) -> Sql {
+        match &self.filter {
+            Some(filter) => sql!(" FILTER (WHERE {filter})"),
+            None => Sql::default(),
+        }
+    }
+
+    fn translate(&self, rows: &Aggregation) -> Outcome<Value> {
+        aggregate(self.name, &self.arguments, rows)?.ok_or_else(|| unsupported(self.name))
+    }
 }
 
 impl Scope<'_> {
-    /// Translates a call. `tail` has its FILTER and OVER clauses.
+    /// Translates a call. `clauses` are its FILTER and OVER clauses.
     pub(crate) fn call(
         &self,
         name: &str,
         distinct: Option<Distinctness>,
         arguments: &[Expr<'_>],
-        tail: Option<&FunctionTail<'_>>,
+        clauses: Option<&FunctionTail<'_>>,
     ) -> Outcome<Value> {
         // The name reaches the translation only if `scalar` or `aggregate` lists it.
         let name = Sql::unchecked(unquote(name).to_ascii_lowercase());
         // A function that the application has defined is refused, except for the date functions of
-        // the ORMs Django and peewee, whose meaning is known.
-        let django_name = if self.defines(orm_function::DJANGO_MARKER) {
-            name.strip_prefix("django_")
-        } else {
-            None
-        };
-        let is_peewees = self.defines(&format!("peewee.{name}"));
-        if django_name.is_none() && !is_peewees {
+        // the ORMs, whose meaning is known.
+        let origin = Origin::of(&name, |name| self.defines(name));
+        if origin == Origin::Builtin {
             self.require_builtin(&name)?;
         }
-        let unsupported = || {
-            Untranslatable(format!(
-                "it has no exact translation of this call of {name}()"
-            ))
-        };
 
-        // With several arguments, `min` and `max` are scalar functions.
-        let is_extreme = matches!(name.as_str(), "min" | "max") && arguments.len() == 1;
-        let is_aggregate = is_extreme
-            || ["count", "sum", "total", "avg", "group_concat", "string_agg"]
-                .contains(&name.as_str());
-        let over = tail.and_then(|tail| tail.over_clause);
-        let is_grouped = is_aggregate && over.is_none();
-
-        // Translate the arguments. An aggregate of outer columns could belong to the outer query,
-        // so a routed query hides them from it.
-        let inner = if is_grouped {
-            Scope {
-                grouping: None,
-                outer: if self.is_routed() { None } else { self.outer },
-                ..*self
-            }
-        } else {
-            *self
-        };
-        let mut values = arguments
-            .iter()
-            .map(|argument| inner.operand(argument))
-            .collect::<Outcome<Vec<_>>>()?;
-        // A date function without a time means the present.
-        let is_date_function = date_function::NAMES.contains(&name.as_str());
-        let arguments_before_time = if name == "strftime" { 1 } else { 0 };
-        if is_date_function && values.len() == arguments_before_time {
-            values.push(self.value(&Expr::Literal(Literal::String("'now'")))?);
+        let kind = Kind::of(&name, arguments.len());
+        let over = clauses.and_then(|clauses| clauses.over_clause);
+        if kind == Kind::Scalar && over.is_none() {
+            return self.scalar_call(&name, origin, &self.arguments(&name, arguments)?);
         }
 
-        if !is_aggregate && over.is_none() {
-            let value = match django_name.zip(self.routed) {
-                Some((name, query)) => orm_function::django(name, &values, query)?,
-                None if is_peewees => orm_function::peewee(&name, &values),
-                None if is_date_function => date_function::call(&name, &values, self.routed),
-                None => scalar(&name, &values)?,
-            };
-            return value.ok_or_else(unsupported);
-        }
-
-        // The rest concerns aggregates and window functions.
-        let filter = match tail.and_then(|tail| tail.filter_clause) {
-            Some(filter) => Some(inner.value(filter)?.condition()?),
+        let rows = match over {
+            Some(_) => *self,
+            None => self.within_group(),
+        };
+        let arguments = rows.arguments(&name, arguments)?;
+        let filter = match clauses.and_then(|clauses| clauses.filter_clause) {
+            Some(filter) => Some(rows.value(filter)?.condition()?),
             None => None,
         };
-        // Tell the enclosing SELECT that it aggregates, and which `min` or `max` it calls.
-        let group_aggregates = if is_grouped { self.aggregates } else { None };
-        if let Some(aggregates) = group_aggregates {
+        let call = Call {
+            name: &name,
+            kind,
+            distinct,
+            arguments,
+            filter,
+        };
+        match over {
+            Some(over) => self.window_call(&call, over),
+            None => self.aggregate_call(&call),
+        }
+    }
+
+    /// Returns the scope of an aggregate's arguments, which are computed for each row of a group.
+    fn within_group(&self) -> Self {
+        Scope {
+            grouping: None,
+            // An aggregate of outer columns could belong to the outer query, so a routed query
+            // hides them from it.
+            outer: if self.is_routed() { None } else { self.outer },
+            ..*self
+        }
+    }
+
+    fn arguments(&self, function: &str, arguments: &[Expr<'_>]) -> Outcome<Vec<Value>> {
+        let mut values = arguments
+            .iter()
+            .map(|argument| self.operand(argument))
+            .collect::<Outcome<Vec<_>>>()?;
+        // A date function without a time means the present.
+        let arguments_before_time = if function == "strftime" { 1 } else { 0 };
+        if date_function::NAMES.contains(&function) && values.len() == arguments_before_time {
+            values.push(self.value(&Expr::Literal(Literal::String("'now'")))?);
+        }
+        Ok(values)
+    }
+
+    fn scalar_call(&self, name: &Sql, origin: Origin<'_>, values: &[Value]) -> Outcome<Value> {
+        let value = match (origin, self.routed) {
+            (Origin::Django(name), Some(query)) => orm_function::django(name, values, query)?,
+            (Origin::Peewee, _) => orm_function::peewee(name, values),
+            _ if date_function::NAMES.contains(&name.as_str()) => {
+                date_function::call(name, values, self.routed)
+            }
+            _ => scalar(name, values)?,
+        };
+        value.ok_or_else(|| unsupported(name))
+    }
+
+    /// Translates an aggregate without OVER.
+    fn aggregate_call(&self, call: &Call<'_>) -> Outcome<Value> {
+        let mut rows = self.aggregation(call, call.filter_clause());
+        // Report to the enclosing SELECT that it aggregates, and which `min` or `max` it calls.
+        if let Some(aggregates) = self.aggregates {
             aggregates.any.set(true);
-            if is_extreme {
-                record_extreme(aggregates, &name, &values[0], filter.as_ref(), distinct)?;
+            if call.kind == Kind::Extreme {
+                record_extreme(aggregates, call)?;
+            }
+            // With the rowid, a sum of reals can repeat SQLite's additions in their order.
+            if !rows.is_distinct && !rows.is_compensated {
+                rows.rowid = aggregates.rowid.clone();
             }
         }
+        call.translate(&rows)
+    }
 
-        let filter = filter.map_or(Sql::default(), |filter| sql!(" FILTER (WHERE {filter})"));
-        let is_distinct = distinct == Some(Distinctness::Distinct);
-        // Newer versions of SQLite compensate for the rounding errors of a sum of reals.
-        let is_compensated = self.routed.is_some_and(|query| query.compensates_sums);
-        let aggregate_with = |tail, partition| {
-            // With the rowid, a sum of reals can repeat SQLite's additions in their order.
-            let rowid = match group_aggregates {
-                Some(aggregates) if !is_distinct && !is_compensated => aggregates.rowid.clone(),
-                _ => None,
-            };
-            let aggregation = Aggregation {
-                is_distinct,
-                tail,
-                partition,
-                is_compensated,
-                rowid,
-            };
-            aggregate(&name, &values, &aggregation)?.ok_or_else(unsupported)
-        };
-        let Some(over) = over else {
-            return aggregate_with(filter, None);
-        };
-
-        let Window {
-            partition,
-            keys,
-            frame,
-            counts_rows,
-        } = self.window(over)?;
+    fn window_call(&self, call: &Call<'_>, over: &Over<'_>) -> Outcome<Value> {
+        let window = self.window(over)?;
         if let Some(aggregates) = self.aggregates {
             aggregates.has_window.set(true);
         }
-        // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh), so the
-        // call is refused.
-        if is_extreme && !filter.is_empty() && !frame.is_empty() {
-            return Err(unsupported());
-        }
-        // Rows can leave an explicit frame, so the checks of a sum must cover the whole partition.
-        let partition = (!frame.is_empty()).then(|| sql!("{filter} OVER ({partition})"));
-        let mut value = aggregate_with(sql!("{filter} OVER ({keys}{frame})"), partition)?;
-        // These results depend on SQLite's order among rows that tie, so a tie fails the query.
-        if self.is_routed() && (counts_rows || POSITIONAL.contains(&name.as_str())) {
+        let keys = &window.keys;
+        let filter = call.filter_clause();
+
+        let mut value = match &window.frame {
+            None => call.translate(&self.aggregation(call, sql!("{filter} OVER ({keys})")))?,
+            // SQLite can ignore such a filter (findings/sqlite-sliding-max-ignores-filter.sh), so
+            // the call is refused.
+            Some(_) if call.kind == Kind::Extreme && call.filter.is_some() => {
+                return Err(unsupported(call.name));
+            }
+            Some(frame) => {
+                let mut rows = self.aggregation(call, sql!("{filter} OVER ({keys}{})", frame.sql));
+                // Rows can leave the frame, so the checks of a sum must cover the whole partition.
+                rows.partition = Some(sql!("{filter} OVER ({})", window.partition));
+                // SQLite's sum stays a real after the last real has left the frame. The storage
+                // class then does not follow from the frame's rows, so it counts as unknown.
+                call.translate(&rows)?.without_flag()
+            }
+        };
+
+        // SQLite's order among rows that tie is not known, so a tie fails the query.
+        if self.is_routed() && window.depends_on_ties(call.name) {
             let has_tie =
                 sql!("count(*) OVER ({keys} RANGE BETWEEN CURRENT ROW AND CURRENT ROW) > 1");
             value.sql = guard::unless(
@@ -166,120 +216,36 @@ impl Scope<'_> {
                 &value.sql,
             );
         }
-
-        // SQLite's sum stays a real after the last real has left a sliding frame. The storage class
-        // then does not follow from the frame's rows, so it counts as unknown.
-        Ok(if frame.is_empty() {
-            value
-        } else {
-            value.without_flag()
-        })
+        Ok(value)
     }
 
-    /// Translates an OVER clause, or the definition of the WINDOW clause that it names.
-    fn window(&self, over: &Over<'_>) -> Outcome<Window> {
-        let window = match over {
-            Over::Window(window) => Some(*window),
-            Over::Name(name) => self
-                .windows
-                .iter()
-                .find(|definition| definition.name.0.eq_ignore_ascii_case(name.0))
-                .map(|definition| &definition.window),
-        };
-        // A window that extends another one is not translated.
-        let window = window
-            .filter(|window| window.base.is_none())
-            .ok_or(UNSUPPORTED_WINDOW)?;
-
-        let mut partition = Sql::default();
-        let mut row_order = Order::default();
-        for key in window.partition_by.unwrap_or_default() {
-            let key = self.value(key)?.sort_key()?;
-            let prefix = if row_order.keys.is_empty() {
-                "PARTITION BY"
-            } else {
-                ","
-            };
-            partition.push(sql!("{prefix} {key}"));
-            // The keys of the partition sort in ascending order.
-            row_order.then_by(key, false);
+    /// Describes the rows that a call with these FILTER and OVER clauses reads.
+    fn aggregation(&self, call: &Call<'_>, clauses: Sql) -> Aggregation {
+        Aggregation {
+            is_distinct: call.distinct == Some(Distinctness::Distinct),
+            clauses,
+            partition: None,
+            // Newer versions of SQLite compensate for the rounding errors of a sum of reals.
+            is_compensated: self.routed.is_some_and(|query| query.compensates_sums),
+            rowid: None,
         }
-        let order = Order::of(window.order_by, |key| self.value(key))?;
-        let keys = sql!("{partition}{}", order.clause());
-
-        // The order of a query's first window breaks the ties among its result rows.
-        row_order.keys.extend(order.keys);
-        if let Some(aggregates) = self.aggregates {
-            aggregates
-                .window_order(self.grouping.is_some())
-                .get_or_init(|| row_order);
-        }
-
-        let mut translated = Window {
-            partition,
-            keys,
-            frame: Sql::default(),
-            counts_rows: false,
-        };
-        let Some(frame) = &window.frame_clause else {
-            return Ok(translated);
-        };
-        if frame.exclude.is_some() {
-            return Err(UNSUPPORTED_WINDOW.into());
-        }
-        let is_whole = matches!(
-            (&frame.start, &frame.end),
-            (
-                FrameBound::UnboundedPreceding,
-                Some(FrameBound::UnboundedFollowing)
-            )
-        );
-        translated.counts_rows = frame.mode == FrameMode::Rows && !is_whole;
-        // Without offsets, GROUPS and RANGE select the same rows, so RANGE stands for both.
-        let mode = if translated.counts_rows {
-            "ROWS"
-        } else {
-            "RANGE"
-        };
-        let start = self.frame_bound(Some(&frame.start), frame.mode)?;
-        let end = self.frame_bound(frame.end.as_ref(), frame.mode)?;
-        translated.frame = sql!(" {mode} BETWEEN {start} AND {end}");
-        Ok(translated)
     }
+}
 
-    /// Translates one end of a frame. An offset must be a constant number of rows.
-    fn frame_bound(&self, bound: Option<&FrameBound<'_>>, mode: FrameMode) -> Outcome<Sql> {
-        let rows = |count: &Expr<'_>| {
-            let count = self.value(count).ok().and_then(|count| row_count(&count));
-            match count {
-                Some(count) if mode == FrameMode::Rows => Ok(count),
-                _ => Err(UNSUPPORTED_WINDOW),
-            }
-        };
-        Ok(match bound {
-            None | Some(FrameBound::CurrentRow) => "CURRENT ROW".into(),
-            Some(FrameBound::UnboundedPreceding) => "UNBOUNDED PRECEDING".into(),
-            Some(FrameBound::UnboundedFollowing) => "UNBOUNDED FOLLOWING".into(),
-            Some(FrameBound::Preceding(count)) => sql!("{} PRECEDING", rows(count)?),
-            Some(FrameBound::Following(count)) => sql!("{} FOLLOWING", rows(count)?),
-        })
-    }
+fn unsupported(function: &str) -> Untranslatable {
+    Untranslatable(format!(
+        "it has no exact translation of this call of {function}()"
+    ))
 }
 
 /// Records the order that puts the row of a `min` or `max` first. SQLite takes a group's other
 /// columns from that row.
-fn record_extreme(
-    aggregates: &Aggregates,
-    name: &Sql,
-    argument: &Value,
-    filter: Option<&Sql>,
-    distinct: Option<Distinctness>,
-) -> Outcome<()> {
+fn record_extreme(aggregates: &Aggregates, call: &Call<'_>) -> Outcome<()> {
     // Which row SQLite chooses is certain only for a single call without FILTER or DISTINCT.
-    let is_plain = filter.is_none() && distinct.is_none();
-    let filter = filter.cloned().unwrap_or(Sql::new("true"));
-    let key = argument.sort_key()?;
-    let direction = if name == "max" { "DESC" } else { "ASC" };
+    let is_plain = call.filter.is_none() && call.distinct.is_none();
+    let filter = call.filter.clone().unwrap_or(Sql::new("true"));
+    let key = call.arguments[0].sort_key()?;
+    let direction = if call.name == "max" { "DESC" } else { "ASC" };
     let order = sql!(" ORDER BY CASE WHEN {filter} THEN {key} END {direction} NULLS LAST");
 
     let previous = aggregates.extreme.replace(Some(order.clone()));
@@ -288,13 +254,6 @@ fn record_extreme(
         aggregates.is_extreme_ambiguous.set(true);
     }
     Ok(())
-}
-
-/// Returns the value of a constant that can be a number of rows.
-fn row_count(value: &Value) -> Option<i32> {
-    i32::try_from(value.whole_constant()?)
-        .ok()
-        .filter(|count| *count >= 0)
 }
 
 /// Translates an aggregate or a window function. Returns `None` if it has no exact translation.
@@ -475,14 +434,14 @@ fn printf(format: &Value, values: &[Value]) -> Option<Value> {
 
     // Each part after the first begins with a conversion, and continues with literal text.
     let mut parts = format.split('%');
-    let mut pieces = vec![literal(parts.next()?)];
+    let mut texts = vec![literal(parts.next()?)];
     let mut values = values.iter();
     for part in parts {
         let (conversion, rest) = part.split_at(part.find(['d', 's'])? + 1);
         let value = values.next()?;
         // SQLite prints NULL as 0 for `%d`. For `%s` it prints nothing, as `concat` does.
         let integer = || Some(sql!("coalesce({}, 0)", value.integer().ok()?));
-        let piece = match conversion.as_bytes() {
+        let text = match conversion.as_bytes() {
             b"s" => value.text().ok()?,
             b"d" => integer()?,
             b"+d" | [b'0', b'1'..=b'9', b'd'] => sql!(
@@ -492,11 +451,11 @@ fn printf(format: &Value, values: &[Value]) -> Option<Value> {
             ),
             _ => return None,
         };
-        pieces.extend([piece, literal(rest)]);
+        texts.extend([text, literal(rest)]);
     }
     Some(Value::new(
         Class::Text,
-        sql!("concat({})", pieces.iter().joined(", ")),
+        sql!("concat({})", texts.iter().joined(", ")),
     ))
 }
 
@@ -541,4 +500,42 @@ fn round_exactly(x: &Value, digits: u32) -> Outcome<Option<Sql>> {
         &rounded,
     );
     Ok((digits <= MAX_EXACT_DIGITS).then_some(checked))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_function_belongs_to_an_orm_only_if_the_connection_shows_that() {
+        let django = orm_function::DJANGO_MARKER;
+        for (name, defined, expected) in [
+            ("lower", "", Origin::Builtin),
+            ("lower", django, Origin::Builtin),
+            ("django_date_trunc", "", Origin::Builtin),
+            ("django_date_trunc", django, Origin::Django("date_trunc")),
+            ("date_part", "peewee.date_part", Origin::Peewee),
+            ("date_part", "peewee.date_trunc", Origin::Builtin),
+            ("date_part", "date_part", Origin::Builtin),
+        ] {
+            let origin = Origin::of(name, |name| name == defined);
+            assert_eq!(origin, expected, "{name} with {defined}");
+        }
+    }
+
+    #[test]
+    fn the_kind_of_a_function_follows_from_its_name_and_its_arguments() {
+        for (name, arguments, expected) in [
+            ("min", 1, Kind::Extreme),
+            ("max", 1, Kind::Extreme),
+            ("max", 2, Kind::Scalar),
+            ("max", 0, Kind::Scalar),
+            ("count", 0, Kind::Aggregate),
+            ("total", 1, Kind::Aggregate),
+            ("group_concat", 2, Kind::Aggregate),
+            ("abs", 1, Kind::Scalar),
+        ] {
+            assert_eq!(Kind::of(name, arguments), expected, "{name}, {arguments}");
+        }
+    }
 }

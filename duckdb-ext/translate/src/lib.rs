@@ -14,13 +14,13 @@
 //!
 //! ```
 //! use maniac_sqlite_format::{Encoding, Schema, Table};
-//! use maniac_translate::{Outcome, Relation, translate};
+//! use maniac_translate::{Outcome, Readers, Relation, translate};
 //!
 //! fn no_tables(_: &Table) -> Outcome<Relation> {
 //!     Err("it reads a table".into())
 //! }
 //! let schema = Schema::from_rows(Vec::new(), Encoding::Utf8).unwrap();
-//! let view = |statement: &str| translate(statement, &schema, &no_tables, true);
+//! let view = |statement: &str| translate(statement, &schema, &no_tables, Readers::Any);
 //!
 //! // SQLite divides integers without a fraction, for which DuckDB has another operator.
 //! let query = view("CREATE VIEW v AS SELECT 7 / 2 AS half").unwrap();
@@ -46,12 +46,15 @@ mod resolver;
 mod routed;
 pub mod runtime;
 mod scope;
+mod select;
 mod statement;
 mod sum_function;
 mod table;
+mod ties;
 mod value;
 mod view;
 mod view_clock;
+mod window;
 
 pub use error::{Outcome, Untranslatable};
 pub use guard::RANGE_CHECK;
@@ -59,7 +62,7 @@ pub use resolver::Tables;
 pub use routed::RoutedQuery;
 pub use scope::Relation;
 pub use table::{ColumnFacts, relation_of};
-pub use view::{PLACEHOLDER_COLUMN, placeholder, translate};
+pub use view::{PLACEHOLDER_COLUMN, Readers, placeholder, translate};
 
 #[cfg(test)]
 mod tests;

@@ -37,8 +37,8 @@ impl Order {
         let mut keys = Vec::new();
         for term in terms.unwrap_or_default() {
             let key = value(&term.expr)?.sort_key()?;
-            let descends = term.order == Some(SortOrder::Desc);
-            keys.push((key, direction(descends, term.nulls)));
+            let sort_order = term.order.unwrap_or(SortOrder::Asc);
+            keys.push((key, direction(sort_order, term.nulls)));
         }
         Ok(Order {
             known: keys.len(),
@@ -61,8 +61,8 @@ impl Order {
     }
 
     /// Adds a key that breaks the remaining ties.
-    pub(crate) fn then_by(&mut self, key: Sql, descends: bool) {
-        self.keys.push((key, direction(descends, None)));
+    pub(crate) fn then_by(&mut self, key: Sql, sort_order: SortOrder) {
+        self.keys.push((key, direction(sort_order, None)));
     }
 
     /// Breaks ties by the keys of GROUP BY, in SQLite's directions if `input` has them.
@@ -77,15 +77,18 @@ impl Order {
         // The groups are in SQLite's order if the plan has revealed it, or ORDER BY has all keys.
         self.is_total = !directions.is_empty() || keys.iter().all(|key| self.has_key(key));
         for (index, key) in keys.into_iter().enumerate() {
-            self.then_by(key, directions.get(index) == Some(&true));
+            let sort_order = match directions.get(index) {
+                Some(true) => SortOrder::Desc,
+                Some(false) | None => SortOrder::Asc,
+            };
+            self.then_by(key, sort_order);
         }
     }
 
     /// Breaks ties as a scan of the table does, if its rowid is mirrored.
     pub(crate) fn then_by_rowid(&mut self, rowid: Option<&Sql>) {
         if let Some(rowid) = rowid {
-            // A scan visits the rowids in ascending order.
-            self.then_by(rowid.clone(), false);
+            self.then_by(rowid.clone(), SortOrder::Asc);
             self.is_total = true;
         }
     }
@@ -144,7 +147,8 @@ impl Order {
 
 /// Returns the direction of a sort key. By default, NULL counts as the smallest value, as in
 /// SQLite.
-fn direction(descends: bool, nulls: Option<NullsOrder>) -> Sql {
+fn direction(sort_order: SortOrder, nulls: Option<NullsOrder>) -> Sql {
+    let descends = sort_order == SortOrder::Desc;
     let are_nulls_first = match nulls {
         Some(nulls) => nulls == NullsOrder::First,
         None => !descends,

@@ -1,18 +1,17 @@
-//! Translates SELECT statements (<https://sqlite.org/lang_select.html>).
+//! Translates whole queries: WITH, compound operators such as UNION, and LIMIT
+//! (<https://sqlite.org/lang_select.html>). [`crate::select`] translates each of their SELECTs.
 
 use maniac_model::sql::{Joined, Sql, sql};
-use maniac_route::protocol::InputOrder;
-use maniac_sqlite_format::{Affinity, Collation};
+use maniac_sqlite_format::Affinity;
 use sqlite3_parser::ast::{
-    CommonTableExpr, CompoundOperator, Distinctness, Expr, OneSelect, ResultColumn, Select,
-    SelectTable, UnaryOperator,
+    CommonTableExpr, CompoundOperator, Expr, Select, SortOrder, UnaryOperator,
 };
 
 use crate::error::{Outcome, Untranslatable};
-use crate::expression::unsigned;
-use crate::order::{Order, OrderBy};
-use crate::scope::{Aggregates, Column, Grouping, Relation, Role, Scope, alias_of, unquote};
-use crate::value::{Class, Storage, Value, list};
+use crate::order::Order;
+use crate::scope::{Relation, Role, Scope, unquote};
+use crate::select::{result_of, sorts_by_all};
+use crate::value::{Class, Storage, Value};
 
 /// A limit that no result reaches, and that DuckDB accepts.
 const NO_LIMIT: u64 = 1 << 60;
@@ -24,12 +23,40 @@ struct LocalTable {
     relation: Outcome<Relation>,
 }
 
-/// The parts of a SELECT that are computed after any grouping.
-struct Output {
-    results: Vec<Column>,
-    order: Order,
-    /// The HAVING clause with a leading space, or nothing.
-    having: Sql,
+/// The rows of a query that are read.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Limit {
+    rows: u64,
+    offset: u64,
+}
+
+impl Limit {
+    const ALL: Limit = Limit {
+        rows: NO_LIMIT,
+        offset: 0,
+    };
+
+    /// Interprets the numbers of a query's LIMIT and OFFSET.
+    fn of(rows: Option<i64>, offset: Option<i64>, role: Role) -> Limit {
+        // SQLite ignores a negative LIMIT or OFFSET.
+        let count = |count: Option<i64>| Some(u64::try_from(count?).ok()?.min(NO_LIMIT));
+        let mut limit = Limit {
+            rows: count(rows).unwrap_or(NO_LIMIT),
+            offset: count(offset).unwrap_or(0),
+        };
+        // SQLite takes the first row of a scalar subquery, whereas DuckDB rejects further ones.
+        if role == Role::Scalar {
+            limit.rows = limit.rows.min(1);
+        }
+        limit
+    }
+}
+
+/// The select lists that convert the two parts of a compound query to common classes.
+#[derive(Default)]
+struct SelectLists {
+    left: Vec<Sql>,
+    right: Vec<Sql>,
 }
 
 impl Scope<'_> {
@@ -63,48 +90,7 @@ impl Scope<'_> {
 
         let mut definitions = Vec::new();
         for (index, table) in tables.iter().enumerate() {
-            let alias = self.budget.alias();
-            let named = |relation: Relation| {
-                let aliased = Relation {
-                    sql: alias.clone(),
-                    ..relation
-                };
-                aliased.renamed(table.columns)
-            };
-
-            // A compound query may be recursive. It then reads rows like those of its first part,
-            // so that part defines the name in the meantime.
-            if table.select.body.compounds.is_some() && table.select.with.is_none() {
-                let mut first = self.with_locals(&locals, |scope| {
-                    scope.select(&table.select.body.select, None, Role::Table)
-                })?;
-                // Later parts may add integers or reals, so what the first part shows about them is
-                // void.
-                for column in &mut first.columns {
-                    column.value.storage = Storage::Unknown;
-                }
-                locals[index].relation = named(first);
-            }
-
-            let rows = self.with_locals(&locals, |scope| scope.query(table.select, Role::Table))?;
-            let whole = named(rows.clone());
-            // The alias is unique, so it occurs in the text only if the query reads itself.
-            let is_recursive = rows.sql.contains(&format!("{alias} AS"));
-            self.refuse_if(is_recursive, "it is recursive")?;
-            if is_recursive {
-                // The recursive part was translated for the classes of the first part, so those
-                // must hold for all rows.
-                let changes_classes = classes(&whole) != classes(&locals[index].relation);
-                if changes_classes
-                    || table.select.order_by.is_some()
-                    || table.select.limit.is_some()
-                {
-                    return Err("it has no exact translation of this recursive query".into());
-                }
-            }
-            let recursive = if is_recursive { "RECURSIVE " } else { "" };
-            definitions.push(sql!("WITH {recursive}{alias} AS {}", rows.sql));
-            locals[index].relation = whole;
+            definitions.push(self.define_local(table, &mut locals, index)?);
         }
 
         // Wrap the body in one WITH for each table, with the first table outermost.
@@ -115,6 +101,57 @@ impl Scope<'_> {
             body.sql = sql!("({with} SELECT * FROM {})", body.sql);
         }
         Ok(body)
+    }
+
+    /// Translates a table of a WITH clause, and makes it readable as `locals[index]`. Returns the
+    /// WITH clause that defines it.
+    fn define_local(
+        &self,
+        table: &CommonTableExpr<'_>,
+        locals: &mut [LocalTable],
+        index: usize,
+    ) -> Outcome<Sql> {
+        let query = table.select;
+        let alias = self.budget.alias();
+        let named = |relation: Relation| {
+            let aliased = Relation {
+                sql: alias.clone(),
+                ..relation
+            };
+            aliased.renamed(table.columns)
+        };
+
+        // A compound query may be recursive. It then reads rows like those of its first part, so
+        // that part defines the name in the meantime.
+        if query.body.compounds.is_some() && query.with.is_none() {
+            let mut first = self.with_locals(locals, |scope| {
+                scope.select(&query.body.select, None, Role::Table)
+            })?;
+            // Later parts may add integers or reals, so what the first part shows about them is
+            // void.
+            for column in &mut first.columns {
+                column.value.storage = Storage::Unknown;
+            }
+            locals[index].relation = named(first);
+        }
+
+        let rows = self.with_locals(locals, |scope| scope.query(query, Role::Table))?;
+        let whole = named(rows.clone());
+        // The alias is unique, so it occurs in the text only if the query reads itself.
+        let is_recursive = rows.sql.contains(&format!("{alias} AS"));
+        self.refuse_if(is_recursive, "it is recursive")?;
+        if is_recursive {
+            // The recursive part was translated for the classes of the first part, so those must
+            // hold for all rows.
+            let changes_classes = classes(&whole) != classes(&locals[index].relation);
+            if changes_classes || query.order_by.is_some() || query.limit.is_some() {
+                return Err("it has no exact translation of this recursive query".into());
+            }
+        }
+
+        locals[index].relation = whole;
+        let recursive = if is_recursive { "RECURSIVE " } else { "" };
+        Ok(sql!("WITH {recursive}{alias} AS {}", rows.sql))
     }
 
     /// Calls `work` with a scope in which `locals` hide other tables of the same names.
@@ -147,20 +184,9 @@ impl Scope<'_> {
         query: &Select<'_>,
         role: Role,
     ) -> Outcome<Relation> {
-        let mut rows = NO_LIMIT;
-        let mut offset = 0;
-        // In SQLite, a negative LIMIT means no limit, and a negative OFFSET means zero.
-        if let Some(limit) = query.limit {
-            rows = self.count(&limit.expr, NO_LIMIT)?;
-            if let Some(expression) = &limit.offset {
-                offset = self.count(expression, 0)?;
-            }
-        }
-        // SQLite takes the first row of a scalar subquery, whereas DuckDB rejects further ones.
-        if role == Role::Scalar {
-            rows = rows.min(1);
-        }
-        let is_limited = rows != NO_LIMIT || offset != 0;
+        let limit = self.limit(query, role)?;
+        let is_limited = limit != Limit::ALL;
+        let Limit { rows, offset } = limit;
 
         if self.is_routed() {
             // EXISTS does not care which rows the limit keeps, so ties are harmless.
@@ -190,8 +216,20 @@ impl Scope<'_> {
         Ok(Relation::new(sql, columns))
     }
 
-    /// Returns the value of LIMIT or OFFSET, or `if_negative`.
-    fn count(&self, count: &Expr<'_>, if_negative: u64) -> Outcome<u64> {
+    fn limit(&self, query: &Select<'_>, role: Role) -> Outcome<Limit> {
+        let mut rows = None;
+        let mut offset = None;
+        if let Some(limit) = query.limit {
+            rows = Some(self.count(&limit.expr)?);
+            if let Some(expression) = &limit.offset {
+                offset = Some(self.count(expression)?);
+            }
+        }
+        Ok(Limit::of(rows, offset, role))
+    }
+
+    /// Returns the value of LIMIT or OFFSET.
+    fn count(&self, count: &Expr<'_>) -> Outcome<i64> {
         let is_plain = matches!(
             count,
             Expr::Literal(_)
@@ -199,9 +237,7 @@ impl Scope<'_> {
                 | Expr::Unary(UnaryOperator::Negative, Expr::Literal(_))
         );
         match self.value(count)?.whole_constant() {
-            Some(count) if is_plain => {
-                Ok(u64::try_from(count).unwrap_or(if_negative).min(NO_LIMIT))
-            }
+            Some(count) if is_plain => Ok(count),
             _ => Err("its LIMIT or OFFSET is not a plain number".into()),
         }
     }
@@ -239,288 +275,6 @@ impl Scope<'_> {
             order,
         })
     }
-
-    /// Translates a single SELECT, whose ORDER BY has these `terms`.
-    fn select(&self, select: &OneSelect<'_>, terms: OrderBy<'_>, role: Role) -> Outcome<Relation> {
-        let OneSelect::Select {
-            distinctness,
-            columns,
-            from,
-            where_clause,
-            group_by,
-            having,
-            window_clause,
-        } = select
-        else {
-            return Err("it has no exact translation of VALUES".into());
-        };
-
-        // Translate FROM, and build the scope of its rows.
-        let has_joins = from.as_ref().is_some_and(|from| {
-            from.joins.is_some() || matches!(from.select, Some(SelectTable::Sub(..)))
-        });
-        let from = match from {
-            Some(from) => self.joins(from)?,
-            // A SELECT without FROM reads a single row.
-            None => Relation::new("(SELECT 1)".into(), Vec::new()),
-        };
-        let aliases = columns.iter().filter_map(|column| match column {
-            ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias), expression)),
-            _ => None,
-        });
-        let aliases = aliases.collect::<Vec<_>>();
-        let aggregates_by_rowid =
-            !has_joins && self.routed.is_some_and(|query| query.aggregates_by_rowid);
-        let aggregates = Aggregates {
-            rowid: if aggregates_by_rowid {
-                from.rowid().cloned()
-            } else {
-                None
-            },
-            ..Aggregates::default()
-        };
-        let windows = window_clause.unwrap_or_default();
-        let rows = Scope {
-            aliases: &aliases,
-            windows,
-            aggregates: Some(&aggregates),
-            ..self.inner(&from.columns)
-        };
-
-        // The first translation of the output finds out whether the query aggregates. If it does,
-        // the output is translated again for groups.
-        let mut output = rows.output(columns, terms, *having)?;
-        let mut group_clause = Sql::default();
-        let mut group_keys = None;
-        if group_by.is_some() || aggregates.any.get() {
-            let mut keys = Vec::new();
-            for term in group_by.unwrap_or_default() {
-                // A term of GROUP BY may be the position of a result. Names are left to `value`,
-                // which prefers a column to an alias.
-                let value = match result_of(term, &output.results, |_| false)? {
-                    Some(result) => result,
-                    None => rows.value(term)?,
-                };
-                keys.push(value.sort_key()?);
-            }
-
-            // With a single `min` or `max`, SQLite takes ungrouped columns from the row that has
-            // that value, and `extreme` is the order that finds it. SQLite may optimize the call
-            // away unless it is a result, so a routed query uses that order only if it is certain.
-            let is_decisive = role != Role::Exists
-                && !aggregates.is_extreme_ambiguous.get()
-                && !aggregates.has_window.get()
-                && columns.iter().any(is_extreme);
-            let order = match aggregates.extreme.take() {
-                Some(order) if is_decisive || !self.is_routed() => order,
-                _ => Sql::default(),
-            };
-
-            let grouping = Grouping { keys, order };
-            let groups = Scope {
-                grouping: Some(&grouping),
-                ..rows
-            };
-            output = groups.output(columns, terms, *having)?;
-            if group_by.is_some() {
-                group_clause = sql!(" GROUP BY {}", grouping.keys.iter().joined(", "));
-            }
-            group_keys = Some(grouping.keys);
-        }
-        let Output {
-            mut results,
-            mut order,
-            having,
-        } = output;
-
-        // Apply DISTINCT, or else break the ties of a routed query as SQLite's plan does.
-        let mut distinct = Sql::default();
-        if *distinctness == Some(Distinctness::Distinct) {
-            distinct = self.distinct(&mut results, &order)?;
-        } else if let Some(query) = self.routed {
-            // The order that SQLite's plan reveals applies only to the outermost query, and only if
-            // no window function has sorted the rows again.
-            let is_reordered = aggregates.has_window.get();
-            let input = if role == Role::Outermost && !is_reordered {
-                &query.input_order
-            } else {
-                &InputOrder::Unknown
-            };
-            if let Some(window) = aggregates.window_order(group_keys.is_some()).get() {
-                order.keys.extend_from_slice(&window.keys);
-            }
-            match group_keys {
-                // The query aggregates, so its rows come in the order of the groups.
-                Some(keys) => {
-                    order.then_by_groups(keys, input);
-                    order.is_of_groups = terms.is_none() && !is_reordered;
-                }
-                // The query passes on the groups of a subquery.
-                None if from.order.is_of_groups
-                    && where_clause.is_none()
-                    && matches!(input, InputOrder::Groups(_)) =>
-                {
-                    let keys = from.order.keys.iter().map(|(key, _)| key.clone()).collect();
-                    order.then_by_groups(keys, input)
-                }
-                // Rows that tie in the window keep the order of the subquery.
-                None if is_reordered => order.keys.extend_from_slice(&from.order.keys),
-                // Without ORDER BY, the rows keep the order of the subquery.
-                None if terms.is_none() && !from.order.keys.is_empty() => {
-                    order = from.order.inherited(role == Role::Outermost)
-                }
-                // SQLite scans a single table by its rowid.
-                None if *input == InputOrder::Rowid && !has_joins => {
-                    order.then_by_rowid(from.rowid())
-                }
-                None => {}
-            }
-        }
-        order.is_total |= self.is_routed() && sorts_by_all(&order, &results);
-
-        // Assemble the statement.
-        // SQLite may store a subquery's rows, which turns some whole reals into integers.
-        if role != Role::Outermost {
-            for result in &mut results {
-                result.value.allow_materialization();
-            }
-        }
-        let selected = number_columns(&mut results);
-        let keys = order.project();
-        let filter = rows.clause("WHERE", *where_clause)?;
-        Ok(Relation {
-            sql: sql!(
-                "SELECT {distinct}{selected}{keys} FROM {}{filter}{group_clause}{having}",
-                from.sql
-            ),
-            columns: results,
-            order,
-        })
-    }
-
-    /// Translates the results, ORDER BY and HAVING, for single rows or for groups.
-    fn output(
-        &self,
-        columns: &[ResultColumn<'_>],
-        terms: OrderBy<'_>,
-        having: Option<&Expr<'_>>,
-    ) -> Outcome<Output> {
-        // A result cannot refer to the alias of another.
-        let without_aliases = Scope {
-            aliases: &[],
-            ..*self
-        };
-        let results = without_aliases.results(columns)?;
-
-        let is_alias = |name: &str| {
-            self.aliases
-                .iter()
-                .any(|(alias, _)| alias.eq_ignore_ascii_case(name))
-        };
-        let order = Order::of(terms, |term| match result_of(term, &results, is_alias)? {
-            Some(result) => Ok(result),
-            None => self.value(term),
-        })?;
-        let having = self.clause("HAVING", having)?;
-        Ok(Output {
-            results,
-            order,
-            having,
-        })
-    }
-
-    /// Returns the DISTINCT keyword of a select list. SQLite keeps the first of several equal rows,
-    /// so a routed query is refused if it could distinguish them.
-    fn distinct(&self, results: &mut [Column], order: &Order) -> Outcome<Sql> {
-        // A sort key differs from its value under a collation such as NOCASE. The flag is dropped,
-        // because it would be selected too, and would separate 1 from 1.0.
-        for Column { value, .. } in &mut *results {
-            self.refuse_if(
-                value.sort_key()? != value.sql,
-                "it uses DISTINCT under a collation",
-            )?;
-            *value = value.clone().without_flag();
-        }
-        let is_selected =
-            |(key, _): &(Sql, Sql)| results.iter().any(|result| result.value.sql == *key);
-        self.refuse_if(
-            !order.keys.iter().all(is_selected),
-            "it orders distinct rows by a value that it does not select",
-        )?;
-        if self.is_routed() {
-            return Ok("DISTINCT ".into());
-        }
-        // A view keeps any one of the rows that are equal under their collations.
-        Ok(sql!(
-            "DISTINCT ON ({}) ",
-            list(&*results, |result| result.value.sort_key())?
-        ))
-    }
-
-    /// Translates a WHERE or HAVING clause with a leading space, or returns nothing if it is
-    /// absent.
-    fn clause(&self, keyword: &'static str, condition: Option<&Expr<'_>>) -> Outcome<Sql> {
-        let Some(condition) = condition else {
-            return Ok(Sql::default());
-        };
-        Ok(sql!(" {keyword} {}", self.value(condition)?.condition()?))
-    }
-
-    fn results(&self, columns: &[ResultColumn<'_>]) -> Outcome<Vec<Column>> {
-        let mut results = Vec::new();
-        for column in columns {
-            match column {
-                ResultColumn::Star => self.expand_star(None, &mut results)?,
-                ResultColumn::TableStar(table) => {
-                    self.expand_star(Some(&unquote(table.0)), &mut results)?
-                }
-                ResultColumn::Expr(expression, alias) => {
-                    results.push(self.result_column(expression, alias.as_ref().map(alias_of))?);
-                }
-            }
-        }
-        Ok(results)
-    }
-
-    /// Translates one result, and names it as SQLite does.
-    fn result_column(&self, expression: &Expr<'_>, alias: Option<String>) -> Outcome<Column> {
-        let value = self.result(expression)?;
-        // A reference to a column takes the name with which that was declared.
-        let declared = self
-            .columns
-            .iter()
-            .find(|column| {
-                is_column(expression) && !column.is_hidden && column.value.sql == value.sql
-            })
-            .map(|column| column.name.clone());
-        let name = alias
-            .or(declared)
-            .unwrap_or_else(|| name_of(expression, self.statement));
-
-        // A view returns the result of a predicate as 0 or 1, as SQLite does.
-        let is_predicate =
-            value.class == Class::Boolean && value.collation.is_none() && !self.is_routed();
-        let value = if is_predicate { value.number()? } else { value };
-        Ok(Column::new(&name, value))
-    }
-
-    /// Appends the columns of `*` or `table.*` to `results`.
-    fn expand_star(&self, table: Option<&str>, results: &mut Vec<Column>) -> Outcome<()> {
-        for column in self.columns {
-            if column.is_hidden || !column.is_in(table) {
-                continue;
-            }
-            // A subquery may select a column that the mirror lacks, if nothing reads it.
-            let is_lacking = column.readable().is_err();
-            let value = if is_lacking {
-                Value::new(column.value.class, "NULL")
-            } else {
-                self.read(column)?
-            };
-            results.push(Column::new(&column.name, value));
-        }
-        Ok(())
-    }
 }
 
 /// Returns the class of each column, or nothing if the relation was refused.
@@ -533,50 +287,6 @@ fn classes(relation: &Outcome<Relation>) -> Vec<Class> {
         .iter()
         .map(|column| column.value.class)
         .collect()
-}
-
-/// Returns true if a result is a call of the aggregate `min` or `max`.
-fn is_extreme(column: &ResultColumn<'_>) -> bool {
-    let ResultColumn::Expr(
-        Expr::FunctionCall {
-            name,
-            args: Some([_]),
-            ..
-        },
-        _,
-    ) = column
-    else {
-        return false;
-    };
-    name.0.eq_ignore_ascii_case("min") || name.0.eq_ignore_ascii_case("max")
-}
-
-/// Returns the select list of the results, which become columns `c0`, `c1` with distinct names.
-fn number_columns(results: &mut [Column]) -> Sql {
-    let mut selected = Vec::new();
-    for index in 0..results.len() {
-        // SQLite names the duplicates of `a` as `a:1`, `a:2` and so on.
-        let stem = results[index].name.clone();
-        let mut count = 0;
-        while results[..index]
-            .iter()
-            .any(|earlier| earlier.is_named(&results[index].name))
-        {
-            count += 1;
-            results[index].name = format!("{stem}:{count}");
-        }
-
-        let value = &mut results[index].value;
-        let expression = std::mem::replace(&mut value.sql, sql!("c{index}"));
-        selected.push(sql!("{expression} AS c{index}"));
-        if let Storage::Flag(flag) = &mut value.storage {
-            let expression = std::mem::replace(flag, sql!("f{index}"));
-            selected.push(sql!("{expression} AS f{index}"));
-        }
-        // The reader sees a column, even if the subquery has selected a constant.
-        value.constant = None;
-    }
-    selected.iter().joined(", ")
 }
 
 /// Joins two parts of a compound query. With `keeps_order`, the result is sorted as SQLite usually
@@ -593,64 +303,35 @@ fn combine(
         )));
     }
 
-    // Build a select list for each part, which converts its columns to the common class.
-    let mut lists = [Vec::new(), Vec::new()];
-    for (Column { value, .. }, other) in left.columns.iter_mut().zip(&right.columns) {
-        let class = value.class.union(other.value.class)?;
-        for (list, part) in lists.iter_mut().zip([&*value, &other.value]) {
-            // These operators compare rows, and DuckDB would not apply the collation in doing so.
-            if operator != CompoundOperator::UnionAll
-                && part.collated(class, part.collation.as_ref())? != part.as_class(class)
-            {
-                return Err(Untranslatable(format!(
-                    "it has no exact translation of {operator} under a collation"
-                )));
-            }
-            list.push(sql!("{} AS {}", part.as_class(class), part.sql));
-        }
-        merge_properties(value, &other.value)?;
-
-        let collations_differ = class.is_text()
-            && value.collated(Class::Text, value.collation.as_ref())
-                != value.collated(Class::Text, other.value.collation.as_ref());
-        // The collation that SQLite applies to such a column depends on its query plan. A routed
-        // query is refused, and in a view the column's class becomes unknown.
-        if collations_differ && value.is_routed {
-            return Err(Untranslatable(format!(
-                "the parts of its {operator} have different collations"
-            )));
-        }
-        value.class = if collations_differ {
-            Class::Unknown
-        } else {
-            class
-        };
+    let mut lists = SelectLists::default();
+    for (column, other) in left.columns.iter_mut().zip(&right.columns) {
+        let class = column.value.class.union(other.value.class)?;
+        lists.left.push(converted(&column.value, class, operator)?);
+        lists.right.push(converted(&other.value, class, operator)?);
+        merge_properties(&mut column.value, &other.value)?;
+        column.value.class = combined_class(&column.value, &other.value, class, operator)?;
     }
 
-    // UNION ALL returns one part after the other. The other operators sort by all columns. The
-    // argument `false` of `then_by` means ascending order.
+    // UNION ALL returns one part after the other. The other operators sort by all columns.
     let mut order = Order::default();
     if keeps_order && operator == CompoundOperator::UnionAll {
-        for (index, (list, part)) in lists.iter_mut().zip([&left, right]).enumerate() {
-            list.push(sql!(
-                "{index} AS part, row_number() OVER ({}) AS part_row",
-                part.order.clause()
-            ));
-        }
+        lists.left.push(numbered_rows(0, &left));
+        lists.right.push(numbered_rows(1, right));
         for key in ["part", "part_row"] {
-            order.then_by(key.into(), false);
+            order.then_by(key.into(), SortOrder::Asc);
         }
     } else if keeps_order {
         for column in &left.columns {
-            order.then_by(column.value.sql.clone(), false);
+            order.then_by(column.value.sql.clone(), SortOrder::Asc);
         }
     }
 
-    let [one, other] = lists.map(|list| list.iter().joined(", "));
     let operator = Sql::unchecked(operator.to_string());
     let sql = sql!(
-        "SELECT {one} FROM ({}) {operator} SELECT {other} FROM ({})",
+        "SELECT {} FROM ({}) {operator} SELECT {} FROM ({})",
+        lists.left.iter().joined(", "),
         left.sql,
+        lists.right.iter().joined(", "),
         right.sql
     );
     Ok(Relation {
@@ -658,6 +339,50 @@ fn combine(
         columns: left.columns,
         order,
     })
+}
+
+/// Returns the item of a select list that converts one part's column to the class of both.
+fn converted(column: &Value, class: Class, operator: CompoundOperator) -> Outcome<Sql> {
+    // These operators compare rows, and DuckDB would not apply the collation in doing so.
+    if operator != CompoundOperator::UnionAll
+        && column.collated(class, column.collation.as_ref())? != column.as_class(class)
+    {
+        return Err(Untranslatable(format!(
+            "it has no exact translation of {operator} under a collation"
+        )));
+    }
+    Ok(sql!("{} AS {}", column.as_class(class), column.sql))
+}
+
+/// Returns the class of a compound query's column, whose parts have been converted to `class`.
+fn combined_class(
+    left: &Value,
+    right: &Value,
+    class: Class,
+    operator: CompoundOperator,
+) -> Outcome<Class> {
+    let collations_differ = class.is_text()
+        && left.collated(Class::Text, left.collation.as_ref())
+            != left.collated(Class::Text, right.collation.as_ref());
+    if !collations_differ {
+        return Ok(class);
+    }
+    // The collation that SQLite applies to such a column depends on its query plan. A routed query
+    // is refused, and in a view the column's class becomes unknown.
+    if left.is_routed {
+        return Err(Untranslatable(format!(
+            "the parts of its {operator} have different collations"
+        )));
+    }
+    Ok(Class::Unknown)
+}
+
+/// Returns the items of a select list that number a part of UNION ALL, and its rows.
+fn numbered_rows(number: usize, part: &Relation) -> Sql {
+    sql!(
+        "{number} AS part, row_number() OVER ({}) AS part_row",
+        part.order.clause()
+    )
 }
 
 /// Keeps what holds for a column in both parts of a compound query. SQLite may apply the affinity
@@ -675,8 +400,7 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
         }
         value.affinity = None;
     }
-    // `ByValue` means that every whole number is an integer. It holds only if it does in both
-    // parts.
+    // Every whole number of the result is an integer only if that holds in both parts.
     let is_by_value = |part: &Value| {
         part.class.is_integer()
             || (part.class == Class::Numeric && part.storage == Storage::ByValue)
@@ -689,89 +413,50 @@ fn merge_properties(value: &mut Value, other: &Value) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns true if rows that tie in `order` have equal results.
-fn sorts_by_all(order: &Order, results: &[Column]) -> bool {
-    // With a flag, an integer and a real can tie although they are different results.
-    let is_key =
-        |value: &Value| order.has_key(&value.sql) && !matches!(value.storage, Storage::Flag(_));
-    results
-        .iter()
-        .all(|result| result.value.constant.is_some() || is_key(&result.value))
-}
+#[cfg(test)]
+mod tests {
+    use maniac_sqlite_format::Collation;
 
-/// Resolves a term of ORDER BY or GROUP BY that refers to a result by its position or its alias.
-/// Returns `None` for any other term. `is_alias` says which names of results may be used.
-fn result_of(
-    term: &Expr<'_>,
-    results: &[Column],
-    is_alias: impl Fn(&str) -> bool + Copy,
-) -> Outcome<Option<Value>> {
-    let result = match term {
-        Expr::Collate(inner, name) => {
-            let collation = Some(Collation::named(&unquote(name)));
-            let result = result_of(inner, results, is_alias)?;
-            return Ok(result.map(|value| Value { collation, ..value }));
-        }
-        Expr::Parenthesized(inner) if inner.len() == 1 => {
-            return result_of(&inner[0], results, is_alias);
-        }
-        Expr::Id(name) => {
-            let mut named = results
-                .iter()
-                .filter(|result| result.is_named(&unquote(name.0)) && is_alias(&result.name));
-            let first = named.next();
-            if named.next().is_some() {
-                return Err(Untranslatable(format!(
-                    "it orders by {}, which names several results",
-                    name.0
-                )));
-            }
-            first
-        }
-        // Positions start at 1.
-        _ => unsigned(term).and_then(|position| results.get(position.checked_sub(1)? as usize)),
-    };
-    Ok(result.map(|result| result.value.clone()))
-}
+    use super::*;
 
-/// SQLite names a result without an alias after its column, or else after its text as written.
-pub(crate) fn name_of(expression: &Expr<'_>, statement: &str) -> String {
-    match expression {
-        Expr::Id(name) => unquote(name.0),
-        Expr::Qualified(_, name) | Expr::DoublyQualified(_, _, name) => unquote(name.0),
-        _ => {
-            let printed = expression.to_string();
-            match as_written(&printed, statement) {
-                Some(written) => written.to_string(),
-                None => printed,
-            }
+    #[test]
+    fn a_limit_has_sqlites_meaning() {
+        for (written, role, (rows, offset)) in [
+            ((None, None), Role::Table, (NO_LIMIT, 0)),
+            ((Some(5), Some(2)), Role::Outermost, (5, 2)),
+            ((Some(0), None), Role::Exists, (0, 0)),
+            ((Some(-1), Some(2)), Role::Table, (NO_LIMIT, 2)),
+            ((Some(5), Some(-2)), Role::Table, (5, 0)),
+            ((Some(i64::MAX), None), Role::Table, (NO_LIMIT, 0)),
+            ((Some(5), Some(i64::MAX)), Role::Table, (5, NO_LIMIT)),
+            ((None, None), Role::Scalar, (1, 0)),
+            ((Some(5), Some(2)), Role::Scalar, (1, 2)),
+            ((Some(0), None), Role::Scalar, (0, 0)),
+        ] {
+            let limit = Limit::of(written.0, written.1, role);
+            assert_eq!(limit, Limit { rows, offset }, "{written:?}");
         }
     }
-}
 
-/// Finds a printed expression in its statement, ignoring case and white space.
-fn as_written<'s>(printed: &str, statement: &'s str) -> Option<&'s str> {
-    let without_spaces = |text: &str| -> (Vec<usize>, Vec<u8>) {
-        text.bytes()
-            .enumerate()
-            .filter(|(_, byte)| !byte.is_ascii_whitespace())
-            .unzip()
-    };
-    let (offsets, haystack) = without_spaces(statement);
-    let (_, needle) = without_spaces(printed);
-    let start = haystack
-        .windows(needle.len())
-        .position(|window| window.eq_ignore_ascii_case(&needle))?;
-    Some(&statement[offsets[start]..=offsets[start + needle.len() - 1]])
-}
-
-/// Returns whether `expression` is a column reference, with or without parentheses.
-fn is_column(expression: &Expr<'_>) -> bool {
-    match expression {
-        Expr::Parenthesized(inner) => inner.iter().all(is_column),
-        _ => matches!(
-            expression,
-            Expr::Id(_) | Expr::Qualified(..) | Expr::DoublyQualified(..)
-        ),
+    #[test]
+    fn a_compound_column_has_no_class_if_its_collations_differ() {
+        let column = |class, collation, is_routed| Value {
+            collation: Some(Collation::named(collation)),
+            is_routed,
+            ..Value::new(class, "c0")
+        };
+        // Each case has the results in a view and in a routed query, which may be refused.
+        for (class, collation, in_view, in_routed) in [
+            (Class::Text, "BINARY", Class::Text, Some(Class::Text)),
+            (Class::Text, "NOCASE", Class::Unknown, None),
+            (Class::Real, "NOCASE", Class::Real, Some(Class::Real)),
+        ] {
+            for (is_routed, expected) in [(false, Some(in_view)), (true, in_routed)] {
+                let left = column(class, "BINARY", is_routed);
+                let right = column(class, collation, is_routed);
+                let combined = combined_class(&left, &right, class, CompoundOperator::UnionAll);
+                assert_eq!(combined.ok(), expected, "{class:?}, {collation}");
+            }
+        }
     }
 }

@@ -14,7 +14,7 @@ use crate::value::{Class, Value};
 pub(crate) struct Aggregation {
     pub is_distinct: bool,
     /// The FILTER and OVER clauses.
-    pub tail: Sql,
+    pub clauses: Sql,
     /// These clauses for the whole partition, if rows can leave the frame. SQLite subtracts such
     /// rows, so their rounding errors remain in its sum.
     pub partition: Option<Sql>,
@@ -28,7 +28,7 @@ impl Aggregation {
     /// Returns a call of an aggregate over these rows.
     pub(crate) fn call(&self, name: &Sql, arguments: &Sql) -> Sql {
         let distinct = if self.is_distinct { "DISTINCT " } else { "" };
-        sql!("{name}({distinct}{arguments}){}", self.tail)
+        sql!("{name}({distinct}{arguments}){}", self.clauses)
     }
 
     /// Translates the function `name` of a number. `sum` is an integer if all its inputs are.
@@ -72,7 +72,7 @@ impl Aggregation {
         let limit = 1u64 << exact_bits;
         let is_large = sql!(
             "sum(abs({x})){} >= {limit}",
-            self.partition.as_ref().unwrap_or(&self.tail)
+            self.partition.as_ref().unwrap_or(&self.clauses)
         );
         let total = sql!(
             "CAST(CAST({} AS BIGINT) AS DOUBLE)",
@@ -90,7 +90,7 @@ impl Aggregation {
         // The order is known, so the terms are collected with their rowids, and added in that
         // order.
         if let Some(rowid) = &self.rowid {
-            return sql!("{IN_ORDER}(list({RANKED}({rowid}, {x})){})", self.tail);
+            return sql!("{IN_ORDER}(list({RANKED}({rowid}, {x})){})", self.clauses);
         }
         // Otherwise, the terms are added exactly, as 128-bit fixed-point numbers. `rounded` returns
         // that sum if it can prove that SQLite gets the same in any order.
@@ -103,7 +103,7 @@ impl Aggregation {
         // A row that can leave the frame is added and later subtracted, which makes two steps.
         let (all, steps) = match &self.partition {
             Some(partition) => (partition, 2),
-            None => (&self.tail, 1),
+            None => (&self.clauses, 1),
         };
         let units = self.call(&"sum".into(), &term);
         let count = sql!("{steps} * count({x}){all}");

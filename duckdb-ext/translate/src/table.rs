@@ -55,21 +55,7 @@ pub fn relation_of(
     let mut values = Vec::new();
     let mut list = Vec::new();
     for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
-        let declared = declared_value(column, affinity);
-        // Such a type does not show what SQLite has stored, except for a blob, which is copied as
-        // it is.
-        let is_ambiguous = matches!(declared.class, Class::Unknown | Class::Ordered(_))
-            && column.column_type != ColumnType::Blob;
-        let value = match facts(index, is_ambiguous)? {
-            ColumnFacts::Declared => declared,
-            ColumnFacts::Stored(representation) => recovered_value(column, representation),
-            // The mirror lacks some of SQLite's values of this column, because it rejected them.
-            ColumnFacts::HasRejects => Value {
-                class: Class::Incomplete,
-                ..declared
-            },
-            ColumnFacts::Inexact => Value::new(Class::Inexact, "NULL"),
-        };
+        let value = sqlite_value(column, affinity, |is_ambiguous| facts(index, is_ambiguous))?;
         list.push(sql!("{} AS c{index}", value.sql));
         values.push(Value {
             sql: sql!("c{index}"),
@@ -78,38 +64,74 @@ pub fn relation_of(
         });
     }
 
-    // A missing column keeps its name, and refuses the query that reads it.
-    let missing = || Value::new(Class::Missing, "");
     let rowid = match table.key.first() {
         Some(key) if table.key_is_rowid => values[*key].clone(),
         _ => missing(),
     };
+    let mut columns = declared_columns(definition, values.into_iter().skip(implicit_columns));
+    if !definition.without_rowid {
+        add_rowid_names(&mut columns, &rowid);
+    }
+    Ok(Relation::new(
+        sql!("(SELECT {} FROM {name})", list.iter().joined(", ")),
+        columns,
+    ))
+}
 
-    // Give the values SQLite's names. The mirror does not have virtual generated columns.
-    let mut values = values.into_iter().skip(implicit_columns);
+/// Returns the value that a column of the mirror has in SQLite. `facts` gets whether the types
+/// leave that ambiguous.
+fn sqlite_value(
+    column: &MirrorColumn,
+    affinity: Affinity,
+    facts: impl FnOnce(bool) -> Outcome<ColumnFacts>,
+) -> Outcome<Value> {
+    let declared = declared_value(column, affinity);
+    // Such a type does not show what SQLite has stored, except for a blob, which is copied as it
+    // is.
+    let is_ambiguous = matches!(declared.class, Class::Unknown | Class::Ordered(_))
+        && column.column_type != ColumnType::Blob;
+    Ok(match facts(is_ambiguous)? {
+        ColumnFacts::Declared => declared,
+        ColumnFacts::Stored(representation) => recovered_value(column, representation),
+        ColumnFacts::HasRejects => Value {
+            class: Class::Incomplete,
+            ..declared
+        },
+        ColumnFacts::Inexact => Value::new(Class::Inexact, "NULL"),
+    })
+}
+
+/// Returns the value of a column that the mirror lacks. It refuses the query that reads it.
+fn missing() -> Value {
+    Value::new(Class::Missing, "")
+}
+
+/// Gives the values of the stored columns SQLite's names and collations.
+fn declared_columns(definition: &Table, mut stored: impl Iterator<Item = Value>) -> Vec<Column> {
     let mut columns = Vec::new();
     for column in &definition.columns {
+        // The mirror does not have virtual generated columns.
         let mut value = if column.generated == Generated::Virtual {
             missing()
         } else {
-            values.next().unwrap_or_else(missing)
+            stored.next().unwrap_or_else(missing)
         };
         value.collation = Some(column.collation.clone());
         columns.push(Column::new(&column.name, value));
     }
-    // SQLite has three names for the rowid. A declared column takes precedence over each.
+    columns
+}
+
+/// Adds SQLite's three names for the rowid. A declared column takes precedence over each.
+fn add_rowid_names(columns: &mut Vec<Column>, rowid: &Value) {
     for name in ["rowid", "oid", "_rowid_"] {
-        if !definition.without_rowid && !columns.iter().any(|column| column.is_named(name)) {
+        if !columns.iter().any(|column| column.is_named(name)) {
             columns.push(Column {
                 is_hidden: true,
                 ..Column::new(name, rowid.clone())
             });
         }
     }
-    Ok(Relation::new(
-        sql!("(SELECT {} FROM {name})", list.iter().joined(", ")),
-        columns,
-    ))
 }
 
 /// Returns the column with the mirror's type.
@@ -163,5 +185,34 @@ fn recovered_value(column: &MirrorColumn, representation: Representation) -> Val
     Value {
         storage: Storage::ByValue,
         ..Value::new(class, sql)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_column_is_ambiguous_unless_its_types_show_the_storage_class() {
+        use ColumnType as T;
+        for (column_type, affinity, class, expected) in [
+            (T::BigInt, Affinity::Integer, Class::Integer, false),
+            (T::Double, Affinity::Real, Class::Real, false),
+            (T::Double, Affinity::Numeric, Class::Numeric, false),
+            (T::Varchar, Affinity::Text, Class::Text, false),
+            (T::Varchar, Affinity::Integer, Class::Unknown, true),
+            (T::Date, Affinity::Numeric, Class::Ordered(T::Date), true),
+            (T::Blob, Affinity::Blob, Class::Ordered(T::Blob), false),
+        ] {
+            let column = MirrorColumn {
+                column_type,
+                ..MirrorColumn::default()
+            };
+            let value = sqlite_value(&column, affinity, |is_ambiguous| {
+                assert_eq!(is_ambiguous, expected, "{column_type}, {affinity:?}");
+                Ok(ColumnFacts::Declared)
+            });
+            assert_eq!(value.unwrap().class, class, "{column_type}, {affinity:?}");
+        }
     }
 }

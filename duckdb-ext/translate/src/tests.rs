@@ -55,8 +55,13 @@ fn view(query: &str) -> Outcome<String> {
             Ok(ColumnFacts::Declared)
         })
     };
-    let query =
-        translate(&format!("CREATE VIEW v AS {query}"), &schema, &tables, true)?.to_string();
+    let query = translate(
+        &format!("CREATE VIEW v AS {query}"),
+        &schema,
+        &tables,
+        Readers::Any,
+    )?
+    .to_string();
     Ok((0..).zip(COLUMNS).fold(query, |query, (index, (name, _))| {
         query.replace(&format!("_maniac_1.c{index}"), name)
     }))

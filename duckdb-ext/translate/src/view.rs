@@ -8,10 +8,10 @@ use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
 
 use crate::error::Outcome;
-use crate::query::name_of;
 use crate::resolver::{Resolver, Tables, view_statement};
 use crate::runtime::{self, json};
 use crate::scope::{alias_of, unquote};
+use crate::select::name_of;
 use crate::value::Class;
 
 /// The last column of a [`placeholder`], by which it is recognized.
@@ -20,8 +20,16 @@ pub const PLACEHOLDER_COLUMN: &str = "_maniac_untranslated";
 /// Limits the search for the names of columns, which views could otherwise make endless.
 const MAX_EXPANDED_QUERIES: usize = 64;
 
-/// Translates a `CREATE VIEW` statement into a query. With `is_portable`, the query must run in a
-/// DuckDB that lacks the extension.
+/// The DuckDB processes that read a translated view.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Readers {
+    /// They have loaded the extension, so the query may call its functions.
+    WithExtension,
+    /// They may lack the extension, as the readers of a lake do.
+    Any,
+}
+
+/// Translates a `CREATE VIEW` statement into a query.
 ///
 /// # Errors
 /// Returns the reason if the translation might not return SQLite's rows.
@@ -29,7 +37,7 @@ pub fn translate(
     statement: &str,
     schema: &Schema,
     tables: Tables<'_>,
-    is_portable: bool,
+    readers: Readers,
 ) -> Outcome<Sql> {
     let relation = Resolver::new(None, schema, tables).translate(statement)?;
     let list = relation
@@ -46,7 +54,7 @@ pub fn translate(
             _ => sql!("{} AS {}", column.value.sql, ident(&column.name)),
         });
     let query = sql!("SELECT {} FROM {}", list.joined(", "), relation.sql);
-    if is_portable && runtime::is_called_by(&query) {
+    if readers == Readers::Any && runtime::is_called_by(&query) {
         Err("it needs functions of the extension, which the readers of a lake may lack".into())
     } else {
         Ok(query)

@@ -19,7 +19,7 @@ use maniac_model::schema::{ColumnProfile, MirrorTable, Representation};
 use maniac_model::source::{Commit, Source};
 use maniac_model::sql::{Sql, ident};
 use maniac_sqlite_format::{Schema, Table};
-use maniac_translate::{ColumnFacts, Outcome, Untranslatable, relation_of, translate};
+use maniac_translate::{ColumnFacts, Outcome, Readers, Untranslatable, relation_of, translate};
 
 use crate::convert::rejects::Rejects;
 
@@ -69,7 +69,12 @@ impl ViewProfiles {
                 };
                 relation_of(&ident(&table.name), &table, definition, column_facts)
             };
-            translate(statement, inputs.schema, &describe, inputs.is_shared)
+            let readers = if inputs.is_shared {
+                Readers::Any
+            } else {
+                Readers::WithExtension
+            };
+            translate(statement, inputs.schema, &describe, readers)
         };
         // The first attempt scans nothing. The second may scan the columns that any view names,
         // since this view may read them through another.

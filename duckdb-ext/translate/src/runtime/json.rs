@@ -102,9 +102,10 @@ fn member<'d>(mut rest: &'d str, step: &PathStep<'_>) -> Checked<Option<&'d str>
                 if first.contains('\\') {
                     return Err(UNUSUAL);
                 }
-                // `first` is the quoted key, and a colon follows it.
-                let (value, after_value) = split_value(&after_first[1..])?;
-                if first[1..first.len() - 1] == **key {
+                let after_colon = &after_first[1..];
+                let (value, after_value) = split_value(after_colon)?;
+                let unquoted_key = &first[1..first.len() - 1];
+                if *unquoted_key == **key {
                     return Ok(Some(value));
                 }
                 rest = after_value;
