@@ -3,13 +3,13 @@
 //!
 //! ```text
 //!   snapshots   ..  s        s+1  s+2       s+3
-//!                   anchor        own mark  newest: the next anchor
+//!                   baseline      own mark  newest: the next baseline
 //! ```
 //!
 //! A catalog on a server can go back, and other clients can then reuse the snapshot ids. So a check
-//! looks for the *anchor*, the newest snapshot of the previous check, by its id and its time. It
+//! looks for the *baseline*, the newest snapshot of the previous check, by its id and its time. It
 //! looks for the mirror's last commit by a unique mark in its `extra_info`. It reads no snapshot
-//! before the anchor.
+//! before the baseline.
 //!
 //! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
 
@@ -75,7 +75,7 @@ pub struct Continuity {
     /// The members of `extra_info` that name the mirror.
     label: String,
     attached_ms: i64,
-    anchor: Snapshot,
+    baseline: Snapshot,
     transactions: u64,
     /// The start of the current transaction, in Unix milliseconds.
     began_ms: i64,
@@ -115,7 +115,7 @@ impl Continuity {
                 branch.store, branch.branch_id
             ),
             attached_ms: now_ms(),
-            anchor: Snapshot::default(),
+            baseline: Snapshot::default(),
             transactions: 0,
             began_ms: 0,
             is_marked: false,
@@ -125,8 +125,8 @@ impl Continuity {
             has_lost_ids: false,
         };
         // This process may have used the lake before it went back. Its last commit serves as the
-        // anchor, so that `restart` notices the loss and outdates DuckLake's caches.
-        continuity.anchor.id = continuity.last_committed(session)?.unwrap_or(0);
+        // baseline, so that `restart` notices the loss and outdates DuckLake's caches.
+        continuity.baseline.id = continuity.last_committed(session)?.unwrap_or(0);
         continuity.restart(session)?;
         Ok(continuity)
     }
@@ -172,10 +172,10 @@ impl Continuity {
             self.check_restored(session)?;
             // The ids of lost commits would be used again, with other contents than those that are
             // cached.
-            if self.has_lost_ids || self.newest(session)?.id < self.anchor.id {
+            if self.has_lost_ids || self.newest(session)?.id < self.baseline.id {
                 self.outdate_caches(session)?;
             }
-            self.anchor = self.newest(session)?;
+            self.baseline = self.newest(session)?;
             self.has_lost_ids = false;
         }
         self.unseen_mark = None;
@@ -199,12 +199,12 @@ impl Continuity {
         // A commit that is still under way cannot succeed once its snapshot id is taken, so an
         // empty snapshot takes that id. Failing to add it is harmless if another commit has the id.
         let next = Snapshot {
-            id: self.anchor.id + 1,
-            ..self.anchor
+            id: self.baseline.id + 1,
+            ..self.baseline
         };
         let added = session.in_transaction(|| self.add_snapshot(session, next, 0));
         self.check_commits(session)?;
-        if self.anchor.id < next.id {
+        if self.baseline.id < next.id {
             added?;
         }
         self.check_files(session)?;
@@ -361,7 +361,7 @@ impl Continuity {
         self.check_continuous()?;
         if self.is_on_server {
             self.discontinuity = self
-                .advance_anchor(session)
+                .advance_baseline(session)
                 .map_err(|error| self.explain_if_detached(session, error))?;
             self.has_lost_ids = self.discontinuity.is_some();
         } else {
@@ -386,32 +386,34 @@ impl Continuity {
         ))
     }
 
-    /// Moves the anchor to the newest snapshot if the lake is proven to continue the mirror's
+    /// Moves the baseline to the newest snapshot if the lake is proven to continue the mirror's
     /// state. Otherwise returns the reason why it is not.
-    fn advance_anchor(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
-        let anchor = self.anchor;
+    fn advance_baseline(&mut self, session: &Session) -> Result<Option<Discontinuity>> {
+        let baseline = self.baseline;
         let RecentSnapshots {
             snapshots,
             has_mark,
-        } = self.snapshots_from(session, anchor.id)?;
-        let listed_anchor = snapshots.first().filter(|first| first.id == anchor.id);
+        } = self.snapshots_from(session, baseline.id)?;
+        let listed_baseline = snapshots.first().filter(|first| first.id == baseline.id);
 
-        // The catalog has gone back if it ends before the anchor, or has reused the anchor's id.
-        let is_id_reused = listed_anchor.is_some_and(|listed| listed.time_us != anchor.time_us);
+        // The catalog has gone back if it ends before the baseline, or has reused the baseline's
+        // id.
+        let is_id_reused = listed_baseline.is_some_and(|listed| listed.time_us != baseline.time_us);
         let newest = match snapshots.last() {
             Some(newest) if !is_id_reused => newest,
             _ => return self.classify_set_back(session).map(Some),
         };
 
-        // The mark proves the last commit. If no commit is waiting for proof, the anchor is enough.
-        if has_mark || (listed_anchor.is_some() && self.unseen_mark.is_none()) {
-            self.anchor = *newest;
+        // The mark proves the last commit. If no commit is waiting for proof, the baseline is
+        // enough.
+        if has_mark || (listed_baseline.is_some() && self.unseen_mark.is_none()) {
+            self.baseline = *newest;
             self.unseen_mark = None;
             return Ok(None);
         }
 
         // The evidence is missing. If some ids are missing too, it may only have expired.
-        let has_gaps = newest.id - anchor.id >= snapshots.len() as i64;
+        let has_gaps = newest.id - baseline.id >= snapshots.len() as i64;
         if has_gaps {
             Ok(Some(Discontinuity::Unproven))
         } else {
@@ -519,7 +521,7 @@ impl Continuity {
         session.query("SELECT NULL::VARCHAR FROM pg_clear_cache()")?;
         let newest = self.newest(session)?;
         let skip =
-            |counter: fn(&Snapshot) -> i64| counter(&newest).max(counter(&self.anchor)) + ID_GAP;
+            |counter: fn(&Snapshot) -> i64| counter(&newest).max(counter(&self.baseline)) + ID_GAP;
         let next = Snapshot {
             id: newest.id + 1,
             schema_version: skip(|snapshot| snapshot.schema_version),

@@ -40,13 +40,16 @@ impl KeyFilter {
         KeyFilter::of_set(session, KeySet::new(numbers))
     }
 
-    /// Registers integer keys together with all numbers from `tail` on.
-    pub(crate) fn with_tail(session: &Session, numbers: Vec<i64>, tail: i64) -> KeyFilter {
+    /// Registers integer keys together with every number from `all_from` on.
+    pub(crate) fn with_all_from(session: &Session, numbers: Vec<i64>, all_from: i64) -> KeyFilter {
         let set = KeySet {
-            tail: Some(tail),
+            all_from: Some(all_from),
             ..KeySet::new(numbers)
         };
-        let min = set.sorted.first().map_or(tail, |first| tail.min(*first));
+        let min = set
+            .sorted
+            .first()
+            .map_or(all_from, |first| all_from.min(*first));
         KeyFilter {
             set: session.register_reusable(Arc::new(set)),
             min,
@@ -109,7 +112,7 @@ struct KeySet {
     /// The right shift that turns a hash into a bit index.
     shift: u32,
     /// The set also has every number from this one on.
-    tail: Option<i64>,
+    all_from: Option<i64>,
 }
 
 impl KeySet {
@@ -138,7 +141,7 @@ impl KeySet {
             sorted: numbers,
             bits,
             shift,
-            tail: None,
+            all_from: None,
         }
     }
 }
@@ -160,9 +163,8 @@ impl NumberSet for KeySet {
                     marks[index] = true;
                 }
             }
-            // The set also has every number from `tail` on.
-            if let Some(tail) = self.tail {
-                marks[numbers.partition_point(|number| *number < tail)..].fill(true);
+            if let Some(all_from) = self.all_from {
+                marks[numbers.partition_point(|number| *number < all_from)..].fill(true);
             }
             return;
         }
@@ -172,7 +174,7 @@ impl NumberSet for KeySet {
             let index = hash(*number) >> self.shift;
             let passes_bloom_filter = (self.bits[(index / 64) as usize] >> (index % 64)) & 1 == 1;
             *mark = (passes_bloom_filter && self.sorted.binary_search(number).is_ok())
-                || self.tail.is_some_and(|tail| *number >= tail);
+                || self.all_from.is_some_and(|all_from| *number >= all_from);
         }
     }
 }

@@ -64,7 +64,7 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
-        // A table's history is in the same schema, so no other table may take its name.
+        // A history table is in the same schema, so no other table may take its name.
         if let Some(history) = table.history() {
             inner.names.keep(&history.name);
         }

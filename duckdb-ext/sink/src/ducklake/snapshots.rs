@@ -32,7 +32,7 @@ pub fn snapshot_at_version(
         session
 .parsed_value::<i64>(&sql!("SELECT max(snapshot_id)::VARCHAR FROM {history} WHERE snapshot_id >= {first} AND {marked}"))
     };
-    // Search the recent snapshots first, so that the whole history rarely has to be read.
+    // Search the recent snapshots first, so that the older ones rarely have to be read.
     let newest_own = match newest_from(current - RECENT_SNAPSHOTS)? {
         Some(recent) => Some(recent),
         None => newest_from(0)?,

@@ -32,7 +32,7 @@ use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 use crate::lake_snapshots::{ForeignChanges, current_snapshot, foreign_changes};
 use crate::{KeyFilter, Target};
 
-/// The column that numbers the rows which a caller expects a history to have.
+/// The column that numbers the rows which a caller expects a history table to have.
 pub(crate) const EXPECTED_NUMBER: &str = "_maniac_number";
 
 /// The indexes of one connection's tables in a lake, by mirror table name.
@@ -63,7 +63,7 @@ struct TableSnapshot {
     snapshot: i64,
 }
 
-/// The part of a history that its indexes cover.
+/// The part of a history table that its indexes cover.
 #[derive(Clone, PartialEq)]
 pub(crate) struct HistoryScope {
     /// The condition on alias `t` for the rows that a later batch may change.
@@ -81,7 +81,7 @@ impl HistoryScope {
     }
 }
 
-/// The rows of a history that may have one of the wanted keys. Some may no longer exist.
+/// The rows of a history table that may have one of the wanted keys. Some may no longer exist.
 pub(crate) struct HistoryCandidates {
     /// The rows whose values are known, each with the number of the expected row that has them.
     pub confirmed: BTreeMap<i64, i64>,
@@ -92,9 +92,9 @@ pub(crate) struct HistoryCandidates {
 #[derive(Default)]
 struct IndexedTable {
     index: LakeIndex,
-    /// Is set if the table is a history.
+    /// Is set if the table is a history table.
     scope: Option<HistoryScope>,
-    /// For a history, has the same rowids as `index`, under the hashes of all their values.
+    /// For a history table, has the same rowids as `index`, under the hashes of all their values.
     by_values: LakeIndex,
     /// The state up to which the index has all rows.
     indexed: TableSnapshot,
@@ -187,9 +187,9 @@ impl LakeLocator {
         self.with_index(&lookup, |indexed, current| lookup.run(indexed, current))
     }
 
-    /// Returns the rows of a history that may have these keys, in the caller's transaction.
+    /// Returns the rows of a history table that may have these keys, in the caller's transaction.
     ///
-    /// `expected` is a table with the history's values and [`EXPECTED_NUMBER`]. It has what the
+    /// `expected` is a table with the history table's values and [`EXPECTED_NUMBER`]. It has what the
     /// caller believes those rows to hold. A wrong row in it only fails to confirm a candidate.
     pub(crate) fn find_in_history(
         &self,
@@ -297,7 +297,7 @@ struct Lookup<'l> {
     table: &'l MirrorTable,
     wanted: Arc<WantedKeys>,
     existence: Keys,
-    /// Is set if the table is a history.
+    /// Is set if the table is a history table.
     scope: Option<&'l HistoryScope>,
 }
 

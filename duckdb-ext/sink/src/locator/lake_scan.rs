@@ -29,7 +29,7 @@ pub(crate) struct ScannedRows {
     /// The rows with wanted keys.
     pub matches: Vec<i64>,
     pub entries: NewEntries,
-    /// For a history, the same rows under the hashes of all their values.
+    /// For a history table, the same rows under the hashes of all their values.
     pub value_entries: NewEntries,
     pub rowids: RowidSet,
 }

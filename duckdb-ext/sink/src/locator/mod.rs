@@ -61,12 +61,12 @@ enum RowAccess {
 pub struct Locators {
     indexes: RefCell<HashMap<String, RowIndex>>,
     /// Is set until the mirror has applied the commits that were waiting when it was attached.
-    backlog: RefCell<Option<Backlog>>,
+    backlog: RefCell<Option<InitialBacklog>>,
     pub(crate) lake: LakeLocator,
 }
 
 /// The commits that a process applies even if it exits as soon as it can.
-struct Backlog {
+struct InitialBacklog {
     last: Version,
     /// The tables in which changed rows have been looked up.
     searched: HashSet<String>,
@@ -94,7 +94,8 @@ impl Locators {
     /// Declares that the commits up to `last` were waiting when the mirror was attached.
     pub fn expect_backlog(&self, last: Version) {
         let searched = HashSet::new();
-        self.backlog.replace(Some(Backlog { last, searched }));
+        self.backlog
+            .replace(Some(InitialBacklog { last, searched }));
     }
 
     /// Announces a batch that follows the version `applied`.
@@ -222,7 +223,7 @@ impl Locators {
             let candidates = index.candidates(wanted.hashes());
             let anchors = index.sample_anchors(anchor_count);
             let expected = [&candidates[..], &anchors].concat();
-            let filter = KeyFilter::with_tail(
+            let filter = KeyFilter::with_all_from(
                 session,
                 expected.iter().map(|row| row.rowid).collect(),
                 index.end(),

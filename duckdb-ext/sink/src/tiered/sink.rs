@@ -177,8 +177,8 @@ impl TieredSink {
     }
 
     /// Returns the lake's table and the tiering key, if rows may be read from the lake. That
-    /// excludes tables with a history, which would read the lake in every batch. If the tiering key
-    /// has changed, all rows must first return to the hot tier.
+    /// excludes tables with a history table, which would read the lake in every batch. If the
+    /// tiering key has changed, all rows must first return to the hot tier.
     fn in_lake<'s>(
         &self,
         inventory: &'s LakeInventory,
@@ -701,8 +701,8 @@ impl TieredSink {
         source: &dyn Source,
         at: Version,
     ) -> Result<Option<Arc<LakeInventory>>> {
-        // A table with a history would read the lake in every batch, and one without a tiering key
-        // has no ranges.
+        // A table with a history table would read the lake in every batch, and one without a
+        // tiering key has no ranges.
         let stays_hot =
             table.history().is_some() || TieringKey::of(&self.link.rules, table).is_none();
         if stays_hot || self.load_source == LoadSource::Store {

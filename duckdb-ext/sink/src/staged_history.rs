@@ -1,4 +1,4 @@
-//! Changes the rows of some keys in a lake's history, without reading the others
+//! Changes the rows of some keys in a lake's history table, without reading the others
 //! (docs/design/lake-rows.md#histories).
 
 use std::collections::BTreeMap;
@@ -13,16 +13,16 @@ use crate::locator::{EXPECTED_NUMBER, HistoryScope};
 use crate::rows_job::register_rows;
 use crate::{Connection, KeyFilter, Locators, Target, upsert};
 
-const DRAFT: &str = "temp.main._maniac_history_draft";
-/// Has the versions and times that the rows of `DRAFT` have in the lake.
+const STAGED: &str = "temp.main._maniac_history_draft";
+/// Has the versions and times that the rows of `STAGED` have in the lake.
 const ORIGINAL: &str = "temp.main._maniac_history_original";
 const EXPECTED: &str = "temp.main._maniac_history_expected";
-/// The column of `DRAFT` with a row's rowid in the lake. It is NULL in a new row.
+/// The column of `STAGED` with a row's rowid in the lake. It is NULL in a new row.
 const ROWID: &str = "_maniac_rowid";
 
-/// The columns of a history, and the rows of it that a batch may change.
+/// The columns of a history table, and the rows of it that a batch may change.
 pub struct HistoryLayout<'h> {
-    /// The history's name in the mirror.
+    /// The history table's name in the mirror.
     pub name: &'h str,
     /// The names and types of the columns that hold the rows of the mapped table.
     pub values: Vec<(String, Sql)>,
@@ -32,24 +32,26 @@ pub struct HistoryLayout<'h> {
     pub may_change: Sql,
 }
 
-/// A temporary copy of some rows of a history. The caller deletes or inserts rows in it, or updates
-/// their versions and times, and then [writes it back](HistoryDraft::write_back).
-pub struct HistoryDraft<'h> {
+/// A temporary copy of some rows of a history table. The caller deletes or inserts rows in it, or
+/// updates their versions and times, and then [writes it back](StagedHistory::write_back).
+pub struct StagedHistory<'h> {
     connection: &'h Connection,
     layout: HistoryLayout<'h>,
 }
 
-impl<'h> HistoryDraft<'h> {
-    /// Returns true if statements on the history of this table could not skip files by its key.
+impl<'h> StagedHistory<'h> {
+    /// Returns true if statements on the history table of this table could not skip files by its
+    /// key.
     pub fn suits(target: &Target, table: &MirrorTable) -> bool {
         target.is_lake() && Locators::suit(table)
     }
 
-    /// Copies the rows with these keys that may change, from the history of `table`. Returns `None`
-    /// if the caller should change the history directly.
+    /// Copies the rows with these keys that may change, from the history table of `table`. Returns
+    /// `None` if the caller should change the history table directly.
     ///
     /// `former_rows` is a FROM item with the table's columns, and has the rows that the keys
-    /// probably have in the history. It only saves reading them, so it may be incomplete or wrong.
+    /// probably have in the history table. It only saves reading them, so it may be incomplete or
+    /// wrong.
     ///
     /// # Errors
     /// Fails if DuckDB rejects a statement.
@@ -59,8 +61,9 @@ impl<'h> HistoryDraft<'h> {
         layout: HistoryLayout<'h>,
         keys: &[&[Value]],
         former_rows: &Sql,
-    ) -> Result<Option<HistoryDraft<'h>>> {
-        // A history keeps the columns that its table has lost, and one of them may hide the rowid.
+    ) -> Result<Option<StagedHistory<'h>>> {
+        // A history table keeps the columns that its table has lost, and one of them may hide the
+        // rowid.
         let mut names = layout.values.iter().map(|(name, _)| name);
         if names.any(|name| name.eq_ignore_ascii_case("rowid")) {
             return Ok(None);
@@ -75,35 +78,35 @@ impl<'h> HistoryDraft<'h> {
             name: layout.name.to_owned(),
             ..table.key_table()
         };
-        let draft = HistoryDraft { connection, layout };
+        let staged = StagedHistory { connection, layout };
 
-        let definitions = draft.columns();
+        let definitions = staged.columns();
         let definitions = definitions.map(|(name, data_type)| sql!("{} {data_type}", ident(name)));
         session.run(&sql!(
-            "CREATE OR REPLACE TEMP TABLE {DRAFT} ({ROWID} BIGINT, {})",
+            "CREATE OR REPLACE TEMP TABLE {STAGED} ({ROWID} BIGINT, {})",
             definitions.joined(", ")
         ))?;
         if locators.begin_search(&history) {
-            draft.create_expected(table, former_rows)?;
-            draft.copy_by_index(&history, keys)?;
+            staged.create_expected(table, former_rows)?;
+            staged.copy_by_index(&history, keys)?;
         } else {
             upsert::of_keys(session, target, &history, keys, |rows| {
-                draft.copy(rows, "t")
+                staged.copy(rows, "t")
             })?;
         }
         session.run(&sql!(
-            "CREATE OR REPLACE TEMP TABLE {ORIGINAL} AS SELECT {} FROM {DRAFT}",
-            draft.identifying_columns()
+            "CREATE OR REPLACE TEMP TABLE {ORIGINAL} AS SELECT {} FROM {STAGED}",
+            staged.identifying_columns()
         ))?;
-        Ok(Some(draft))
+        Ok(Some(staged))
     }
 
-    /// Returns the name of the copy. It has all columns of the history, and one more.
+    /// Returns the name of the copy. It has all columns of the history table, and one more.
     pub fn name(&self) -> Sql {
-        Sql::new(DRAFT)
+        Sql::new(STAGED)
     }
 
-    /// Replaces the history's rows that have changed in the copy, and adds the new ones.
+    /// Replaces the history table's rows that have changed in the copy, and adds the new ones.
     ///
     /// # Errors
     /// Fails if DuckDB rejects a statement.
@@ -116,7 +119,7 @@ impl<'h> HistoryDraft<'h> {
         } = self.connection;
         let identifying = self.identifying_columns();
         let changed =
-            sql!("SELECT {ROWID} FROM (FROM {ORIGINAL} EXCEPT SELECT {identifying} FROM {DRAFT})");
+            sql!("SELECT {ROWID} FROM (FROM {ORIGINAL} EXCEPT SELECT {identifying} FROM {STAGED})");
         let mut rowids = Vec::new();
         let as_texts = sql!("SELECT {ROWID}::VARCHAR FROM ({changed})");
         session.for_each_row(&as_texts, &mut |row| {
@@ -129,7 +132,7 @@ impl<'h> HistoryDraft<'h> {
 
         let columns = self.columns().map(|(name, _)| ident(name)).joined(", ");
         session.run(&sql!(
-            "INSERT INTO {} ({columns}) SELECT {columns} FROM {DRAFT} \
+            "INSERT INTO {} ({columns}) SELECT {columns} FROM {STAGED} \
              WHERE {ROWID} IS NULL OR {ROWID} IN ({changed}) ORDER BY rowid",
             target.table(self.layout.name)
         ))?;
@@ -146,7 +149,7 @@ impl<'h> HistoryDraft<'h> {
         sql!("{ROWID}, {}", metadata.joined(", "))
     }
 
-    /// Creates `EXPECTED`, with the former rows as the history would have stored them.
+    /// Creates `EXPECTED`, with the former rows as the history table would have stored them.
     fn create_expected(&self, table: &MirrorTable, former_rows: &Sql) -> Result<()> {
         let outputs = table.output_columns();
         let mut values = Vec::new();
@@ -219,7 +222,7 @@ impl<'h> HistoryDraft<'h> {
             .map(|(name, _)| sql!("{values_of}.{}", ident(name)));
         let metadata = metadata.iter().map(|(name, _)| sql!("t.{}", ident(name)));
         self.connection.session.run_on_files(&sql!(
-            "INSERT INTO {DRAFT} SELECT t.rowid, {} FROM {rows} AND {may_change}",
+            "INSERT INTO {STAGED} SELECT t.rowid, {} FROM {rows} AND {may_change}",
             values.chain(metadata).joined(", ")
         ))?;
         Ok(())
