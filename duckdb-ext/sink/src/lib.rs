@@ -28,6 +28,24 @@
 //!   native/                tables in a DuckDB database
 //!   ducklake/              tables in a DuckLake
 //!   tiered/                native tables for hot rows, on top of a lake
+//!
+//!   target, connection     the database and schema of a mirror, and its session
+//!   state, owner           the metadata tables: applied version, owning process, columns
+//!   continuity, lake_files prove that a lake still has the mirror's commits and files
+//!   lake_snapshots         reads a lake's snapshots and their labels
+//!   netting                reduces a batch to one change per key
+//!   copy_cost              chooses between applying changes and reloading a table
+//!   upsert                 turns net changes into statements, using key_filter and rows_job
+//!   locator/               finds rows by keys that are not a single integer
+//!   staged_history         changes a few rows of a lake's history table, without reading the rest
+//!   plain_keys             checks that distinct source keys stay distinct in the mirror
+//!   delta                  tables that override rows of another table
+//!   forking/               tables shared between the mirrors of two branches
+//!   maintenance            maintenance settings, requests and reports
+//!   ranges                 sets of rowids or timestamps
+//!   repairs                reports the tables that a mirror repairs
+//!   wal                    checkpoints DuckDB's write-ahead log
+//! ```
 
 #![warn(missing_docs)]
 

@@ -9,7 +9,7 @@
 //! A column of another type, or of none, becomes a BIGINT or a later type if it holds only numbers,
 //! such as the milliseconds that Prisma writes into a DATETIME.
 //!
-//! A column takes the first later type that holds all its values. `load::narrow` may undo that.
+//! A column takes the first later type that holds all its values. The mirror may narrow it again.
 //! A DOUBLE holds integers up to 2^53.
 
 use super::convert::{EXACT_IN_DOUBLE, fit};

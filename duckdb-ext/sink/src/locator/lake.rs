@@ -189,8 +189,8 @@ impl LakeLocator {
 
     /// Returns the rows of a history table that may have these keys, in the caller's transaction.
     ///
-    /// `expected` is a table with the history table's values and [`EXPECTED_NUMBER`]. It has what the
-    /// caller believes those rows to hold. A wrong row in it only fails to confirm a candidate.
+    /// `expected` is a table with the history table's values and [`EXPECTED_NUMBER`]. It has what
+    /// the caller believes those rows to hold. A wrong row in it only fails to confirm a candidate.
     pub(crate) fn find_in_history(
         &self,
         session: &Session,

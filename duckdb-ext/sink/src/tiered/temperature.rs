@@ -8,6 +8,9 @@
 //!   S = b / (b + 16 MiB)         b: the slice's bytes in the lake
 //! ```
 //!
+//! The three terms come from "A Hierarchical Storage Mechanism for Hot and Cold Data Based on
+//! Temperature Model" (DEXA 2024).
+//!
 //! With a [`TieringKey`] of `Whole`, the whole table is one slice.
 
 use std::collections::BTreeMap;
