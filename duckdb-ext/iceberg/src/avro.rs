@@ -154,7 +154,6 @@ pub(crate) fn manifest(
     live: &[Entry],
     removed: &[Entry],
 ) -> Result<Vec<u8>> {
-    // `entry.added` is the snapshot that first had the entry's file.
     let status = |entry: &Entry| {
         if entry.added == snapshot {
             ADDED
@@ -241,7 +240,6 @@ pub(crate) fn manifest_list(
             .iter()
             .partition(|entry| entry.added == manifest.added);
         let rows = |entries: &[&Entry]| entries.iter().map(|entry| entry.rows).sum::<i64>();
-        // `entries` has only the live entries. Of the removed ones, only the totals are kept.
         let (removed_files, removed_rows) = manifest.removed;
         // A manifest with only removed entries has no minimum, and uses its own sequence number.
         let oldest = manifest

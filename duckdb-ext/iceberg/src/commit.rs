@@ -80,8 +80,7 @@ impl Commit {
         } = contents;
 
         // Continue the published table if Iceberg allows it. Otherwise start a new one, to which
-        // every file is new. `continues_at` is false if the lake has moved or the publisher's
-        // format has changed. `evolved` is `None` if a field id would get another meaning.
+        // every file is new.
         let evolved = match &self.state.history.table {
             Some(table) if table.continues_at(&storage.location()) => {
                 table.clone().evolved(lake_table, &fields)

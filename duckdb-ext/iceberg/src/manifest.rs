@@ -27,6 +27,7 @@ pub(crate) struct Entry {
     pub rows: i64,
     pub bytes: i64,
     pub metrics: Vec<ColumnMetrics>,
+    /// The snapshot that first had the file.
     pub added: SnapshotKey,
 }
 

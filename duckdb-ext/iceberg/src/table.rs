@@ -89,7 +89,7 @@ impl Table {
     }
 
     /// Returns true if the next snapshot, in the directory `location`, may reuse the table's files.
-    /// After the lake has moved, they have other paths.
+    /// It may not after the lake has moved, or the publisher's format has changed.
     pub(crate) fn continues_at(&self, location: &str) -> bool {
         self.location == location && self.format == Some(FORMAT)
     }

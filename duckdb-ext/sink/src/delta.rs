@@ -14,10 +14,11 @@ use super::netting::{Net, NetTable};
 use super::rows_job::register_rows;
 use super::upsert::{self, Outcome, Search, has_row_filter};
 use crate::Connection;
+use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable};
 use maniac_model::source::{Row, Value};
-use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Sql, ident, sql};
 
 /// The column that is true for a tombstone.
 pub(crate) const GONE: &str = "_maniac_gone";
@@ -64,8 +65,7 @@ pub(crate) fn hide(
     name: &str,
     keys: &[&[Value]],
 ) -> Result<()> {
-    // The value 1 sets `GONE` to true, and the empty clause lets all keys through.
-    add_keys(connection, table, name, keys, (ColumnType::Boolean, 1), "")
+    add_keys(connection, table, name, keys, KeyRow::Tombstone, None)
 }
 
 /// Inserts a tombstone for each key that is not in the delta yet.
@@ -80,17 +80,18 @@ pub(crate) fn hide_new(
         connection.target.table(name),
         table.key_list()
     );
-    add_keys(
-        connection,
-        table,
-        name,
-        keys,
-        (ColumnType::Boolean, 1),
-        &join,
-    )
+    add_keys(connection, table, name, keys, KeyRow::Tombstone, Some(join))
 }
 
-/// Inserts the keys with the given `GONE` value. `join` is an optional clause that filters them.
+/// A row of a delta that has only a key.
+#[derive(Clone, Copy)]
+pub(crate) enum KeyRow {
+    Tombstone,
+    /// The mark of a key that has changed in this version.
+    Mark(Version),
+}
+
+/// Inserts a row for each key. `join` is a clause that filters them.
 pub(crate) fn add_keys(
     Connection {
         session, target, ..
@@ -98,12 +99,16 @@ pub(crate) fn add_keys(
     table: &MirrorTable,
     name: &str,
     keys: &[&[Value]],
-    (kind, gone): (ColumnType, i64),
-    join: impl AsSql,
+    row: KeyRow,
+    join: Option<Sql>,
 ) -> Result<()> {
     if keys.is_empty() {
         return Ok(());
     }
+    let (kind, gone) = match row {
+        KeyRow::Tombstone => (ColumnType::Boolean, 1),
+        KeyRow::Mark(version) => (ColumnType::BigInt, version.0 as i64),
+    };
     let rows = keys
         .iter()
         .map(|key| {
@@ -118,6 +123,8 @@ pub(crate) fn add_keys(
         delta_table(table, name, kind, table.key_columns()),
         rows,
     )?;
+    let has_join = join.is_some();
+    let join = join.unwrap_or_default();
     let insert = sql!(
         "INSERT INTO {} ({GONE}, {}) FROM {from} {join}",
         target.table(name),
@@ -125,7 +132,7 @@ pub(crate) fn add_keys(
     );
     // `run_recurring` caches the plan. That is impossible in a lake, and unsafe for a join, whose
     // plan depends on the statistics of the moment.
-    if target.capabilities().stores_files || !join.as_sql().is_empty() {
+    if target.capabilities().stores_files || has_join {
         session.run(&insert)?;
     } else {
         session.run_recurring(&insert)?;

@@ -135,8 +135,7 @@ impl Ranges {
             return Some(Cow::Borrowed(changes));
         }
 
-        // `mapped` is a relation with the new rows of a mapped table. Its columns are named `c0`,
-        // `c1` and so on.
+        // The columns of a mapped table's new rows are named `c0`, `c1` and so on.
         let condition = self.condition(&sql!("c{}", table.output_key_index()));
         let mapped = changes
             .mapped

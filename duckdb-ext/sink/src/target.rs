@@ -492,9 +492,18 @@ impl Target {
             .map(|(_, why)| why)
     }
 
-    /// Returns the CREATE TABLE statement. `fsst_columns` are the indexes of the columns to
-    /// compress with FSST.
-    pub(crate) fn create_table(&self, table: &MirrorTable, fsst_columns: &[usize]) -> Sql {
+    /// Returns the CREATE TABLE statement.
+    pub(crate) fn create_table(&self, table: &MirrorTable) -> Sql {
+        self.create_compressed_table(table, &[])
+    }
+
+    /// Returns the CREATE TABLE statement of a native table that compresses the columns with these
+    /// indexes with FSST.
+    pub(crate) fn create_compressed_table(
+        &self,
+        table: &MirrorTable,
+        fsst_columns: &[usize],
+    ) -> Sql {
         let mut columns = Vec::new();
         for (index, (name, data_type)) in table.output_columns().into_iter().enumerate() {
             let method = if fsst_columns.contains(&index) {

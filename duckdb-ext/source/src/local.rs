@@ -22,7 +22,7 @@ use super::commits::{LocalBacklog, LocalCommits, difference, table_pieces};
 use super::follow::of_capture;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
-use super::store::{LocalSource, of_store, wait_for_node};
+use super::store::{LocalSource, ReplicaStart, of_store, wait_for_node};
 use super::tables::{is_mirrored, is_needed, refusal, source_table, virtual_table};
 use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};
@@ -504,7 +504,7 @@ impl Source for LocalSource {
         // The replica of a bucket downloads what it lacks on demand, so it needs nothing here.
         if self.identity.kind() == SourceKind::Cluster {
             // The `true` asks for a replica that starts at the oldest version.
-            self.reopen(true)
+            self.reopen(ReplicaStart::Oldest)
         } else {
             Ok(())
         }

@@ -36,7 +36,7 @@ pub(crate) struct PageScan {
     layout: RowLayout,
     pages: Vec<PageNo>,
     /// The cell index of a single-row scan.
-    only: Option<usize>,
+    single_cell: Option<usize>,
     /// The index into `pages` of the first page that no reader has claimed.
     next: AtomicUsize,
     /// Store and version, for messages.
@@ -61,7 +61,7 @@ impl PageScan {
             snapshot,
             layout,
             pages,
-            only: None,
+            single_cell: None,
             next: AtomicUsize::new(0),
             description,
         })
@@ -75,12 +75,12 @@ impl PageScan {
         description: String,
     ) -> PageScan {
         let pages = row.iter().map(|(page, _)| *page).collect();
-        let only = row.map(|(_, index)| index);
+        let single_cell = row.map(|(_, index)| index);
         PageScan {
             snapshot,
             layout,
             pages,
-            only,
+            single_cell,
             next: AtomicUsize::new(0),
             description,
         }
@@ -151,7 +151,7 @@ impl TableScan for PageScan {
             snapshot: self.snapshot.clone(),
             layout: self.layout.clone(),
             pages: sampled.collect(),
-            only: self.only,
+            single_cell: self.single_cell,
             next: AtomicUsize::new(0),
             description: self.description.clone(),
         })
@@ -266,8 +266,7 @@ impl Reader for PageReader {
                 let Some(pages) = scan.take() else { break };
                 self.page = pages.start;
                 self.end = pages.end;
-                // `only` is the cell of a single-row scan. Any other scan starts at the first cell.
-                self.cell = scan.only.unwrap_or(0);
+                self.cell = scan.single_cell.unwrap_or(0);
             }
             let no = scan.pages[self.page];
             // The last two arguments locate the reference to the page, for error messages only.
@@ -281,7 +280,9 @@ impl Reader for PageReader {
                 page.cell_count()
             };
             // A single-row scan ends after its cell.
-            let cells = scan.only.map_or(cells, |only| cells.min(only + 1));
+            let cells = scan
+                .single_cell
+                .map_or(cells, |single_cell| cells.min(single_cell + 1));
             while self.cell < cells && rows < limit {
                 rows += self.read_page(&database, (&page, cells), limit - rows, &mut |block| {
                     receive(rows, block)

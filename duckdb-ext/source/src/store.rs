@@ -30,6 +30,15 @@ const MAX_NODE_WAIT: Duration = Duration::from_secs(10);
 /// The rows of a relation that describes a store, such as `maniac_log`.
 pub type Rows = Box<dyn Iterator<Item = Result<relations::Row>> + Send>;
 
+/// The version at which a new replica of a cluster starts.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum ReplicaStart {
+    /// It may lack the older history.
+    Recent,
+    /// It has all versions that the cluster retains.
+    Oldest,
+}
+
 /// The store that a source reads. A replica is replaced when it has been removed from the cache.
 struct OpenStream {
     stream: Stream,
@@ -64,8 +73,7 @@ impl LocalSource {
     /// # Errors
     /// Fails if the store or the branch does not exist, is unreachable, or cannot be decrypted.
     pub fn open(location: &str, branch: &str, keyfile: Option<&str>) -> Result<LocalSource> {
-        // The `false` lets a cluster's replica start without the older history.
-        let store = open_store(location, keyfile, false)?;
+        let store = open_store(location, keyfile, ReplicaStart::Recent)?;
         let branch = store.refs().branch(branch).map_err(of_store)?;
         let identity = Identity {
             store: format!("{:032x}", store.id().0),
@@ -144,7 +152,7 @@ impl LocalSource {
         }
         // A replica may simply have been removed from the cache, so open a new one.
         if self.identity.kind().is_remote() {
-            return self.reopen(false);
+            return self.reopen(ReplicaStart::Recent);
         }
         Err(Error::with_kind(
             Kind::NotFound,
@@ -156,14 +164,13 @@ impl LocalSource {
         ))
     }
 
-    /// Switches to a new replica, unless that lacks the head of the old one. With `with_history`, a
-    /// cluster's replica starts at the oldest version.
-    pub(super) fn reopen(&self, with_history: bool) -> Result<()> {
+    /// Switches to a new replica, unless that lacks the head of the old one.
+    pub(super) fn reopen(&self, start: ReplicaStart) -> Result<()> {
         let store = self.store();
         let location = &self.identity.location;
         let bookmark =
             Bookmark::at_head(&store, self.branch).map_err(|error| self.of_history(error))?;
-        let new_store = open_store(location, self.keyfile.as_deref(), with_history)?;
+        let new_store = open_store(location, self.keyfile.as_deref(), start)?;
         let presence = bookmark
             .find_in(&new_store)
             .map_err(|error| self.of_history(error))?;
@@ -186,8 +193,8 @@ impl LocalSource {
                 "switched to a new replica"
             );
             opened.stream = Stream::new(&new_store, self.branch);
-            // `Unknown` means that the entries which would show the old head have been pruned.
-            // Replicas of one cluster have one history even so.
+            // The entries that would show the old head may have been pruned. Replicas of one
+            // cluster have one history even so.
             if presence == Presence::Unknown && self.identity.cluster.is_none() {
                 opened.timeline += 1;
             }
@@ -322,7 +329,8 @@ pub type StoreRelation = fn(&Arc<Store>) -> std::result::Result<relations::Rows,
 /// # Errors
 /// Fails if the store cannot be opened or read.
 pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> Result<Rows> {
-    let rows = read(&open_store(location, keyfile, false)?).map_err(with_its_kind)?;
+    let rows =
+        read(&open_store(location, keyfile, ReplicaStart::Recent)?).map_err(with_its_kind)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -331,8 +339,8 @@ pub fn relation(location: &str, keyfile: Option<&str>, read: StoreRelation) -> R
 /// # Errors
 /// Fails if the store cannot be opened or read.
 pub fn capture(location: &str, keyfile: Option<&str>) -> Result<Rows> {
-    let rows =
-        maniac_follow::capture(&open_store(location, keyfile, false)?).map_err(of_capture)?;
+    let rows = maniac_follow::capture(&open_store(location, keyfile, ReplicaStart::Recent)?)
+        .map_err(of_capture)?;
     Ok(Box::new(rows.map(|row| row.map_err(with_its_kind))))
 }
 
@@ -396,9 +404,10 @@ fn cluster_of(store: &Store) -> Result<Option<u32>> {
 }
 
 /// Opens the store at a path, or the local replica of a cluster or a bucket.
-fn open_store(location: &str, keyfile: Option<&str>, with_history: bool) -> Result<Arc<Store>> {
+fn open_store(location: &str, keyfile: Option<&str>, start: ReplicaStart) -> Result<Arc<Store>> {
     let key = KeyChoice::of_parameter(keyfile);
     if let Some(cluster) = ClusterUrl::parse(location).map_err(not_opened)? {
+        let with_history = start == ReplicaStart::Oldest;
         return open_read_replica(&cluster, &key, with_history).map_err(not_opened);
     }
     if SourceKind::of(location) == SourceKind::Bucket {

@@ -459,8 +459,7 @@ impl Value {
         };
         let time = &self.sql;
         let constant = right.constant_text()?;
-        // The texts sort as their times do. `start` is the first time whose text reaches the
-        // constant, and `end` is the first whose text exceeds it.
+        // The texts sort as their times do, so a comparison selects a range of times.
         let start = || format.earliest(|text| text >= constant);
         let end = || format.earliest(|text| text > constant);
         let range = match sign {

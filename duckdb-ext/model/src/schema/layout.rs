@@ -73,9 +73,8 @@ impl Layout {
             let is_time = ["DATE", "TIMESTAMP"]
                 .iter()
                 .any(|time| data_type.starts_with(time));
-            // `before` is the text preceding the column, such as `year(`, and so names the
-            // transform.
-            if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
+            let has_time_transform = PARTS.iter().any(|part| before.starts_with(part));
+            if has_time_transform && !is_time {
                 let message = format!(
                     "{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}"
                 );

@@ -39,7 +39,6 @@ pub(crate) fn acquire(
 
     let file = try_lock_whole_file(&path)
         .map_err(|error| Error::input(format!("{}: {error}", path.display())))?;
-    // `None` means that another process holds the lock.
     let Some(file) = file.map(Arc::new) else {
         let message = format!(
             "another process applies changes to {}, and a catalog in SQLite supports only one: attach this mirror \

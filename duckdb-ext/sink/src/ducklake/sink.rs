@@ -16,7 +16,7 @@ use super::layout::{self, has_partitions, partitioned_tables};
 use super::maintenance::{self, MaintenanceState};
 use super::reuse::{ColumnDefinition, clear_table, is_reusable};
 use super::{process_lock, settings};
-use crate::forking::SharedTables;
+use crate::forking::{OverlayCheck, SharedTables};
 use crate::netting::{Net, NetTable};
 use crate::ranges::{Ranges, rowid};
 use crate::state::{self, VersionChange};
@@ -95,9 +95,7 @@ impl DuckLakeSink {
             let Connection {
                 session, target, ..
             } = &self.lake.connection;
-            // The empty list means that no column gets a compression method, which only native
-            // tables have.
-            session.run(&target.create_table(table, &[]))?;
+            session.run(&target.create_table(table))?;
             for clause in layout {
                 session.run(&sql!("ALTER TABLE {} {clause}", target.table(&table.name)))?;
             }
@@ -188,7 +186,6 @@ impl DuckLakeSink {
         let existing = Ranges::up_to(last_existing_rowid);
         let appended = existing.complement();
         for ranges in [&existing, &appended] {
-            // `None` means that no change has a rowid in these ranges.
             let Some(part) = ranges.part_of(table, changes) else {
                 continue;
             };
@@ -510,8 +507,8 @@ impl Sink for DuckLakeSink {
         }
         self.last_check = Some(Instant::now());
         self.remove_idle_forks(version)?;
-        // The `true` also reports the overlays whose views can no longer be read.
-        self.shared.lost(&self.lake.connection, tables, true)
+        self.shared
+            .lost(&self.lake.connection, tables, OverlayCheck::ViewIsReadable)
     }
 
     fn begin(&mut self) -> Result<()> {

@@ -11,6 +11,6 @@ mod overlays;
 mod tables;
 
 pub use fork::Fork;
-pub(crate) use overlays::catalog_fingerprint;
+pub(crate) use overlays::{OverlayCheck, catalog_fingerprint};
 pub(crate) use tables::SharedTables;
 pub use tables::Sharing;

@@ -26,6 +26,15 @@ const TOLERATED_ROWS: u64 = 100_000;
 /// A full copy replaces a large overlay once more than one row in this many differs.
 const ROWS_PER_DIFFERING: u64 = 10;
 
+/// The thoroughness with which overlays are checked.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum OverlayCheck {
+    /// The overlay's fork must exist.
+    ForkExists,
+    /// Its view must also be readable. That costs a statement for each overlay.
+    ViewIsReadable,
+}
+
 /// The tables of this mirror that are overlays on the forks of other mirrors.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlays {
@@ -80,9 +89,12 @@ impl Overlays {
         self.forks.is_empty()
     }
 
-    /// Returns the overlays whose forks no longer exist. With `bind_views`, also returns those
-    /// whose views are unreadable.
-    pub(crate) fn lost(&self, connection: &Connection, bind_views: bool) -> Result<HashSet<&str>> {
+    /// Returns the overlays that fail the check.
+    pub(crate) fn lost(
+        &self,
+        connection: &Connection,
+        check: OverlayCheck,
+    ) -> Result<HashSet<&str>> {
         let mut numbers_by_schema: HashMap<&str, HashSet<i64>> = HashMap::new();
         for fork in self.forks.values() {
             if !numbers_by_schema.contains_key(fork.schema.as_str()) {
@@ -93,7 +105,8 @@ impl Overlays {
         let mut lost = HashSet::new();
         for (table, fork) in &self.forks {
             let exists = numbers_by_schema[fork.schema.as_str()].contains(&fork.number);
-            if !exists || (bind_views && !is_readable(connection, table)) {
+            if !exists || (check == OverlayCheck::ViewIsReadable && !is_readable(connection, table))
+            {
                 lost.insert(table.as_str());
             }
         }

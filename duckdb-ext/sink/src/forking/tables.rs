@@ -89,15 +89,14 @@ impl SharedTables {
         }
     }
 
-    /// Returns the source names of the overlays whose forks are missing or unreadable. Only
-    /// `bind_views` finds the unreadable ones, at the cost of a statement for each.
+    /// Returns the source names of the overlays that fail the check.
     pub(crate) fn lost(
         &self,
         connection: &Connection,
         tables: &Tables,
-        bind_views: bool,
+        check: overlays::OverlayCheck,
     ) -> Result<HashSet<String>> {
-        let lost = self.overlays.lost(connection, bind_views)?;
+        let lost = self.overlays.lost(connection, check)?;
         Ok(tables
             .iter()
             .filter(|table| lost.contains(table.name.as_str()))

@@ -149,8 +149,7 @@ impl Locators {
         keys: &[&[Value]],
     ) -> Result<u64> {
         if target.is_lake() {
-            // `MayBeNew` has every candidate's key compared, because the table may lack some
-            // keys.
+            // The table may lack some keys, so the key of every candidate must be compared.
             let rowids = self
                 .lake
                 .find(session, target, table, keys, Keys::MayBeNew)?;

@@ -8,7 +8,7 @@ use super::in_place::Update;
 use super::indexes;
 use super::primary_key::PrimaryKeys;
 use super::triggers::Triggers;
-use crate::forking::{SharedTables, catalog_fingerprint};
+use crate::forking::{OverlayCheck, SharedTables, catalog_fingerprint};
 use crate::netting::NetTable;
 use crate::state;
 use crate::upsert::{self, Outcome};
@@ -65,7 +65,7 @@ impl NativeSink {
 
     /// Rebuilds a table from its own rows if it is bloated. The transaction must do nothing else.
     pub(crate) fn shrink(&mut self, table: &MirrorTable) -> Result<()> {
-        // `None` means that the count has not confirmed the bloat.
+        // The estimates may be wrong, so a count must confirm the bloat.
         let Some(rows) = self.bloat.recount(&self.connection, table)? else {
             return Ok(());
         };
@@ -115,7 +115,7 @@ impl NativeSink {
         };
         self.connection
             .session
-            .run(&self.connection.target.create_table(table, &fsst))?;
+            .run(&self.connection.target.create_compressed_table(table, &fsst))?;
         self.connection.comment_on_table(&table.name)
     }
 
@@ -204,11 +204,12 @@ impl Sink for NativeSink {
         }
         // Binding a view takes a millisecond, so it is skipped while the catalog is unchanged.
         let fingerprint = catalog_fingerprint(&self.connection.session)?;
-        let bind_views = fingerprint != self.checked_fingerprint;
-        let drift = self
-            .state
-            .shared
-            .lost(&self.connection, tables, bind_views)?;
+        let check = if fingerprint == self.checked_fingerprint {
+            OverlayCheck::ForkExists
+        } else {
+            OverlayCheck::ViewIsReadable
+        };
+        let drift = self.state.shared.lost(&self.connection, tables, check)?;
         // Keep no fingerprint if there is drift, so that a failed repair is retried.
         self.checked_fingerprint = if drift.is_empty() { fingerprint } else { None };
         Ok(drift)

@@ -38,14 +38,14 @@ pub(crate) fn write(
         return Ok(Outcome::Clashed);
     }
 
-    // Mark every changed key with the batch's version. The empty clause lets all keys through.
+    // Mark every changed key with the batch's version.
     delta::add_keys(
         connection,
         hot,
         marks,
         &changes.keys(|_| true),
-        (ColumnType::BigInt, at.0 as i64),
-        "",
+        delta::KeyRow::Mark(at),
+        None,
     )?;
 
     // The number of deleted rows is not checked, because some rows exist only in the lake. With

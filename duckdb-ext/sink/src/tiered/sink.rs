@@ -223,8 +223,8 @@ impl TieredSink {
         at: Version,
     ) -> Result<MoveProgress> {
         let before = self.merged.get(&table.name).cloned();
-        // `changed` has the keys that changed after the lake's version. If they are unknown, no
-        // row can move safely, and `shrink` only reclaims the space of evicted rows.
+        // If the keys that changed after the lake's version are unknown, no row can move safely, so
+        // only reclaim the space of evicted rows.
         let Some(changed) = self.recent.changed_after(&table.name, inventory.version) else {
             return self.shrink(table);
         };
@@ -771,9 +771,14 @@ impl TieredSink {
         let connection = self.native.connection();
         connection
             .session
-            .run(&connection.target.create_table(&hot, &[]))?;
-        // The empty list says that no key has changed since the snapshot yet.
-        merged.pin(connection, table, (inventory, lake, tiering_key), &[])?;
+            .run(&connection.target.create_table(&hot))?;
+        let changed_keys = [];
+        merged.pin(
+            connection,
+            table,
+            (inventory, lake, tiering_key),
+            &changed_keys,
+        )?;
         merged.ranges = Ranges::default().complement();
         let hot_ranges = lake.old.clone().unwrap_or_default().complement();
         let fetched = merged.fetch(connection, &self.link.lake, &hot_ranges)?;
