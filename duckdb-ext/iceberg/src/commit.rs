@@ -1,9 +1,5 @@
 //! Writes the metadata files for a table's next state. No reader sees them until `records` has
 //! committed that state.
-//!
-//! A *snapshot* is one published state of a table. Its *manifest list* names *manifests*, whose
-//! *entries* describe its data and delete files. The *version hint* is a file with the number of
-//! the current metadata file, for readers that use no catalog.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -84,8 +80,7 @@ impl Commit {
         } = contents;
 
         // Continue the published table if Iceberg allows it. Otherwise start a new one, to which
-        // every file is new. `continues_at` is false if the lake has moved or the publisher's
-        // format has changed. `evolved` is `None` if a field id would get another meaning.
+        // every file is new.
         let evolved = match &self.state.history.table {
             Some(table) if table.continues_at(&storage.location()) => {
                 table.clone().evolved(lake_table, &fields)

@@ -8,6 +8,20 @@
 //! to them. [`netting`] reduces a batch to the changes that a sink writes. Reading the source and
 //! deciding when to apply a batch are left to the `mirror` crate, and DuckDB's C API to `host`.
 //!
+//! # Terms
+//! Most terms are defined on their types: [`Target`] (and native tables), [`Lake`],
+//! [`CatalogLocation`], [`Batch`], [`netting::Net`] (net changes and patches), [`state::StateRow`],
+//! [`Owner`] (and fencing), [`Locators`] and [`Fork`] (and overlays). The modules [`delta`] and
+//! [`tiered`] define theirs on their first pages. These have no type:
+//!
+//! - A snapshot's *label* is its commit message and the JSON object in its `extra_info`. A mirror
+//!   labels each of its own snapshots with its source and its version.
+//! - A key is *plain* if its values cannot collide with those of another plain key in the mirror's
+//!   column types. Other keys may *clash*, as 1 and '1' do in a VARCHAR.
+//! - A table has *drifted* if its rows or columns differ from those that the mirror has written.
+//!
+//! # Modules
+//!
 //! ```text
 //!   interface              the trait that every sink implements
 //!   capabilities           the properties of each kind of target
@@ -23,7 +37,7 @@
 //!   copy_cost              chooses between applying changes and reloading a table
 //!   upsert                 turns net changes into statements, using key_filter and rows_job
 //!   locator/               finds rows by keys that are not a single integer
-//!   history_draft          changes a few rows of a history in a lake, without reading the others
+//!   staged_history         changes a few rows of a lake's history table, without reading the rest
 //!   plain_keys             checks that distinct source keys stay distinct in the mirror
 //!   delta                  tables that override rows of another table
 //!   forking/               tables shared between the mirrors of two branches
@@ -43,7 +57,6 @@ pub mod copy_cost;
 pub mod delta;
 mod ducklake;
 mod forking;
-mod history_draft;
 mod interface;
 mod key_filter;
 mod lake_files;
@@ -59,6 +72,7 @@ mod ranges;
 pub mod repairs;
 mod rows_job;
 mod schema_pin;
+mod staged_history;
 pub mod state;
 mod target;
 pub mod tiered;
@@ -74,7 +88,6 @@ pub use ducklake::{
     starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};
-pub use history_draft::{HistoryDraft, HistoryLayout};
 pub use interface::{Batch, Changes, Drift, OldRows, Operation, Sink, Storage};
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
@@ -89,6 +102,7 @@ pub use owner::{Owner, is_alive, new_owner};
 pub use ranges::Ranges;
 pub use rows_job::RowsJob;
 pub use schema_pin::SchemaPin;
+pub use staged_history::{HistoryLayout, StagedHistory};
 pub use target::{DATABASE_TYPES, Lake, Target};
 pub use tiered::PROBE;
 pub use wal::Wal;

@@ -2,12 +2,6 @@
 //!
 //! `wanted` selects the tables that a mirror has. `Database::open` returns `None` for an empty
 //! database, which has no tables.
-//!
-//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store. A
-//! virtual table keeps its data in ordinary *shadow tables*, whose layout depends on its *module*,
-//! such as FTS5.
-//!
-//! A virtual table's *directory* is the shadow table that has one row for each of its rows.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -28,7 +22,7 @@ use super::commits::{LocalBacklog, LocalCommits, difference, table_pieces};
 use super::follow::of_capture;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
-use super::store::{LocalSource, of_store, wait_for_node};
+use super::store::{LocalSource, ReplicaStart, of_store, wait_for_node};
 use super::tables::{is_mirrored, is_needed, refusal, source_table, virtual_table};
 use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};
@@ -510,7 +504,7 @@ impl Source for LocalSource {
         // The replica of a bucket downloads what it lacks on demand, so it needs nothing here.
         if self.identity.kind() == SourceKind::Cluster {
             // The `true` asks for a replica that starts at the oldest version.
-            self.reopen(true)
+            self.reopen(ReplicaStart::Oldest)
         } else {
             Ok(())
         }

@@ -1,9 +1,4 @@
 //! The partitioning, sort order and indexes of a mapped table.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows. A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//!
-//! The *output columns* are those that the mapped table has in the mirror.
 
 use std::collections::BTreeSet;
 
@@ -78,9 +73,8 @@ impl Layout {
             let is_time = ["DATE", "TIMESTAMP"]
                 .iter()
                 .any(|time| data_type.starts_with(time));
-            // `before` is the text preceding the column, such as `year(`, and so names the
-            // transform.
-            if !is_time && PARTS.iter().any(|part| before.starts_with(part)) {
+            let has_time_transform = PARTS.iter().any(|part| before.starts_with(part));
+            if has_time_transform && !is_time {
                 let message = format!(
                     "{before}{name}) needs a DATE or a TIMESTAMP, and {name} is {data_type}"
                 );

@@ -1,13 +1,6 @@
-//! Resolves a mapping against a source table.
+//! Resolves a [`Mapping`] against a source table, which yields its [`Projection`].
 //!
 //! Key columns are always included, because changed rows are found by them.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows. A table's *projection* is its mapping, resolved against its columns. An unmapped table
-//! has none.
-//!
-//! The *inputs* are the source columns, under the names by which expressions refer to them. The
-//! *outputs* are the columns that the table has in the mirror.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +15,7 @@ use super::{ColumnType, MirrorColumn, MirrorTable};
 use crate::sql::{Sql, ident};
 
 /// An output column whose name is not final yet.
-struct DraftColumn {
+struct ProvisionalColumn {
     name: String,
     /// The mapping option that gave the column its name.
     named_by: Option<String>,
@@ -179,7 +172,7 @@ fn columns(
     mapping: &Mapping,
     table: &MirrorTable,
     inputs: &[String],
-) -> Result<Vec<DraftColumn>, MappingError> {
+) -> Result<Vec<ProvisionalColumn>, MappingError> {
     let chosen = mapping.chosen();
     let mut columns = Vec::new();
     for (index, input) in inputs.iter().enumerate() {
@@ -197,7 +190,7 @@ fn columns(
         }
         if table.in_key(index) || chosen.has(input) {
             let name = renamed.unwrap_or(input).to_string();
-            columns.push(DraftColumn {
+            columns.push(ProvisionalColumn {
                 name,
                 named_by,
                 index: Some(index),
@@ -219,7 +212,7 @@ fn columns(
     let mut next_position = columns.partition_point(|column| column.index < Some(first_appended));
     for (name, expression) in &mapping.computed.0 {
         let named_by = Some(format!("computed.{name}"));
-        let column = DraftColumn {
+        let column = ProvisionalColumn {
             name: name.clone(),
             named_by,
             index: None,
@@ -251,9 +244,9 @@ fn columns(
 
 /// Makes the column names unique. A name that the user chose is kept or rejected, never altered.
 fn name_columns(
-    mut columns: Vec<DraftColumn>,
+    mut columns: Vec<ProvisionalColumn>,
     reserved: &Names,
-) -> Result<Vec<DraftColumn>, MappingError> {
+) -> Result<Vec<ProvisionalColumn>, MappingError> {
     let mut names = reserved.clone();
     // The user's names are claimed first, so that only the others can get a suffix. `claim` returns
     // another name if this one is empty or reserved.

@@ -1,7 +1,7 @@
 //! The tables of a mirror, found by their names in the source.
 //!
-//! A table's name in the mirror may differ from that in the source. It is *claimed* in `Names`,
-//! which keeps the names in the mirror's schema unique.
+//! A table's name in the mirror may differ from that in the source. [`Names`] keeps the names in
+//! the mirror's schema unique.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -64,7 +64,7 @@ impl Tables {
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
         let key = table.source.to_ascii_lowercase();
-        // A table's history is in the same schema, so no other table may take its name.
+        // A history table is in the same schema, so no other table may take its name.
         if let Some(history) = table.history() {
             inner.names.keep(&history.name);
         }

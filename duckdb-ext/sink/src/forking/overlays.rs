@@ -1,4 +1,4 @@
-//! Overlays: views over another mirror's forks that store only the rows that differ.
+//! Maintains overlays, which store only the rows that differ from another mirror's [`Fork`].
 //!
 //! ```text
 //!   a fork of shop.orders          rows whose keys are not in the delta ─┐
@@ -6,13 +6,6 @@
 //! ```
 //!
 //! An overlay is replaced by a full copy when its columns change or too many of its rows differ.
-//!
-//! A *fork* is a frozen version of the other mirror's table. It consists of a view of the unchanged
-//! rows, and of the *kept* originals of those that have changed since. A *delta* overrides rows by
-//! key, and its *tombstones* (`GONE`) stand for absent rows.
-//!
-//! Distinct keys of the source *clash* if they are equal in the mirror's column types, as 1 and '1'
-//! are in a VARCHAR. *Plain* keys cannot clash.
 
 use std::collections::{HashMap, HashSet};
 
@@ -33,6 +26,16 @@ const TOLERATED_ROWS: u64 = 100_000;
 /// A full copy replaces a large overlay once more than one row in this many differs.
 const ROWS_PER_DIFFERING: u64 = 10;
 
+/// The thoroughness with which overlays are checked.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum OverlayCheck {
+    /// The overlay's fork must exist.
+    ForkExists,
+    /// Its view must also be readable. That costs a statement for each overlay.
+    ViewIsReadable,
+}
+
+/// The tables of this mirror that are overlays on the forks of other mirrors.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlays {
     /// The fork under each overlay, by mirror table name.
@@ -86,9 +89,12 @@ impl Overlays {
         self.forks.is_empty()
     }
 
-    /// Returns the overlays whose forks no longer exist. With `bind_views`, also returns those
-    /// whose views are unreadable.
-    pub(crate) fn lost(&self, connection: &Connection, bind_views: bool) -> Result<HashSet<&str>> {
+    /// Returns the overlays that fail the check.
+    pub(crate) fn lost(
+        &self,
+        connection: &Connection,
+        check: OverlayCheck,
+    ) -> Result<HashSet<&str>> {
         let mut numbers_by_schema: HashMap<&str, HashSet<i64>> = HashMap::new();
         for fork in self.forks.values() {
             if !numbers_by_schema.contains_key(fork.schema.as_str()) {
@@ -99,7 +105,8 @@ impl Overlays {
         let mut lost = HashSet::new();
         for (table, fork) in &self.forks {
             let exists = numbers_by_schema[fork.schema.as_str()].contains(&fork.number);
-            if !exists || (bind_views && !is_readable(connection, table)) {
+            if !exists || (check == OverlayCheck::ViewIsReadable && !is_readable(connection, table))
+            {
                 lost.insert(table.as_str());
             }
         }

@@ -1,8 +1,4 @@
-//! Keeps a mirror's forks and overlays consistent while its tables change.
-//!
-//! A *fork* is a frozen version of one of this mirror's tables, which the mirror of another branch
-//! reads. An *overlay* is the reverse: a table of this mirror that is a view of another mirror's
-//! fork and of its own changes.
+//! Keeps a mirror's [forks and overlays](crate::Fork) consistent while its tables change.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -93,15 +89,14 @@ impl SharedTables {
         }
     }
 
-    /// Returns the source names of the overlays whose forks are missing or unreadable. Only
-    /// `bind_views` finds the unreadable ones, at the cost of a statement for each.
+    /// Returns the source names of the overlays that fail the check.
     pub(crate) fn lost(
         &self,
         connection: &Connection,
         tables: &Tables,
-        bind_views: bool,
+        check: overlays::OverlayCheck,
     ) -> Result<HashSet<String>> {
-        let lost = self.overlays.lost(connection, bind_views)?;
+        let lost = self.overlays.lost(connection, check)?;
         Ok(tables
             .iter()
             .filter(|table| lost.contains(table.name.as_str()))

@@ -1,6 +1,7 @@
 //! Collects the rows that a statement on a lake's table passes to `_maniac_locate`.
 //!
-//! The rows serve a lookup of the *wanted* keys, and an index in memory from key hashes to rowids.
+//! The rows serve a lookup of the wanted keys, and a
+//! [`LakeIndex`](crate::locator::lake_index::LakeIndex).
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ pub(crate) struct ScannedRows {
     /// The rows with wanted keys.
     pub matches: Vec<i64>,
     pub entries: NewEntries,
-    /// For a history, the same rows under the hashes of all their values.
+    /// For a history table, the same rows under the hashes of all their values.
     pub value_entries: NewEntries,
     pub rowids: RowidSet,
 }

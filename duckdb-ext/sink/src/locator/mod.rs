@@ -6,10 +6,13 @@
 //!                 the rows after that anchor ────┘
 //! ```
 //!
-//! The index is in memory, and is built from the rows that lookups have to read anyway. DuckDB
-//! renumbers rows when a checkpoint removes deleted ones, but keeps their order. So each statement
-//! verifies that the candidates are where the index expects them, and that the last indexed row, an
-//! *anchor*, is too. Otherwise it is repeated with a shorter index. See
+//! The *wanted* keys are those that the caller looks up, and their *candidates* are the entries of
+//! the index with the same hashes.
+//!
+//! The [`RowIndex`] is in memory, and is built from the rows that lookups have to read anyway.
+//! DuckDB renumbers rows when a checkpoint removes deleted ones, but keeps their order. So each
+//! statement verifies that the candidates are where the index expects them, and that the last
+//! anchor is too. Otherwise it is repeated with a shorter index. See
 //! docs/design/mirrors.md#the-row-locator.
 //!
 //! In a lake, even those checks would read most of the key column. `lake` has its own index.
@@ -52,18 +55,19 @@ enum RowAccess {
     Delete,
 }
 
-/// The row indexes of one connection's tables, by mirror table name.
+/// The locators of one connection's tables, by mirror table name. A *locator* is an index in memory
+/// from a table's keys to its rowids.
 ///
 /// An index must be discarded if its table is replaced, or if deleted rows return.
 pub struct Locators {
     indexes: RefCell<HashMap<String, RowIndex>>,
     /// Is set until the mirror has applied the commits that were waiting when it was attached.
-    backlog: RefCell<Option<Backlog>>,
+    backlog: RefCell<Option<InitialBacklog>>,
     pub(crate) lake: LakeLocator,
 }
 
 /// The commits that a process applies even if it exits as soon as it can.
-struct Backlog {
+struct InitialBacklog {
     last: Version,
     /// The tables in which changed rows have been looked up.
     searched: HashSet<String>,
@@ -91,7 +95,8 @@ impl Locators {
     /// Declares that the commits up to `last` were waiting when the mirror was attached.
     pub fn expect_backlog(&self, last: Version) {
         let searched = HashSet::new();
-        self.backlog.replace(Some(Backlog { last, searched }));
+        self.backlog
+            .replace(Some(InitialBacklog { last, searched }));
     }
 
     /// Announces a batch that follows the version `applied`.
@@ -145,8 +150,7 @@ impl Locators {
         keys: &[&[Value]],
     ) -> Result<u64> {
         if target.is_lake() {
-            // `MayBeNew` has every candidate's key compared, because the table may lack some
-            // keys.
+            // The table may lack some keys, so the key of every candidate must be compared.
             let rowids = self
                 .lake
                 .find(session, target, table, keys, Keys::MayBeNew)?;
@@ -219,7 +223,7 @@ impl Locators {
             let candidates = index.candidates(wanted.hashes());
             let anchors = index.sample_anchors(anchor_count);
             let expected = [&candidates[..], &anchors].concat();
-            let filter = KeyFilter::with_tail(
+            let filter = KeyFilter::with_all_from(
                 session,
                 expected.iter().map(|row| row.rowid).collect(),
                 index.end(),

@@ -1,13 +1,10 @@
-//! Tracks changes to a merged table whose key is not its rowid.
+//! Tracks changes to a [`MergedTable`](crate::tiered::MergedTable) whose key is not its rowid.
 //!
 //! Such a table is tiered by time, so a key does not determine its row's tier. The hot table holds
-//! all rows outside the lake's ranges, and all rows changed after the lake's version. The delta
-//! holds only *marks*: changed keys, with the batch's version in the `GONE` column. A mark hides
-//! the lake's row and prevents eviction of the hot row.
-//!
-//! A *merged table* is a view of a native *hot* table and of a snapshot in the lake. Its *delta* is
-//! a second native table, here named by `marks`. To *evict* a row is to delete it from the hot
-//! table, so that the view reads it from the lake.
+//! all rows outside the lake's ranges, and all rows changed after the lake's version. The delta,
+//! which the parameter `marks` names, holds only *marks*: changed keys, with the batch's version in
+//! the `GONE` column. A mark hides the lake's row and prevents eviction of the hot row. That
+//! requires plain keys.
 
 use maniac_base::Version;
 
@@ -41,14 +38,14 @@ pub(crate) fn write(
         return Ok(Outcome::Clashed);
     }
 
-    // Mark every changed key with the batch's version. The empty clause lets all keys through.
+    // Mark every changed key with the batch's version.
     delta::add_keys(
         connection,
         hot,
         marks,
         &changes.keys(|_| true),
-        (ColumnType::BigInt, at.0 as i64),
-        "",
+        delta::KeyRow::Mark(at),
+        None,
     )?;
 
     // The number of deleted rows is not checked, because some rows exist only in the lake. With

@@ -1,17 +1,7 @@
-//! Writes batches to the hot tier, and moves rows between it and the lake.
+//! Writes batches to the [hot tier](crate::tiered), and moves rows between it and the lake.
 //!
-//! The *hot tier* is a set of native tables with the recent rows, and the lake has all rows. The
-//! terms of this file:
-//! - A *merged* table is a view of a native *hot table*, of some *ranges* of rows at a *pinned*
-//!   snapshot of the lake, and of a *delta* with later changes to those ranges.
-//! - The *tiering key* gives each row its position in the ranges: its rowid, its time, or 0 for a
-//!   table that moves as a whole. A *slice* is the part of the ranges that one move covers.
-//! - A *flush* brings the lake up to date, and publishes an *inventory* of its tables. That also
-//!   lists the *old* ranges, which need not stay hot.
-//! - To *evict* rows is to leave them to the lake, and to *fetch* them is to copy them back.
-//! - If the key is not the rowid, the delta has only *marks*: the changed keys. That requires keys
-//!   that stay distinct in the mirror's column types.
-//! - A *temperature policy* keeps often used rows hot, and its *tracker* counts the accesses.
+//! The [`LakeInventory`] says which ranges may leave the hot tier, and each [`MergedTable`] records
+//! which have.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -187,8 +177,8 @@ impl TieredSink {
     }
 
     /// Returns the lake's table and the tiering key, if rows may be read from the lake. That
-    /// excludes tables with a history, which would read the lake in every batch. If the tiering key
-    /// has changed, all rows must first return to the hot tier.
+    /// excludes tables with a history table, which would read the lake in every batch. If the
+    /// tiering key has changed, all rows must first return to the hot tier.
     fn in_lake<'s>(
         &self,
         inventory: &'s LakeInventory,
@@ -233,8 +223,8 @@ impl TieredSink {
         at: Version,
     ) -> Result<MoveProgress> {
         let before = self.merged.get(&table.name).cloned();
-        // `changed` has the keys that changed after the lake's version. If they are unknown, no
-        // row can move safely, and `shrink` only reclaims the space of evicted rows.
+        // If the keys that changed after the lake's version are unknown, no row can move safely, so
+        // only reclaim the space of evicted rows.
         let Some(changed) = self.recent.changed_after(&table.name, inventory.version) else {
             return self.shrink(table);
         };
@@ -711,8 +701,8 @@ impl TieredSink {
         source: &dyn Source,
         at: Version,
     ) -> Result<Option<Arc<LakeInventory>>> {
-        // A table with a history would read the lake in every batch, and one without a tiering key
-        // has no ranges.
+        // A table with a history table would read the lake in every batch, and one without a
+        // tiering key has no ranges.
         let stays_hot =
             table.history().is_some() || TieringKey::of(&self.link.rules, table).is_none();
         if stays_hot || self.load_source == LoadSource::Store {
@@ -781,9 +771,14 @@ impl TieredSink {
         let connection = self.native.connection();
         connection
             .session
-            .run(&connection.target.create_table(&hot, &[]))?;
-        // The empty list says that no key has changed since the snapshot yet.
-        merged.pin(connection, table, (inventory, lake, tiering_key), &[])?;
+            .run(&connection.target.create_table(&hot))?;
+        let changed_keys = [];
+        merged.pin(
+            connection,
+            table,
+            (inventory, lake, tiering_key),
+            &changed_keys,
+        )?;
         merged.ranges = Ranges::default().complement();
         let hot_ranges = lake.old.clone().unwrap_or_default().complement();
         let fetched = merged.fetch(connection, &self.link.lake, &hot_ranges)?;
