@@ -1,7 +1,6 @@
 //! Stands in for the items of `maniac-raft` that the hosts use. That crate documents them.
 //!
-//! It is compiled in a build without the Cargo feature `raft`. A *node* is a store that belongs to
-//! a cluster, and has the file `NODE` with its settings.
+//! It is compiled in a build without the Cargo feature `raft`.
 
 use std::sync::Arc;
 

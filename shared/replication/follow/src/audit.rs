@@ -2,8 +2,6 @@
 //!
 //! A page may differ because it is being written. It counts only if it differs in the same way
 //! after the capture has caught up several times.
-//!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

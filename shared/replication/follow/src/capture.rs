@@ -1,8 +1,6 @@
 //! Starts and stops following a file, and waits for a capture in any process.
 //!
-//! A *capture* reads the commits of an application's plain SQLite file, and records them in a
-//! store. Only one runs for a store, and others *stand by*. Callers reach it through the store's
-//! *status file*, in which they number their requests and it numbers its answers.
+//! Callers reach a capture through the store's [`StatusFile`].
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -102,8 +100,8 @@ fn check_format(file: &Path) -> Result<(), FollowError> {
     }
 }
 
-/// Follows a file in the background, or stands by while another capture does. Dropping it records
-/// the last transactions and stops.
+/// Follows a file in the background. Only one capture runs for a store, and any other *stands by*
+/// until that one stops. Dropping it records the last transactions and stops.
 pub struct FileCapture {
     store: Arc<Store>,
     path: PathBuf,

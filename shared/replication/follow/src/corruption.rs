@@ -3,9 +3,7 @@
 //! The file `CORRUPT` exists while the head is corrupt. A tag keeps the version before the
 //! corruption, until a user removes it. Either of them makes the store unhealthy.
 //!
-//! A version is *sound* if its b-trees, overflow chains and freelist are well-formed. Its
-//! `Structure` has the parent and the role of each page, so that the next version can be checked
-//! incrementally.
+//! Each version is checked incrementally, from the [`Structure`] of the one before.
 
 use std::borrow::Cow;
 use std::io::ErrorKind::NotFound;

@@ -1,6 +1,4 @@
 //! Detects commits to a file that is not being followed, without opening it.
-//!
-//! A *capture* is what follows the file, and records its commits in a store.
 
 use std::path::{Path, PathBuf};
 

@@ -2,9 +2,6 @@
 //!
 //! The evidence is the CPU time of the step's thread. It advances with each slow write and each
 //! attempt to take a lock, and stands still if the thread is suspended or stuck in a system call.
-//!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
-//! *step* is one run of its worker.
 
 use std::sync::Arc;
 use std::time::Duration;

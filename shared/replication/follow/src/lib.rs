@@ -14,6 +14,15 @@
 //! records pages only. It leaves committing them to `maniac-connection`, and storing them to
 //! `maniac-store`.
 //!
+//! # Terms
+//! - A *capture* follows an application's plain SQLite file, and records its commits in a store.
+//!   See [`FileCapture`].
+//! - A *reader* does that for one journal mode, and is polled whenever the files may have changed.
+//! - A *comparison* reads all pages of the file, and commits those that differ from the store as
+//!   one version. That version is a *resync* if it may contain several commits.
+//! - A *gap* means that commits may have been missed, so another comparison must follow.
+//!
+//! # Example
 //! ```no_run
 //! use std::path::Path;
 //! use std::time::Duration;

@@ -1,7 +1,4 @@
 //! The outcomes of polling the application's files.
-//!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
-//! *reader* does that for one journal mode, and is polled whenever the files may have changed.
 
 use crate::error::FollowError;
 

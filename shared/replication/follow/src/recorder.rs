@@ -1,9 +1,8 @@
 //! Commits a followed file's pages, within the free space and with a check of their structure.
 //! See docs/design/capture.md#free-space-and-corruption.
 //!
-//! `min_free` is the disk space that the store must leave free. A *comparison* reads all pages of
-//! the file, and commits those that differ as one version. A large transaction keeps its pages in a
-//! *spill file*. The *monitor* checks each version's b-trees and freelist for corruption.
+//! `min_free` is the disk space that the store must leave free. A large transaction keeps its pages
+//! in a spill file. The [`CorruptionMonitor`] checks each version.
 
 use std::path::Path;
 use std::sync::Arc;

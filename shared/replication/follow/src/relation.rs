@@ -1,6 +1,4 @@
 //! `maniac_capture`: the followed file and the state of its capture.
-//!
-//! The *capture* is the background job that records a plain SQLite file's commits in the store.
 
 use std::sync::Arc;
 

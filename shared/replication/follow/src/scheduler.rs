@@ -1,7 +1,4 @@
 //! Gives a capture a thread only while it has work. One thread checks all idle captures.
-//!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store. It
-//! runs as a `Job`, in short *steps*.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -25,6 +22,7 @@ pub(crate) enum Next {
     Never,
 }
 
+/// Background work, such as a capture, that runs in short *steps*.
 pub(crate) trait Job: Send + 'static {
     fn step(&mut self) -> Next;
     /// Returns true if an idle job needs a step. It must be quick, because other jobs wait.

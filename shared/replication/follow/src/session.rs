@@ -1,10 +1,4 @@
-//! One uninterrupted period of following, which begins with a comparison.
-//!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
-//! *comparison* reads all pages, and commits those that differ as one version. The *baseline* is a
-//! saved proof that the file equals the branch's head, which spares a restart the full comparison.
-//! A poll is *current* if it has read every commit. `Stop::Gap`, which a failed `require` returns,
-//! means that commits may have been missed, so all pages must be compared.
+//! Runs the reader for the file's journal mode, and verifies the pages that it has skipped.
 
 use maniac_base::{BranchId, PageSource};
 use maniac_disk::os::Os;
@@ -69,6 +63,7 @@ impl Reader {
     }
 }
 
+/// One period of following without a gap, which begins with a comparison.
 pub(crate) struct Session {
     reader: Reader,
     /// Exists while the session relies on a baseline.

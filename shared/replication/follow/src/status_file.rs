@@ -2,8 +2,6 @@
 //!
 //! A caller increments the request number. The capture copies it to the answer number once it has
 //! recorded everything that was committed before, or has failed to. Integers are little-endian.
-//!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store.
 
 use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
 use std::path::PathBuf;
@@ -98,6 +96,8 @@ impl CaptureStatus {
     }
 }
 
+/// The open file `FOLLOWER`. A caller that waits for the capture writes a numbered *request* to it,
+/// which is *answered* once the earlier commits are recorded.
 pub(crate) struct StatusFile {
     pub path: PathBuf,
     file: Box<dyn File>,

@@ -1,7 +1,7 @@
 //! Checks the structure of a database, at a cost that follows the size of each change.
 //!
-//! The b-trees, the overflow chains and the freelist form one tree below page 1. The database
-//! is sound if each page of that tree is valid in its role and has one parent.
+//! The b-trees, the overflow chains and the freelist form one tree below page 1. The check requires
+//! that each page of that tree is valid in its role and has one parent.
 //!
 //! A change *opens* the pages whose references differ, and their ancestors. Their other children
 //! become *loose*. A walk from page 1 then adopts each loose subtree without reading it.
@@ -44,7 +44,8 @@ impl Node {
     }
 }
 
-/// The parent and the role of each page of a sound database, in 12 bytes a page.
+/// The parent and the role of each page of a sound database, in 12 bytes a page. A database is
+/// *sound* if its b-trees, overflow chains and freelist are well-formed.
 #[derive(Default)]
 pub(crate) struct Structure {
     /// Indexed by page number. A page to which nothing refers has no node.

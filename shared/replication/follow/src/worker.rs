@@ -1,12 +1,6 @@
 //! Decides when a capture polls, compares and retries, and publishes its state.
 //!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store. A
-//! *session* is one period of following without a gap, and begins with a *comparison* of all pages.
-//! A caller that waits for the capture writes a numbered *request* to the store's status file,
-//! which is *answered* once the earlier commits are recorded. The *baseline* is a saved proof that
-//! the file equals the branch's head, which spares a restart the full comparison. A poll is
-//! `Current` if it has read every commit, `Deferred` if more work remains, and `Unproven` if it
-//! cannot tell what is committed.
+//! It runs one [`Session`] after another, and answers the requests in the [`StatusFile`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

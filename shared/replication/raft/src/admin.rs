@@ -1,7 +1,4 @@
 //! Changes the membership and the leader of a cluster.
-//!
-//! A *voter* counts towards the quorum, and a *learner* only receives entries. A *write lease* is
-//! the leader's permission for one node at a time to write a branch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,9 +3,6 @@
 //! Until then it answers every request with its `Candidate` state. Only one member can found the
 //! cluster, and all members are voters from its first entry on. See
 //! docs/design/cluster.md#membership.
-//!
-//! The setting `members` has the name and the address of every node. The *seed* is the one member
-//! whose store may already have data when the cluster is founded.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -5,11 +5,7 @@
 //!                 └─ else ─> Peer ──Unix socket──> Member there ───> leader
 //! ```
 //!
-//! A commit is *pending* if it was acknowledged to its writer before Raft committed it, and *in
-//! doubt* if it has failed but may still be committed. A *write lease* is the leader's permission
-//! for one node at a time to write a branch. A node is *current* if a leader with a quorum has
-//! recently confirmed its version. The *node file* `NODE` has the settings and the socket of the
-//! running node.
+//! The [`NodeFile`] has the socket of the running node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! The configuration of a node, which the user gives as a JSON object.
 //!
-//! `members` names all nodes with their addresses, and lets them found or join the cluster by
-//! themselves. The *seed* is the one member whose store may already have data.
+//! With `members`, which names all nodes with their addresses, they found or join the cluster by
+//! themselves. With `join`, a node is given the address of any member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

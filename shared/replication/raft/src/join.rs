@@ -1,7 +1,6 @@
 //! Finds the cluster that the setting `join` names.
 //!
-//! The setting is the address of any member. In the list that a member returns, `is_here` marks
-//! that member itself.
+//! It asks the member at that address for the list of all members.
 
 use std::time::{Duration, Instant};
 

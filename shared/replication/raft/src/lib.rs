@@ -18,6 +18,29 @@
 //! The consensus algorithm is openraft's. The log's files belong to `maniac-log`, and branches and
 //! checkpoints to `maniac-store`.
 //!
+//! # Terms
+//!
+//! - A *voter* counts towards the quorum, and a *learner* only receives entries. *Joint consensus*
+//!   is the phase of a membership change that has both the old and the new voters.
+//! - The *seed* is the one member whose store may already have data when the cluster is founded.
+//! - The *node lock* admits one process at a time to run a store's node. A *standby* is a process
+//!   that waits for it.
+//! - A *write lease* is the leader's permission for one node at a time to write a branch.
+//! - An entry is *written* once it is in the local log, and *decided* once Raft has committed it or
+//!   the attempt has failed. It is *in doubt* if the attempt has failed, but it may still be
+//!   committed.
+//! - An entry is *acknowledged early*, or *pending*, if its writer continues before the commit:
+//!   with `Durability::Off` once the leader has written it, and with `Normal` once a majority has.
+//! - An entry is *bound* to a term if it builds on an uncommitted entry of that term. Otherwise it
+//!   is proposed with the term 0.
+//! - A *receipt* is a follower's report that it has written an entry, which it may not have synced.
+//! - A node is *current* if a leader with a quorum has recently confirmed its version.
+//! - To *purge* an entry is to make it unavailable to Raft. The *purge point* is the last such
+//!   entry.
+//! - A Raft *snapshot* is a checkpoint of the store.
+//!
+//! The entry at Raft's index `i` has the version `i + 1`.
+//!
 //! # Modules
 //!
 //! `storage` implements openraft's storage traits, `leader` is the write path, and `transport` is

@@ -1,8 +1,4 @@
 //! Assembles, restarts and stops the cluster nodes that this process runs.
-//!
-//! The *node lock* admits one process at a time to run a store's node. A *standby* is a process
-//! that waits for it. The *node file* `NODE` has the running node's settings and socket. A *write
-//! lease* is the leader's permission for one node at a time to write a branch.
 
 use std::collections::BTreeMap;
 use std::io;

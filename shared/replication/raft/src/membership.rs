@@ -5,9 +5,6 @@
 //!   m (4) | m x ( id (8), address length (2), address )    voters and learners
 //!   m x ( name length (2), name )                          only if any of them has a name
 //! ```
-//!
-//! *Joint consensus* is the phase of a membership change that has both the old and the new voters.
-//! A *learner* receives entries, but does not vote.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

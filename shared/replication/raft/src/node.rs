@@ -1,7 +1,6 @@
 //! The state that a node's log store and state machine share.
 //!
-//! The *purge point* is the last entry that is no longer available to Raft. A snapshot from the
-//! leader is *adopted* once its installation has begun.
+//! A snapshot from the leader is *adopted* once its installation has begun.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,4 @@
 //! The file `NODE`, which lets other local processes connect to a node.
-//!
-//! It has the node's settings and its Unix socket. A *standby* is a process that waits to take the
-//! node over, and a *seed* is the member whose data founds a cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +12,7 @@ use crate::config::{Config, TIMEOUT, cluster_error};
 
 const MAX_BYTES: u64 = 1 << 20;
 
+/// The *node file* `NODE`, which has the settings and the Unix socket of a store's running node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NodeFile {
     pub config: Config,

@@ -1,8 +1,4 @@
 //! A channel that reports the progress of a proposed entry to the committing thread.
-//!
-//! An entry is *written* once it is in the local log, and *decided* once Raft has committed it or
-//! the attempt has failed. In between, it may be *acknowledged early*, if the writer's
-//! `synchronous` level needs no majority's fsync. It is *in doubt* if it may still be committed.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};

@@ -5,9 +5,6 @@
 //!                 │       └ retained from here
 //!                 └ the slowest follower; if it lags too far, it gets a snapshot instead
 //! ```
-//!
-//! To *purge* an entry is to make it unavailable to Raft. A Raft snapshot is a checkpoint of the
-//! store.
 
 use std::sync::Arc;
 use std::time::Duration;

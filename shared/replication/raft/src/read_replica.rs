@@ -7,9 +7,7 @@
 //! A replica receives only committed entries, so it never rolls back. If its node fails, it resumes
 //! from its current version at another node.
 //!
-//! A *feed* is the stream in which a node sends committed entries, preceded by a checkpoint if the
-//! replica needs one. The replica is *stalled* if it neither advances nor is known to be up to
-//! date.
+//! The replica is *stalled* if it neither advances nor is known to be up to date.
 
 use std::any::Any;
 use std::cmp::Ordering;

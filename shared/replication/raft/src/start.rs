@@ -1,8 +1,6 @@
 //! Makes a store a node of a cluster, and starts it. No other call makes a process run a node.
 //!
-//! The *node lock* admits one process at a time to run a store's node, and the others *stand by*.
-//! The *node file* `NODE` has the settings of that process. A configuration has either `join`, the
-//! address of any member, or `members`, the names and addresses of all.
+//! If another process has the node lock, this one stands by.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

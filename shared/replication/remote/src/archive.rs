@@ -3,8 +3,7 @@
 //!
 //! A *span* is the history between two of the bucket's checkpoints. It is restored lazily into a
 //! scratch directory, and passed to the reader as a log. `request.oldest` is the version and the
-//! commit time of the oldest checkpoint that the store itself has. The *root* is the object that
-//! names the rest of the backup. It is replaced by compare-and-swap.
+//! commit time of the oldest checkpoint that the store itself has.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

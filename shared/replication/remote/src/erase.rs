@@ -2,8 +2,7 @@
 //! docs/design/checkpoints.md#erasing.
 //!
 //! The bucket's old objects cannot be edited, so the remaining store is uploaded again as a new
-//! *generation*, and they are deleted. A *diverged history* is a complete backup in a subfolder,
-//! with commits that the main one lacks.
+//! generation, and they are deleted.
 
 use std::path::Path;
 use std::sync::Arc;

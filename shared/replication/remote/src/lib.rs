@@ -21,6 +21,18 @@
 //! This crate copies their bytes, and never opens a database. The design is described in
 //! docs/design/buckets.md.
 //!
+//! # Terms
+//! - A *prefix* is the part of a bucket that holds one store's backup. A [`Bucket`] reaches one.
+//! - The *root* is the object that names the rest of the backup. It is replaced by
+//!   compare-and-swap.
+//! - The *index* is the object that lists the checkpoints and the older log pieces.
+//! - A *piece* is a byte range of a log segment. See [`maniac_store::LogPiece`].
+//! - An *orphan* is an object that was uploaded, but that no root has ever named.
+//! - *Garbage* is the index's list of objects that are no longer needed. They are deleted after a
+//!   *grace period*, which keeps them for the readers of an earlier root.
+//! - A *partial store* was restored *lazily*, without all pages of its checkpoint. It fetches them
+//!   when they are read, from the bucket that its file `ORIGIN` names.
+//!
 //! # Example
 //! A directory can serve as a bucket:
 //!

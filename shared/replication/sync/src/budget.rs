@@ -1,8 +1,8 @@
 //! Decides without a request whether a new clone still costs at most twice the download of the
 //! data.
 //!
-//! A new clone downloads the origin's snapshot and all later commits. When the *budget* is spent, a
-//! push measures both sizes, and may write a new snapshot.
+//! A new clone downloads the origin's snapshot and all later commits. When the [`Budget`] is spent,
+//! a push measures both sizes, and may write a new snapshot.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -22,8 +22,9 @@ struct Balance {
     bytes: u64,
 }
 
-/// Twice the size of the data minus the cost of a clone, in compressed bytes, estimated from below.
-/// It is saved when dropped. Losing it only makes the next push measure both sizes.
+/// The number of compressed bytes by which a new clone's download may still grow before it is twice
+/// the size of the data, estimated from below. It is saved when dropped. Losing it only makes the
+/// next push measure both sizes.
 pub(crate) struct Budget {
     store: Arc<Store>,
     saved: Balance,

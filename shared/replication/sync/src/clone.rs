@@ -1,7 +1,6 @@
 //! Creates a store from an origin.
 //!
-//! The *origin* is the bucket through which clones exchange numbered commits. They are fetched into
-//! a *tracking branch*, which `main` then takes over.
+//! The commits are fetched into the tracking branch, which `main` then takes over.
 
 use std::path::Path;
 use std::sync::Arc;

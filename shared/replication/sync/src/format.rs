@@ -6,10 +6,6 @@
 //! ```
 //!
 //! A commit with many pages has earlier parts, which are objects of the same form.
-//!
-//! The *origin* is the bucket through which clones exchange commits. Its *snapshot* has all pages
-//! at one commit, so that a new clone need not fetch the earlier ones. An *upgrade* is a commit
-//! that consists of an upgrade of the schema.
 
 use maniac_base::{PageNo, checksum, strip_checksum, with_checksum};
 use maniac_crypto::{MasterKey, NONCE, Nonce, Purpose};

@@ -1,6 +1,4 @@
 //! The URL and options of an origin, and the file `SYNC` in which a store keeps them.
-//!
-//! The *origin* is the bucket or folder through which clones exchange commits.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind::NotFound;

@@ -1,9 +1,4 @@
 //! Transfers the pages of a commit or a snapshot, as a series of objects.
-//!
-//! The *origin* is the bucket through which clones exchange commits. A commit has the pages that
-//! differ from its parent, and the origin's snapshot has all pages. Both are split into *parts*, of
-//! which the last one has the commit's name. `Header::part` is the number of the parts before an
-//! object.
 
 use std::borrow::Cow;
 use std::cell::Cell;

@@ -1,9 +1,6 @@
 //! Fetches the origin's commits into the tracking branch, and pushes `main` as the next commit.
 //!
-//! The *origin* is the bucket through which clones exchange numbered commits. The *tracking branch*
-//! has one version for each of them, labelled with its `Position`: its sequence number and its id.
-//! A large commit has several objects, its *parts*. The *budget* estimates when new clones have
-//! become so expensive that the origin should be *compacted* into a snapshot.
+//! The [`Budget`] says when a push should compact the origin.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -2,11 +2,6 @@
 //!
 //! A snapshot only repeats what the commits say, so losing one in a race or a crash loses no data.
 //! See docs/design/merges.md#clones.
-//!
-//! The *origin* is the bucket through which clones exchange numbered commits, and the *tracking
-//! branch* is the local copy of its pages. A large commit or snapshot has several objects, its
-//! *parts*, and the last one is written conditionally. The *budget* is the number of bytes by which
-//! a new clone's download may still grow before it is twice the size of the data.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,4 @@
 //! The branch that holds the origin's pages. Its label is the origin's commit that it equals.
-//!
-//! The *origin* is the bucket through which clones exchange numbered commits. A *label* is 16 bytes
-//! that are stored with a version.
 
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use maniac_disk::{Disk, Stat};
 
 use crate::error::{FollowError, Result};
 
-/// The files of one SQLite database.
+/// The files of one SQLite database. Its WAL and its journal are its *logs*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Database,

@@ -3,9 +3,6 @@
 //! The kernel reports no events on some file systems, for writes through a mapping or a hard link,
 //! and beyond its limits. The files' metadata is therefore compared too, and a change without an
 //! event is replaced by the events that prove least.
-//!
-//! The *capture* is the consumer, which records the database's commits in a store. A `Role` says
-//! which of the database's files is meant, and a *log* is its WAL or its journal.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -5,10 +5,7 @@
 //! burst, because each wakeup would slow the writer. `urgent` wakes the thread for new files, for
 //! requests, and for the checkpoint of a file whose capture reads commits in batches.
 //!
-//! The *capture* follows an application's plain SQLite file, and records its commits in a store.
-//! Each one is a *subscriber*, whose events wait in its *inbox*. A *request* comes from a caller
-//! that waits for the capture, and is signalled by closing the store's status file. A `Role` says
-//! which of the database's files is meant.
+//! A caller that waits for a capture signals its request by closing the store's status file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -69,6 +66,7 @@ pub(crate) struct Inbox {
     open_files: usize,
 }
 
+/// A capture that receives the events of its files.
 struct Subscriber {
     database: PathBuf,
     watches: Watches,

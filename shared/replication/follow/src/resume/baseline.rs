@@ -1,8 +1,4 @@
 //! Describes the pages that a database file, without its WAL, has in common with the branch.
-//!
-//! A *baseline* lets a restarted capture skip these pages instead of comparing the whole file. It
-//! holds only while the file has the same *stamp*. Frames of the WAL are *backfilled* once a
-//! checkpoint has copied them to the file.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +43,9 @@ pub(crate) struct CommonPages {
     pub backfilled: u32,
 }
 
-/// Pages that stay common for as long as the file has this stamp.
+/// A saved proof that the file has these pages in common with the branch's head. It lets a
+/// restarted capture skip them in its comparison, and holds only while the file has the same
+/// [`FileStamp`].
 pub(crate) struct Baseline {
     pub stamp: FileStamp,
     pub pages: CommonPages,

@@ -2,9 +2,8 @@
 //!
 //! It is never synced, and is valid only until the machine restarts. docs/format.md has its layout.
 //!
-//! The *baseline* is a saved proof that the file equals the branch's head, which spares a restart
-//! the full comparison. The *structure* is the parent and the role of each page, which the check
-//! for corruption would otherwise have to read again.
+//! The [`Baseline`] spares a restart the full comparison. The [`Structure`] spares the check for
+//! corruption from reading all pages again.
 
 use std::io::ErrorKind::NotFound;
 use std::path::PathBuf;

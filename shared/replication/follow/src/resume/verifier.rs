@@ -1,7 +1,7 @@
 //! Slowly compares the pages that a restart has skipped, while the capture records new commits.
 //!
-//! A restarted capture trusts a saved record of the pages that the file and the store have in
-//! common. This checks that record. A *gap* makes the capture compare all pages again.
+//! This checks the [`Baseline`](crate::resume::baseline::Baseline) that the restart has trusted. A
+//! difference is reported as a gap.
 
 use std::time::{Duration, Instant};
 

@@ -9,8 +9,6 @@
 //!
 //! The magic and the count are zero until the segment is synced, and its pages are not written
 //! before that. A journal that is never synced has one segment, with the count 0xffffffff.
-//!
-//! A *trunk page* of SQLite's freelist lists free pages, which are its *leaves*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

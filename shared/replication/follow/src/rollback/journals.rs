@@ -5,12 +5,6 @@
 //! ```
 //!
 //! The file events prove that each write to the database belongs to one of these journals.
-//!
-//! The *target state* is the committed state that becomes the next version. A journal is *active*
-//! once it has been synced, because only then may its transaction write the database. A transaction
-//! *spills* if it writes pages before its commit. A *late write* is a write to the database after
-//! its journal was removed. `Stop::Gap`, which a failed `require` returns, means that commits may
-//! have been missed, so all pages must be compared.
 
 use std::collections::VecDeque;
 

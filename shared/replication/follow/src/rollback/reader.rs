@@ -2,13 +2,6 @@
 //!
 //! The initial comparison is the same procedure with all pages. If a page of the target state is
 //! lost, the target moves to the next state, and the version contains several transactions.
-//!
-//! This is the capture's reader for an SQLite file with a rollback journal. The *target state* is
-//! the committed state that becomes the next version; it is read from the file with all later
-//! journals undone. A page is *lost* if a later transaction may have overwritten it without a
-//! journal record. The *baseline* is a saved proof that the file equals the branch's head, which
-//! spares a restart the full comparison. A *resync* is a version that comes from comparing all
-//! pages, and may contain several commits.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,6 @@
 //! Reads each committed frame once, across restarts and deletions of the WAL, or reports a gap.
 //!
-//! `Stop::Gap`, which a failed `require` returns, means that commits may have been missed, so all
-//! pages must be compared. See docs/design/capture.md#the-wal for the proof.
-//!
-//! The *index* is the `-shm` file, whose header says how many frames are committed and how many are
-//! *backfilled*, that is, copied to the database by a checkpoint. A *generation* is the content of
-//! the WAL between two restarts, and has its own *salt*. The *exposure* is the worst that the file
-//! events allow to have happened to an unread frame: written, then checkpointed, then overwritten.
-//! `Hold::Restart` is a read lock that prevents a restart, and `Hold::Checkpoints` is one that
-//! prevents checkpoints.
+//! A failed [`require`] reports the gap. See docs/design/capture.md#the-wal for the proof.
 
 use std::collections::BTreeSet;
 use std::thread;

@@ -1,8 +1,6 @@
 //! Tracks the current WAL and its index through their file events, and what those prove.
 //!
-//! The *index* is the `-shm` file. The events come from inotify, in the order in which they
-//! happened. `Stop::Gap`, which a failed `require` returns, means that commits may have been
-//! missed, so all pages must be compared.
+//! The events come from inotify, in the order in which they happened.
 
 use crate::files::app_file::Role;
 use crate::files::events::FileEvents;

@@ -4,10 +4,6 @@
 //! checkpoint copies frames only if no one holds read lock 0. The capture holds one of the two,
 //! and exchanges them only when it has read every checkpointed frame. The locks prove nothing,
 //! because the last close and the exclusive locking mode ignore them.
-//!
-//! The `-shm` file is SQLite's *WAL index*. The *capture* is the process that records the WAL's
-//! commits in a store. A WAL *restarts* when SQLite writes it again from its first frame, with a
-//! new *salt*.
 
 use std::ops::Range;
 
@@ -89,6 +85,8 @@ impl Hold {
     }
 }
 
+/// SQLite's WAL index, the `-shm` file. Its header says how many frames are committed, and how many
+/// are backfilled.
 pub(crate) struct WalIndex {
     file: AppFile,
     hold: Hold,

@@ -4,9 +4,6 @@
 //!   header (32)  magic, version, page size, checkpoint number, salt (8), checksum (8)
 //!   frame        page number, page count if it commits or else 0, salt (8), checksum (8), the page
 //! ```
-//!
-//! A *generation* is the content of the WAL between two restarts, each of which begins again at the
-//! first frame with a new *salt*.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,7 @@
 //! Compares a file in WAL mode once, and then records each transaction of its WALs.
 //!
-//! A *comparison* reads all pages of the application's file, and commits those that differ from the
-//! store as one version. The *cursor* reads the WAL's committed frames into a queue. The *baseline*
-//! is a saved proof that the file equals the branch's head, which spares a restart the full
-//! comparison. `Stop::Gap`, which a failed `require` returns, means that commits may have been
-//! missed, so all pages must be compared.
+//! The [`WalCursor`] reads the WAL's committed frames into a queue. A [`Baseline`] lets the
+//! comparison skip pages.
 
 use std::collections::BTreeSet;
 

@@ -2,9 +2,6 @@
 //!
 //! The node releases the lease as soon as its writers are idle, or if its time slice has ended and
 //! another node waits. See docs/design/cluster.md#write-leases.
-//!
-//! A *write lease* is the leader's permission for one node at a time to write a branch. A *time
-//! slice* is how long a node may keep it while another one waits.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -36,7 +33,7 @@ struct CachedLease {
     uses: watch::Sender<u64>,
 }
 
-/// Returns how long a node may keep a lease for which another one waits.
+/// Returns the *time slice*: how long a node may keep a lease while another one waits.
 pub(crate) fn time_slice(round_trip: Duration) -> Duration {
     (round_trip * ROUND_TRIPS_PER_SLICE).clamp(MIN_SLICE, MAX_SLICE)
 }

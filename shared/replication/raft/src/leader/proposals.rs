@@ -9,10 +9,8 @@
 //! the first entry after an election or a membership change. Committing an entry on it proves
 //! leadership and opens the fast path.
 //!
-//! On the fast path, a writer appends its entry to the log *ahead of Raft*, which is then given a
-//! blank *placeholder* for it. *Joint consensus* is the phase of a membership change that has both
-//! sets of voters. An entry with a term other than 0 is *bound* to it, because it builds on an
-//! uncommitted entry of that term.
+//! On the fast path, a writer appends its entry to the log ahead of Raft. See
+//! [`LeaderAppender`](crate::LeaderAppender).
 
 use std::collections::BTreeMap;
 use std::iter::repeat_n;

@@ -14,10 +14,7 @@
 //!
 //! A written entry is never removed within its term, because later transactions build on it.
 //!
-//! An entry is *acknowledged early* if its writer continues before the commit: with
-//! `Durability::Off` once the leader has written it, and with `Normal` once a majority has. A
-//! *receipt* is a follower's report that it has written an entry, which it may not have synced. The
-//! appender is *open* while writers may append ahead of Raft.
+//! The appender is *open* while writers may append ahead of Raft.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

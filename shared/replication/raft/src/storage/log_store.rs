@@ -3,8 +3,8 @@
 //! Entries are written immediately, so they can be replicated while an fsync is in progress. The
 //! next fsync covers all entries that arrived in the meantime (group commit).
 //!
-//! The entry at Raft's index *i* has the version *i* + 1. The *appender* serializes all appends,
-//! because the leader's writers also append entries themselves, ahead of Raft.
+//! All appends go through the [`LeaderAppender`](crate::LeaderAppender), because the leader's
+//! writers also append entries themselves, ahead of Raft.
 
 use std::io;
 use std::sync::Arc;

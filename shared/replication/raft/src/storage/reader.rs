@@ -1,7 +1,4 @@
 //! Reads log entries for replication and for the state machine.
-//!
-//! The entry at Raft's index *i* has the version *i* + 1. A log segment is named by its first
-//! version. The *truncation count* changes whenever entries are removed from the log's end.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,8 +1,5 @@
 //! Implements Raft's state machine. An entry's pages are already in the store's log, so applying it
 //! only makes it visible.
-//!
-//! A Raft snapshot is a checkpoint of the store. A `LogPoint` is an entry's term and version, and
-//! the entry at Raft's index *i* has the version *i* + 1.
 
 use std::io;
 use std::sync::Arc;

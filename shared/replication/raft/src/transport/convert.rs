@@ -1,10 +1,6 @@
 //! Converts between the messages of raft.proto and openraft's types.
 //!
 //! Received messages are untrusted. Every entry is fully validated before Raft sees it.
-//!
-//! The entry at Raft's index *i* has the version *i* + 1. A *feed* is the stream of checkpoints and
-//! entries to a read replica. A *receipt* is a follower's report that it has written an entry,
-//! before its fsync.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! Streams committed entries to a read replica. A replica that is empty, or needs entries that the
 //! log no longer has, first receives a checkpoint.
 //!
-//! The *purge point* is the last entry that is no longer available to Raft. A replica
-//! `with_history` starts from the oldest checkpoint instead of the newest.
+//! A replica `with_history` starts from the oldest checkpoint instead of the newest.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// takes longer than this to apply a batch anyway.
 const BATCH_DELAY: Duration = Duration::from_millis(4);
 
+/// The stream in which a node sends committed entries to a read replica, preceded by a checkpoint
+/// if the replica needs one.
 pub(crate) struct Feed {
     pub node: Arc<Node>,
     pub sender: mpsc::Sender<Result<FeedMessage, Status>>,

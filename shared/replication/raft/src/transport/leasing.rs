@@ -1,7 +1,6 @@
 //! Acquires write leases for this node's writers, and grants them as the leader.
 //!
-//! A *write lease* is the leader's permission for one node at a time to write a branch. A node
-//! keeps it in a cache between transactions, for one *time slice* if another node waits.
+//! Between transactions, a node keeps its lease in the [`LeaseCache`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,8 +1,7 @@
 //! The gRPC client for a node.
 //!
 //! raft.proto documents the requests. Large messages are `split` into fragments, and `join`
-//! reassembles them. A *write lease* is the leader's permission for one node at a time to write a
-//! branch.
+//! reassembles them.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::error::Error;

@@ -1,8 +1,7 @@
 //! Pipelines AppendEntries requests to one follower over a single gRPC stream.
 //!
 //! A follower is *spare* if the others form a quorum without it, so its entries may be delayed and
-//! sent in larger batches. A *receipt* is a follower's report that it has written an entry, before
-//! its fsync. The *window* is the number of batches in flight.
+//! sent in larger batches. The *window* is the number of batches in flight.
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -1,8 +1,4 @@
 //! Routes commits and reads to the current leader, which may be this node.
-//!
-//! An entry is *in doubt* if an attempt has failed, but may still be committed. It is *bound* to a
-//! term if it builds on an uncommitted entry of that term, and otherwise has the term 0. It is
-//! *acknowledged early* if its writer continues before the commit.
 
 use std::pin::pin;
 use std::sync::Arc;

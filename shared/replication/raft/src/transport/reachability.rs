@@ -3,8 +3,8 @@
 //! Raft uses only the connections that the leader opens, but a follower writes through one of its
 //! own. Each node therefore asks every other node for its view of the cluster once a second.
 //!
-//! That request is a *probe*. A *view* is the list of members as one node sees them, in which
-//! `is_here` marks that node itself. `peers.sender` is the id of this node.
+//! That request is a *probe*, and its answer is a *view*: the list of members as that node sees
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

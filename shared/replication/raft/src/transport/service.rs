@@ -1,8 +1,6 @@
 //! The gRPC server of a node. raft.proto documents its methods.
 //!
-//! Only another node sends the header `SENDER`; local processes and read replicas do not. A *write
-//! lease* is the leader's permission for one node at a time to write a branch. A *receipt* is a
-//! follower's report that it has written an entry, before its fsync.
+//! Only another node sends the header `SENDER`; local processes and read replicas do not.
 
 use std::convert::Infallible;
 use std::pin::pin;

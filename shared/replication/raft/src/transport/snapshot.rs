@@ -2,9 +2,6 @@
 //!
 //! The follower first lists its packs with their SHA-256 digests. The leader then sends only the
 //! other packs and the manifest.
-//!
-//! A checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages. A
-//! checkpoint *image* is the set of these files, and is absent if the store has no pages.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! Downloads the rest of a partial store while it is open.
-//!
-//! A *partial store* was restored without all pages of its checkpoint. Its file `ORIGIN` names the
-//! bucket that has the rest.
 
 use std::sync::Arc;
 use std::time::Duration;

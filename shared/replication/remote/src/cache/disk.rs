@@ -1,8 +1,7 @@
 //! A `Disk` that wraps the local one, and makes partly downloaded packs appear complete.
 //!
-//! A *pack* is an immutable file of a checkpoint's pages. A *partial pack* is a sparse file of the
-//! blocks downloaded so far, with a table of their checksums. Its missing blocks are fetched from
-//! the bucket when they are read.
+//! The missing blocks of a [`PartialPack`](crate::cache::PartialPack) are fetched from the bucket
+//! when they are read.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

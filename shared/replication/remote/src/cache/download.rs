@@ -1,9 +1,6 @@
 //! Downloads objects into the files of a store directory.
 //!
-//! Restores, read replicas and rebases use this. A checkpoint consists of a *manifest* and of
-//! *packs*, the immutable files that hold its pages. A *partial pack* is a sparse file of the
-//! blocks downloaded so far, with a table of their checksums. A *piece* is a byte range of a log
-//! segment, and a segment is named by its first version.
+//! Restores, read replicas and rebases use this.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -3,8 +3,7 @@
 //! Any process may be reading a block while it is evicted. Readers copy what they read, detect the
 //! eviction by its checksum, and fetch the block again.
 //!
-//! The blocks belong to *partial packs*: sparse files of a checkpoint's pages in the directory
-//! `chunks`, each with a table of block checksums in which 0 marks a missing block.
+//! The blocks belong to the [`PartialPack`]s in the directory `chunks`.
 
 use std::io;
 use std::ops::Range;

@@ -1,8 +1,4 @@
 //! Completes the download of a partial store.
-//!
-//! A *partial store* was restored without all of its packs, the files that hold a checkpoint's
-//! pages. Its file `ORIGIN` names the bucket that has the rest. A *partial pack* is a sparse file
-//! of the blocks downloaded so far, with a table of their checksums.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

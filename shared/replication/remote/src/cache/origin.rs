@@ -1,8 +1,7 @@
 //! Reads and writes `ORIGIN`, the text file that names the bucket of a partial store, and
 //! `RESTORED`, which has the same form and names the bucket of any restored store.
 //!
-//! A *partial store* was restored without all pages of its checkpoint, and fetches them when they
-//! are read. The *public options* of a bucket are those without secrets.
+//! Both have only the bucket's public options, which are those without secrets.
 
 use std::collections::BTreeMap;
 use std::io;

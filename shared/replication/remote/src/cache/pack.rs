@@ -1,8 +1,4 @@
 //! A partly downloaded pack: a sparse file and a table of block checksums. See docs/format.md.
-//!
-//! A *pack* is an immutable file of a checkpoint's pages. While it is downloaded from a bucket, its
-//! bytes are in `N.pack.part` and the table is in `N.pack.blocks`. The table *lists* a block if it
-//! has a checksum for it.
 
 use std::io;
 use std::ops::Range;
@@ -31,8 +27,13 @@ const SUM_BYTES: usize = 8;
 /// Estimates the size of a pack's chunk index, which has 16 bytes per 64 well-compressed pages.
 const PACK_BYTES_PER_INDEX_BYTE: u64 = 4096;
 
-/// An open partial pack. Writes are not synced: a block counts as present only if its bytes match
-/// its checksum in the table, so a crash at worst causes another download.
+/// A pack that is still being downloaded from a bucket. The blocks that have arrived are in the
+/// sparse file `N.pack.part`, and their checksums in the table `N.pack.blocks`, where 0 marks a
+/// missing block.
+///
+/// A block is *listed* if the table has its checksum, and *verified* if this handle has downloaded
+/// it or compared it with that checksum. Writes are not synced: a block counts as present only if
+/// its bytes match its checksum, so a crash at worst causes another download.
 pub(crate) struct PartialPack {
     /// The path that the pack gets once it is complete.
     path: PathBuf,

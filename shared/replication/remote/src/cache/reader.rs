@@ -1,8 +1,4 @@
-//! Reads a partial pack, fetching missing blocks and their neighbours on demand.
-//!
-//! A *pack* is an immutable file of a checkpoint's pages. A *partial pack* is a sparse file of the
-//! blocks downloaded so far, with a table of their checksums. A block is *listed* if the table has
-//! its checksum, and *verified* if this handle has downloaded it or compared it with that checksum.
+//! Reads a [`PartialPack`], fetching missing blocks and their neighbours on demand.
 
 use std::io;
 use std::ops::Range;

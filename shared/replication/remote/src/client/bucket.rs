@@ -1,7 +1,4 @@
 //! Blocking, cancellable operations on the objects under one prefix.
-//!
-//! A *prefix* is the part of a bucket that holds one store's backup. The *root* is its object that
-//! names all others. A *folder* is the directory of a `file://` URL, which serves as a bucket.
 
 use std::ops::Range;
 use std::sync::Arc;

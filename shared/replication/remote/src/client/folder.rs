@@ -28,7 +28,7 @@ const NAMES: [&str; 14] = [
     "lost+found",
 ];
 
-/// The directory of a `file://` bucket.
+/// The directory of a `file://` URL, which serves as a bucket.
 #[derive(Clone, Copy)]
 pub struct Folder<'a>(pub(crate) &'a Path);
 

@@ -6,11 +6,6 @@
 //!
 //! A busy store has a log piece for every second of its retention. Archives are written only once,
 //! which keeps the frequently rewritten index small.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version. An `Archive` counts
-//! only its unexpired entries, which are the last ones in its object.
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::error::RemoteError;

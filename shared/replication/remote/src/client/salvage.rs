@@ -1,11 +1,5 @@
-//! Reconstructs the state of a bucket that has lost its root, its index or an archive. A listing
-//! supplies the newest readable index and the log pieces that follow it.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
-//! last piece that is stored in the root itself. An *archive* is an immutable object to which old
-//! entries of the index have moved.
+//! Salvages a bucket that has lost its root, its index or an archive, by reconstructing its state.
+//! A listing supplies the newest readable index and the log pieces that follow it.
 
 use bytes::Bytes;
 use maniac_base::{Version, checksum};

@@ -1,7 +1,4 @@
 //! Locates the frames of a compressed object.
-//!
-//! Such an object consists of Zstandard frames with `FRAME_BYTES` of content each. The *seek table*
-//! at its end lists their compressed sizes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +10,8 @@ use tokio::sync::Mutex;
 use crate::format::Encoding;
 use crate::format::seekable::{FRAME_BYTES, decode_table, table_bytes};
 
-/// The seek table of one object, which is downloaded when it is first needed.
+/// The list of the frames' compressed sizes, at the end of a compressed object. Each Zstandard
+/// frame has `FRAME_BYTES` of content. The table is downloaded when it is first needed.
 pub(crate) struct SeekTable {
     /// The length of the object's content.
     pub length: u64,

@@ -1,11 +1,4 @@
 //! Reads and updates a bucket's metadata, and compares it with a local store.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
-//! last piece that is stored in the root itself. An *archive* is an immutable object to which old
-//! entries of the index have moved. *Garbage* is the index's list of objects that are no longer
-//! needed, and are deleted after a grace period.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -256,7 +249,9 @@ impl BucketState {
             .is_some_and(|(_, local_ms)| local_ms != newest.time_ms))
     }
 
-    /// Identifies the store, writer and key. Within a generation, a file name determines the bytes.
+    /// Identifies the store, writer and key. A *generation* lasts while these stay the same, and
+    /// within it a file name determines the bytes. An erasure starts a new one by changing the
+    /// writer id.
     pub(crate) fn generation(&self) -> String {
         let Root {
             store, writer, key, ..

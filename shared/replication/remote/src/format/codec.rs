@@ -1,8 +1,4 @@
 //! The encoding that roots and indexes share: magic, format number, log pieces and checksum.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version.
 
 use bytes::BufMut;
 use maniac_base::{Version, strip_checksum};

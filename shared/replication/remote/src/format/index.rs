@@ -1,9 +1,4 @@
 //! The index object, which lists the checkpoints, older log pieces and garbage of a bucket.
-//!
-//! The bucket's root object names the current index. A *piece* is a byte range of a log segment,
-//! and a segment is named by its first version. A checkpoint consists of a *manifest* and of
-//! *packs*, the immutable files that hold its pages. An *archive* is an immutable object to which
-//! old entries of the index have moved.
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};

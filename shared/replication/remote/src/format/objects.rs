@@ -1,8 +1,4 @@
 //! Describes the immutable objects of a bucket. Each name includes a checksum of the contents.
-//!
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. A
-//! checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages. A
-//! *diverged history* is a complete backup in a subfolder, with commits that the main one lacks.
 
 use maniac_base::{Version, checksum};
 use maniac_log::Footer;
@@ -128,8 +124,9 @@ impl StoredCheckpoint {
     }
 }
 
-/// An object in index format that lists old checkpoints and pieces, so that each new index need not
-/// repeat them.
+/// An immutable object in index format that lists old checkpoints and pieces, so that each new
+/// index need not repeat them. Only its unexpired entries count, which are the last ones in the
+/// object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Archive {
     /// The checksum at the end of the object.

@@ -1,8 +1,6 @@
 //! The root, a bucket's only mutable object. Replacing it commits an upload.
 //!
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
-//! last piece that is stored in the root itself. See docs/format.md for the layout.
+//! See docs/format.md for the layout.
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};

@@ -1,7 +1,7 @@
 //! Shares the outcome of a replica's polls with its readers, which may be in other processes.
 //!
-//! A *replica* is a cached, read-only store that one process updates by polling the bucket. That
-//! process writes the time of its last success and its last error to two files beside the store.
+//! The process that polls the bucket writes the time of its last success and its last error to two
+//! files beside the store.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,8 +1,4 @@
 //! Selects the checkpoint and the log pieces that a restore needs, without any I/O.
-//!
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
-//! *tail* is a small last piece that is stored in the bucket's root object. A *bulk transaction*
-//! has its pages only in a checkpoint, and not in the log.
 
 use maniac_base::Version;
 use maniac_store::{LogPiece, TimeSearch, VersionRef, time_text};

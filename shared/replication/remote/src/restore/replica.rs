@@ -7,12 +7,6 @@
 //! All processes read the same cached store, and one of them updates it. If the bucket's writer or
 //! key changes, the cached files no longer match. The store is then removed, and its readers open
 //! the bucket again.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. A
-//! checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages. A
-//! *bulk transaction* has its pages only in a checkpoint, and not in the log. Packs are downloaded
-//! only as far as they are read. A *generation* identifies the bucket's store, writer and key.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

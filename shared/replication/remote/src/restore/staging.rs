@@ -5,14 +5,6 @@
 //! ```
 //!
 //! An interrupted restore leaves its staging directory, so that a retry can resume the download.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
-//! *tail* is a small last piece that is stored in the root itself. A checkpoint consists of a
-//! *manifest* and of *packs*, the immutable files that hold its pages. A *bulk transaction* has its
-//! pages only in a checkpoint, and not in the log. A *lazy* restore leaves the packs partly
-//! downloaded, and writes the file `ORIGIN`, which names the bucket that has the rest. The argument
-//! `follows` is true for a read replica, which keeps following the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

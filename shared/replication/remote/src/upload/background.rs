@@ -6,10 +6,6 @@
 //!
 //! The lock order is `Upload::uploader`, then `Task::Upload`, then `RUNNING`.
 //!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! Its *writer* is the id of the store directory that wrote it; any other directory is *fenced*,
-//! and stops uploading. A *diverged history* is a complete backup in a subfolder, with commits that
-//! the main one lacks. `Store::is_replica` is true for the store of a cluster's node.
 //! `UploadProgress` is saved in the store, where all processes read it.
 
 use std::sync::Arc;

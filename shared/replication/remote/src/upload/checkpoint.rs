@@ -1,10 +1,7 @@
 //! Uploads a checkpoint: either the store's own files, or a rebase onto another node's packs.
 //!
-//! A checkpoint consists of a *manifest* and of *packs*, the immutable files that hold its pages.
 //! The nodes of a cluster have the same versions but different packs, so a new leader finds
-//! *foreign* packs in the bucket. A *rebase* rewrites its checkpoint to reuse them. A *mark* is a
-//! cheap fingerprint of a local pack file. `Store::is_replica` is true for the store of a cluster's
-//! node.
+//! [`FOREIGN`] packs in the bucket. It reuses them by a [rebase](crate::upload::rebase).
 
 use std::collections::BTreeMap;
 use std::path::Path;

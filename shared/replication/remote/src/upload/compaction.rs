@@ -2,11 +2,6 @@
 //!
 //! Runs of small pieces are merged before they enter the index. After the store has compressed a
 //! segment, that file replaces the segment's pieces.
-//!
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
-//! *root* is the object that names the rest of the backup. It is replaced by compare-and-swap. It
-//! lists the newest pieces, and the *index* lists the older ones. An *orphan* is an uploaded object
-//! that no root refers to.
 
 use maniac_base::{Checksum, Version};
 use maniac_log::{Segment, SegmentInfo};

@@ -1,10 +1,5 @@
 //! Compares a store with a prefix, and uploads a store that cannot continue it as a diverged
 //! history.
-//!
-//! A *prefix* is the part of a bucket that holds one store's backup. The *root* is the object that
-//! names the rest of the backup. It is replaced by compare-and-swap. A *diverged history* is a
-//! complete backup in a subfolder, with commits that the main one lacks. A *piece* is a byte range
-//! of a log segment, and a segment is named by its first version.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,9 +1,4 @@
 //! Finds unreferenced objects by listing the bucket, including orphans of interrupted uploads.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! The *index* is the object that lists the checkpoints and the older log pieces. An *orphan* was
-//! uploaded, but no root ever named it. The *grace period* keeps an unreferenced object for readers
-//! of an earlier root.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,6 @@
 //! Keeps, lists and expires the diverged histories. See docs/design/buckets.md#diverged-histories.
 //!
 //! Each is a complete prefix, `aside/KIND-ID`, and refers to no object outside it.
-//!
-//! A *prefix* is the part of a bucket that holds one store's backup. The *root* is the object that
-//! names the rest of the backup. It is replaced by compare-and-swap. A *replaced* history is a copy
-//! of what the prefix had before a store took its place, and a *diverged* one has the commits of an
-//! instance that lost the prefix.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,9 +26,10 @@ const DEFAULT_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 pub enum HistoryKind {
     /// The prefix's own history.
     Current,
-    /// The prefix had this history before it was replaced. It expires.
+    /// A copy of what the prefix had before a store took its place. It expires.
     Replaced,
-    /// It has commits that the prefix's own history lacks, so it does not expire.
+    /// It has commits that the prefix's own history lacks, such as those of an instance that lost
+    /// the prefix. It therefore does not expire.
     Diverged,
 }
 
@@ -48,7 +44,8 @@ impl HistoryKind {
     }
 }
 
-/// One restorable history in a prefix.
+/// One restorable history in a prefix: a complete backup, with its own root. The prefix has its
+/// current one, and keeps each of the others in a subfolder.
 pub struct History {
     /// The URL from which it can be read and restored.
     pub url: String,

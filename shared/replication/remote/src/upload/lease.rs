@@ -1,13 +1,6 @@
 //! Acquires, renews and releases the lease of a prefix, as [`Ownership`] decides.
 //!
 //! The lock order is `Lease::protocol`, then any one of the other locks.
-//!
-//! A *prefix* is the part of a bucket that holds one store's backup. The *lease* is a small object
-//! in it that names the owning instance of a service, and that the owner rewrites at each
-//! *renewal*. The *root* is the object that names the rest of the backup, and a *claim* makes a
-//! store its writer. A *diverged history* is a complete backup in a subfolder, with commits that
-//! the main one lacks. The *watcher* is the thread that wakes a parked lease when its renewal is
-//! due.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -71,6 +64,10 @@ impl Default for LeaseStatus {
 }
 
 /// The lease of one prefix, for one store directory. It is renewed in the background.
+///
+/// The lease is a small object in the prefix that names the owning instance of a service. Its
+/// *token* identifies the holder's process, which rewrites it with a higher number at each
+/// *renewal*. The holder may *claim* the prefix, which makes its store the root's writer.
 pub struct Lease {
     bucket: Bucket,
     store: PathBuf,

@@ -3,9 +3,6 @@
 //! The holder's process locks the file, and saves each renewal in it. The file names its own inode,
 //! its device and the boot, so neither a copy of the file nor a clone of its disk counts. It is
 //! therefore never synced: a power loss also ends the boot.
-//!
-//! The *lease* is the object in the bucket that names the owning instance of a service. Its *token*
-//! identifies the holder's process, and its number grows with each *renewal*.
 
 use std::io;
 use std::path::Path;

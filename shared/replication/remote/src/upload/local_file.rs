@@ -1,7 +1,4 @@
 //! Reads the store's files for an upload.
-//!
-//! A *pack* is an immutable file of a checkpoint's pages. `FOREIGN` is the fingerprint 0, which the
-//! bucket's index gives to packs that the store does not have.
 
 use std::path::PathBuf;
 

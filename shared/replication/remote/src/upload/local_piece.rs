@@ -1,6 +1,5 @@
 //! Reads pieces of the store's log for an upload, from uncompressed and from compressed segments.
 //!
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version.
 //! `expect_orphans` is called before each upload, because a crash may leave the object in the
 //! bucket before anything refers to it.
 

@@ -13,11 +13,7 @@
 //! The lease decides who may become the writer. It does not protect the history: the conditional
 //! write of the root does, whatever this machine concludes.
 //!
-//! A *prefix* is the part of a bucket that holds one store's backup. The *lease* is a small object
-//! in it that its holder rewrites with a higher number at each *renewal*. The *root* is the object
-//! that names the rest of the backup, and a *claim* makes a store its writer. In a *handover*, a
-//! successor writes its name into the lease to ask the holder to stop. A bucket *goes back* if it
-//! returns to an earlier state, and so loses writes.
+//! A bucket *goes back* if it returns to an earlier state, and so loses writes.
 
 use std::time::Duration;
 
@@ -191,6 +187,8 @@ pub(crate) struct Ownership {
 }
 
 /// The requests for a handover that this process has received and made.
+///
+/// In a handover, a successor writes its name into the lease to ask the holder to stop.
 #[derive(Default)]
 struct Handover {
     /// The instance whose request the current round has found.

@@ -1,9 +1,7 @@
 //! Decides what an upload sends, without any I/O.
 //!
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. Pieces
-//! become objects, except that a small last one is stored in the *root*, the object that every
-//! upload rewrites. The bucket's log *lacks a base* if it starts after version 1 and the bucket has
-//! no checkpoint.
+//! Log pieces become objects, except that a small last one is inlined in the
+//! [`Root`](crate::format::Root).
 
 use maniac_store::{CHECKPOINT_UPLOAD_BYTES, LogPiece, LogPosition};
 

@@ -4,9 +4,8 @@
 //! The store's `rebase` directory caches the bucket's newest manifest and the blocks that were read
 //! from its packs. It may be removed at any time.
 //!
-//! The nodes of a cluster have the same versions, but different checkpoint files. A checkpoint
-//! consists of a *manifest* and of *packs*, the immutable files that hold its pages. After a
-//! *rebase*, a new leader uploads only the pages that differ from the bucket's checkpoint.
+//! The nodes of a cluster have the same versions, but different checkpoint files. After a rebase, a
+//! new leader uploads only the pages that differ from the bucket's checkpoint.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -9,14 +9,6 @@
 //! to an older version, such as a branch from yesterday's state, is published only together with a
 //! checkpoint that includes that version. Likewise, a bulk transaction is published only together
 //! with the checkpoint that holds its pages.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! It records its *writer*, the id of a store directory. The *index* is the object that lists the
-//! checkpoints and the older log pieces. A *piece* is a byte range of a log segment, and a segment
-//! is named by its first version. The *tail* is a small last piece that is stored in the root
-//! itself. The log *lacks a base* if it starts after version 1 and the bucket has no checkpoint. To
-//! *salvage* is to rebuild a lost root from a listing. `Store::is_replica` is true for the store of
-//! a cluster's node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

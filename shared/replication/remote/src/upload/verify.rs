@@ -1,11 +1,5 @@
 //! Probes and lists a bucket, and uploads its missing and corrupt objects again from the store.
 //! See docs/design/buckets.md#repair.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version. A checkpoint consists
-//! of a *manifest* and of *packs*, the immutable files that hold its pages. A *probe* tests that
-//! the server implements the requests that uploads need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,6 @@
 //! Watches all idle uploads of the process with one thread, and wakes those that have work.
 //!
 //! The watcher makes no request, so a bucket that does not answer delays only its own store.
-//!
-//! An idle task is *parked*: it gives up its thread, and gets a new one when it is woken. The
-//! renewals of leases are such tasks too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,6 +27,8 @@ pub(crate) trait Watched: Send + Sync {
     fn run(self: Arc<Self>);
 }
 
+/// The idle tasks. A *parked* task has given up its thread, and gets a new one when it is woken.
+/// The renewals of leases are such tasks too.
 #[derive(Default)]
 struct Parked {
     tasks: VecDeque<Arc<dyn Watched>>,

@@ -1,9 +1,4 @@
 //! Identifies the writer of a bucket, so that a root fences off other copies of the store.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! It records the id of the store directory that wrote it. That id is *standalone* outside a
-//! cluster. An *erasure* uploads the store again without its old history, as a new *generation*. A
-//! pack's *mark* is the fingerprint of the writer's local file.
 
 use crate::client::state::BucketState;
 use crate::format::FOREIGN;
@@ -31,6 +26,9 @@ pub(crate) fn is_node(writer: u128) -> bool {
 }
 
 /// The random id of a store directory. Copies of the directory have other ids.
+///
+/// A root records the id of its *writer*. Any other directory is *fenced*, and stops uploading. The
+/// id is *standalone* outside a cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct WriterId(pub u128);
 
