@@ -1,7 +1,7 @@
 //! Answers the requests for metrics, health and the dashboard's page and data.
 //!
-//! The observer is the monitored process, which supplies the state of its mirrors and stores. A
-//! request is authenticated if the server has a token, and the client has presented it.
+//! The [`Observer`] supplies the state of the mirrors and stores. A request is authenticated if the
+//! server has a token, and the client has presented it.
 
 use std::cmp::Reverse;
 use std::io;

@@ -1,8 +1,4 @@
 //! Defines what a host supplies to the monitor.
-//!
-//! A host is the monitored process: DuckDB with the extension, or `maniac serve`. A store's capture
-//! records the commits of a plain SQLite file, and its remote is the bucket to which it is
-//! uploaded.
 
 use maniac_base::Kind;
 use maniac_status::{
@@ -93,7 +89,8 @@ pub trait StoreReader {
     }
 }
 
-/// A process that is monitored. Several threads may call it at once.
+/// A process that is monitored, which is called the *host*: DuckDB with the extension, or `maniac
+/// serve`. Several threads may call it at once.
 pub trait Observer: Send + Sync + 'static {
     /// Returns each store of the process once.
     fn stores(&self) -> Vec<Box<dyn StoreReader>>;

@@ -1,8 +1,4 @@
 //! Decides what is wrong with a mirror or a store, and what the user can do about it.
-//!
-//! A capture records the commits of a plain SQLite file in a store. A diverged history is a
-//! separate backup of commits that the bucket's own history could not accept. A publisher sends
-//! change events to a file or a broker.
 
 use maniac_base::CODES;
 use maniac_disk::threads;

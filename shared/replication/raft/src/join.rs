@@ -1,6 +1,6 @@
 //! Finds the cluster that the setting `join` names.
 //!
-//! It asks the member at that address for the list of all members.
+//! The setting is the address of any member, which is asked for the list of all members.
 
 use std::time::{Duration, Instant};
 

@@ -8,9 +8,6 @@
 //! | UPDATE | DELETE | DELETE |
 //! | DELETE | INSERT | UPDATE, or nothing if the row is as it was |
 //! | any other | | invalid; the second is dropped, as SQLite does |
-//!
-//! A change is "indirect" if a trigger or a foreign key made it. The records of an UPDATE leave the
-//! columns that it did not change "undefined".
 
 use std::collections::HashMap;
 

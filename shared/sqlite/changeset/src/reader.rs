@@ -1,8 +1,4 @@
 //! Parses a changeset sequentially.
-//!
-//! A changeset is a sequence of table headers, each followed by that table's changes. A change is
-//! an operation byte, an "indirect" byte and one or two records. A record has one field per column,
-//! which is "undefined" if an UPDATE did not change that column.
 
 use maniac_base::read_varint;
 

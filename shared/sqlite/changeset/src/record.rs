@@ -44,6 +44,8 @@ fn push_bytes(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
 }
 
 /// One encoded column of a record. Fields compare by their bytes.
+///
+/// The records of an UPDATE leave the columns that it did not change *undefined*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Field<'c>(pub(crate) &'c [u8]);
 

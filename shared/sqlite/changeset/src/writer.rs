@@ -1,7 +1,6 @@
 //! Writes a changeset.
 //!
-//! Each change starts with its operation and an "indirect" flag, which SQLite sets for the changes
-//! of triggers and foreign keys. Only copied changes can have that flag here.
+//! Only copied changes can be [`indirect`](crate::Change::indirect) here.
 
 use maniac_base::Value;
 

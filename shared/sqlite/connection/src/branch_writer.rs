@@ -1,9 +1,7 @@
 //! Replaces the pages of a branch without a host: fast-forwards, resets and fetched commits.
 //!
-//! The host is the SQLite library that normally writes the pages. Page 1 starts with SQLite's
-//! header, whose change counter and schema cookie tell a connection that its cached pages or its
-//! cached schema are outdated. These commits log no changeset: `derived` in their payload makes
-//! readers compute it from the pages.
+//! These commits log no changeset: `derived` in their payload makes readers compute it from the
+//! pages.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,8 @@
 //! Derives a transaction's row changes from its page changes.
 //!
-//! The result is logged with the commit. A "tracker" knows the schema of one version and the b-tree
-//! of each page, which the derivation needs. A "capture" keeps a branch's tracker from one commit
-//! to the next. An entry that is marked as `derived` has no changeset, so its readers compute one
-//! from the pages, or from its row references, which are the positions of the changed rows.
+//! The result is logged with the commit. A [`Capture`] keeps a branch's [`CommitTracker`] from one
+//! commit to the next. An entry that is marked as `derived` has no changeset, so its readers
+//! compute one from the pages, or from its [`RowReferences`](maniac_diff::RowReferences).
 
 use std::sync::Arc;
 

@@ -1,9 +1,8 @@
 //! The two phases of a commit, as SQLite signals them to a file.
 //!
 //! In the first phase (`commit`), SQLite syncs each database that it has written, and the version
-//! is normally made then. The second (`finish_commit`) follows when all are synced. A "member" is
-//! one database's prepared part of a transaction, and a "group" collects the members that share one
-//! of SQLite's super-journals.
+//! is normally made then. The second (`finish_commit`) follows when all are synced. If the
+//! transaction spans several databases, each one's [`Member`] waits for the others.
 
 use std::time::Duration;
 

@@ -6,11 +6,6 @@
 //!   lock(Exclusive)  precedes the commit              finish_commit   after it
 //!   stop_writing, unlock: release the locks
 //! ```
-//!
-//! The host is the SQLite library that makes these calls. To "pin" is to choose the snapshot that
-//! all reads see until the lock is released. A "node" is a store that belongs to a cluster. There,
-//! a change of leader can truncate uncommitted versions from the log, and their numbers are then
-//! reused.
 
 use std::mem;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Writes a snapshot to a plain SQLite file, page by page, without reading its schema.
 //!
-//! A "followed file" is a plain SQLite file whose commits the store's main branch records. Its
-//! owner, mode and journal mode are kept in reserved bytes of page 1, and the export restores them.
+//! The owner, mode and journal mode of a followed file are kept in reserved bytes of page 1, and
+//! the export restores them.
 
 use std::path::Path;
 

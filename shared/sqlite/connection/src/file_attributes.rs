@@ -9,9 +9,7 @@
 //! | 84 | 4 | the change counter for which they are valid |
 //! | 88 | 1 | flags: 1 bytes 72 to 87 are these fields and not a label, 2 the file has a WAL |
 //!
-//! A "followed file" is a plain SQLite file whose commits a capture process records in a store.
-//! Other branches can use the same bytes for a "label", which `BranchWriter` commits with the
-//! pages.
+//! Other branches can use the same bytes for a [`Label`](crate::Label).
 
 use std::ops::Range;
 

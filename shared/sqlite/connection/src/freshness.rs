@@ -10,8 +10,7 @@
 //!                              compiled may start the node. The backup API's reads fail.
 //! ```
 //!
-//! A node is "current" if it has recently confirmed with the leader that it is not behind. The
-//! error `NotCurrent` means that a wait for this has failed, and `is_final` that a retry is
+//! The error `NotCurrent` means that such a wait has failed, and its `is_final` that a retry is
 //! pointless. `NoLeader` reaches SQLite as a busy database, so its busy handler retries.
 
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use crate::capture::{Capture, Captured};
 use crate::committer::Committer;
 use crate::error::ConnectionError;
 
-/// One database's part of a transaction, between its sync and the commit.
+/// One database's prepared part of a transaction, between its sync and the commit.
 pub(crate) struct Member {
     pub transaction: Transaction,
     pub lock: WriteLock,
@@ -37,7 +37,7 @@ pub(crate) struct Member {
 /// A member shared by its group and its database, which removes it on completion or rollback.
 pub(crate) type SharedMember = Arc<Mutex<Option<Member>>>;
 
-/// Members by the name of their group.
+/// Members by the name of their group. A *group* collects the members that share a super-journal.
 #[derive(Default)]
 pub(crate) struct Groups(Mutex<HashMap<Vec<u8>, Vec<SharedMember>>>);
 

@@ -11,6 +11,16 @@
 //! Start with [`Database`], whose methods are the calls that SQLite makes on a file. Two writers
 //! work without a host: [`BranchWriter`] gives a branch other pages in one commit, and
 //! [`PageWriter`] records the pages of a followed file. [`export()`] writes a plain SQLite file.
+//!
+//! # Terms
+//! - The *host* is the SQLite library that makes the calls on a file.
+//! - To *pin* is to choose the snapshot that all reads see until the lock is released.
+//! - A version is *published* once it is visible to all readers. Until then it can be *lost*, that
+//!   is, truncated from the log after a failed sync or a change of leader. Its number is then
+//!   reused.
+//! - A *node* is a store that belongs to a cluster.
+//! - A *followed file* is a plain SQLite file whose commits the store's main branch records.
+//! - A *super-journal* is the file by which SQLite commits several databases atomically.
 
 #![warn(missing_docs)]
 mod branch_writer;

@@ -9,9 +9,6 @@
 //! | 44 | 28 | settings, such as the encoding, the user version and the application id |
 //! | 72 | 16 | reserved by SQLite; the label of a tracking branch, or `file_attributes` |
 //! | 92 | 4 | the change counter for which the page count is valid |
-//!
-//! A "tracking branch" follows a branch of a remote store. VFS is SQLite's interface to files, at
-//! which a store receives the pages.
 
 use std::ops::Range;
 

@@ -4,9 +4,7 @@
 //! WAL mode does not maintain the counter, and a file that was replaced may repeat a cookie with
 //! another schema. The branch therefore has its own values for both.
 //!
-//! The "source" is that file, and the host is the SQLite library that normally writes a branch. A
-//! "resync" is a version that was found by comparing all pages, because some of the source's
-//! transactions may have been missed.
+//! The comments below call that file the *source*.
 
 use std::path::Path;
 use std::sync::Arc;

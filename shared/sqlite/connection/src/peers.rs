@@ -8,9 +8,6 @@
 //!   lock(EXCLUSIVE) a, b     commit a         commit b              finish_commit a, b
 //!   known as writers         a waits for b    both are committed    both advance
 //! ```
-//!
-//! A "member" is one database's prepared part of the transaction. A super-journal is the file by
-//! which SQLite commits several databases atomically.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,4 @@
 //! State that all open databases of a process share.
-//!
-//! A "commit group" collects the databases of a transaction that spans several of them. SQLite
-//! names it by its super-journal, the file whose deletion commits them all.
 
 use std::sync::Arc;
 

@@ -11,11 +11,8 @@
 //!
 //! A transition consumes a state and returns the next one. A failed transition keeps the state.
 //!
-//! To "pin" is to choose the snapshot that all reads see until the lock is released. A version is
-//! "published" once it is visible to all readers. Until then it can be "lost", that is, truncated
-//! from the log after a failed sync or a change of leader. On a node of a cluster, a writer needs
-//! the branch's cluster-wide "lease" in addition to the local write lock. A "member" is one
-//! database's prepared part of a commit.
+//! On a node, a writer needs the branch's cluster-wide write lease in addition to the local write
+//! lock.
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
 //! Chooses the snapshot that a connection reads: the head of its branch, or the fixed version at
 //! which it was opened.
 //!
-//! A "node" is a store that belongs to a cluster, and its "read level" says how far behind a read
-//! may be. A commit is "pending", or "acknowledged early", if it was reported as successful before
-//! a quorum had it. A change of leader can still truncate it from the log.
+//! On a node, the [`ReadLevel`](crate::ReadLevel) says how far behind a read may be. A change of
+//! leader can still truncate a [`PendingCommit`] from the log.
 
 use std::mem;
 use std::sync::Arc;

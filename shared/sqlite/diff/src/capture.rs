@@ -1,11 +1,8 @@
 //! Captures the changeset of one transaction from its dirty pages.
 //!
-//! A page is "dirty" if the transaction may have written it, and "touched" if it is dirty or an
-//! ancestor of a dirty page. A `Tracker` describes the old snapshot: its schema, its "page map"
-//! with the parent of each b-tree page, and its "overflow map" with the b-tree page that owns each
-//! overflow page. A table is "tracked" if its rows appear in changesets. To "explain" a dirty page
-//! outside all b-trees is to find out which row it belongs to, if any. `DiffError::BeyondPart`
-//! means that the tracker does not cover the pages or tables that this needs.
+//! The [`Tracker`] describes the old snapshot: its schema, its
+//! [`PageMap`](crate::page_map::PageMap) and its [`OverflowMap`]. The [`Touched`] pages lead to the
+//! b-trees that must be compared.
 
 use std::sync::Arc;
 

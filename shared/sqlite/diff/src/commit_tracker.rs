@@ -1,9 +1,7 @@
 //! Captures commits at a cost that does not depend on the size of the database.
 //!
-//! To capture a commit is to derive its row changes from its "dirty" pages, those that it may have
-//! written. That needs the "page map", which has the parent of each b-tree page. A page is
-//! "expanded" once its children are in the map. `DiffError::BeyondPart` means that the map lacks a
-//! page that the capture needs.
+//! A capture fails with [`DiffError::BeyondPart`] if the [`PageMap`] lacks a page that it needs.
+//! More pages are mapped then.
 
 use maniac_base::{PageNo, PageSource};
 use maniac_sqlite_format::{Database, FormatError, PageKind, Selection};

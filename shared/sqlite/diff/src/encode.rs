@@ -1,7 +1,4 @@
 //! Transcodes SQLite records directly into changeset records.
-//!
-//! A record is SQLite's stored form of a row. Its header has a "serial type" for each field, which
-//! gives the field's type and length.
 
 use maniac_base::{Value, write_varint};
 use maniac_changeset::push_value;

@@ -4,9 +4,7 @@
 //! A sampled row is looked up by rowid in the other snapshot, so a row that only moved counts as
 //! unchanged. A row of a WITHOUT ROWID table is only looked for on the same page.
 //!
-//! The input is a table's "segments" that may differ between two snapshots. A segment is all cells
-//! of a leaf, or one cell of an interior page of a WITHOUT ROWID table. A cell's "local" payload is
-//! the part of its row that is not on overflow pages.
+//! The input is a table's [`Segment`]s that may differ between two snapshots.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, FormatError};

@@ -2,10 +2,6 @@
 //!
 //! If every dirty page was a leaf and still is one, and page 1 differs only in its counters, then
 //! no b-tree changed shape and no overflow page was written. Only those leaves need comparing.
-//!
-//! To capture a transaction is to derive its row changes from its "dirty" pages, those that it may
-//! have written. The tracker knows the b-tree of each page of the old snapshot. A table is
-//! "tracked" if its rows appear in changesets.
 
 use std::ops::Range;
 

@@ -17,6 +17,18 @@
 //! parsing of pages to `maniac_sqlite_format`, the changeset's encoding to `maniac_changeset`, and
 //! the storage of snapshots to the caller.
 //!
+//! # Terms
+//! - To *capture* a transaction is to derive its row changes from its dirty pages.
+//! - A page is *dirty* if the transaction may have written it, and *clean* otherwise.
+//! - A table is *tracked* if its rows appear in changesets. See
+//!   [`Table::is_tracked`](maniac_sqlite_format::Table::is_tracked).
+//! - The *page map* has the parent of each b-tree page. A page is *expanded* once its children are
+//!   in the map.
+//! - A large row continues in a *chain* of overflow pages. Their *owner* is the b-tree page with
+//!   the row's [`Cell`](maniac_sqlite_format::Cell), which has the *local* part of the payload.
+//! - To *explain* a dirty page outside all b-trees is to find out which row it belongs to, if any.
+//!
+//! # Example
 //! ```
 //! use maniac_base::{PageNo, PageSource};
 //! use maniac_diff::{DiffError, Tracker};

@@ -11,10 +11,6 @@
 //! The last case requires finding the owner. A commit finds it among the `PageHints`, and an
 //! auto-vacuum database records it in its pointer maps. Otherwise all tables are scanned when the
 //! case first occurs, and the resulting `OverflowMap` is maintained from then on.
-//!
-//! A row that does not fit in its cell continues in a "chain" of overflow pages. A page is "dirty"
-//! if the transaction may have written it, and "clean" otherwise. To "explain" a dirty page is to
-//! find out which of the cases above applies.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Cell, Database, FormatError, PtrmapKind, chain};

@@ -4,9 +4,8 @@
 //! b-tree, and an overflow page from its cell, so these paths are among the pages that it has read
 //! or written. Each hint is verified against the snapshot. A wrong or missing one only costs time.
 //!
-//! A capture derives a commit's row changes from its pages. It needs the page map, which has the
-//! parent of each b-tree page, and the "owner" of each changed overflow page: the b-tree page with
-//! the cell whose chain contains it.
+//! The hints lead to the parent of each changed b-tree page, and to the owner of each changed
+//! overflow page.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,6 @@
 //! Maps each b-tree page to its parent, and thereby to its b-tree.
 //!
-//! A comparison of two snapshots uses the map to find the tables to which changed pages belong. A
-//! page is "expanded" once its children are in the map.
+//! A comparison of two snapshots uses the map to find the tables to which changed pages belong.
 
 use maniac_base::PageNo;
 use maniac_sqlite_format::{Database, FormatError, Schema, tree_pages};

@@ -3,9 +3,6 @@
 //! `PRAGMA writable_schema` allows invalid rows in `sqlite_schema`, and an imported file may be
 //! corrupt. A table is readable if its definition can be parsed, it shares no page with another
 //! b-tree, and its interior pages are valid. Other tables are excluded, each with a reason.
-//!
-//! A table is "tracked" if its rows appear in changesets. A `Selection` says which of its columns
-//! they have. `Database::open` returns `None` for an empty database.
 
 use std::sync::Arc;
 

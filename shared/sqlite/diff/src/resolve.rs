@@ -1,8 +1,7 @@
 //! Builds a changeset from row references, or counts its rows.
 //!
-//! Row references are the positions of the changed cells in the snapshots before and after a
-//! transaction. A commit logs them in place of a changeset if its rows are large. A cell's "local"
-//! payload is the start of its row, and the rest is on overflow pages.
+//! A commit logs [`RowReferences`](crate::RowReferences) in place of a changeset if its rows are
+//! large.
 
 use maniac_base::{PageNo, PageSource, read_varint};
 use maniac_sqlite_format::{Cell, Database, FormatError, Schema, Selection, Table};

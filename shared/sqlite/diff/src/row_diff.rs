@@ -4,9 +4,8 @@
 //! If changes are keyed by rowid, the merge also finds the updates. With any other key a row may
 //! have moved to another rowid, so the remaining rows are paired by key at the end.
 //!
-//! A cell is SQLite's stored form of a row: its rowid, its "local" payload, and the first page of
-//! the overflow chain with the rest. A database is `None` if it is empty. A "segment" is a run of
-//! cells that may differ between the snapshots.
+//! The input is the table's [`Segment`](crate::tree_diff::Segment)s that may differ between the
+//! snapshots. A database is `None` if it is empty.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

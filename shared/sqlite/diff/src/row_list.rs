@@ -4,8 +4,8 @@
 //! have the changes of the whole changeset, in its order. See
 //! docs/design/changes.md#large-transactions.
 //!
-//! A position names a cell, SQLite's stored form of a row, by its page and its index. A row has
-//! "moved" if it keeps its primary key but has another rowid or place in the b-tree.
+//! A position names a cell by its page and its index. A row has *moved* if it keeps its primary key
+//! but has another rowid or place in the b-tree.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};

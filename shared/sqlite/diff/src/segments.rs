@@ -1,7 +1,6 @@
 //! Iterates over the cells in a list of b-tree segments.
 //!
-//! A segment is all cells of a leaf, or one cell of an interior page of an index or a WITHOUT ROWID
-//! table. The comparison of two b-trees yields the segments whose rows may differ.
+//! The comparison of two b-trees yields the [`Segment`]s whose rows may differ.
 
 use maniac_sqlite_format::{Cell, Database, FormatError, TreePage};
 

@@ -1,8 +1,4 @@
 //! Compares two snapshots in full, without knowing their dirty pages.
-//!
-//! A dirty page is one that a transaction may have written. A table is "tracked" if its rows appear
-//! in changesets, and `Selection::Changeset` gives those all columns but the generated ones.
-//! `Database::open` returns `None` for an empty database.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! Tracks the dirty pages of a transaction and their ancestors.
-//!
-//! A page is dirty if the transaction may have written it. The `PageMap` has the parent of each
-//! b-tree page in the old snapshot.
 
 use maniac_base::PageNo;
 use rustc_hash::{FxHashMap, FxHashSet};

@@ -1,8 +1,6 @@
 //! Maintains a tracker's schema incrementally.
 //!
-//! A tracker derives the row changes of successive commits. A table is "tracked" if its rows appear
-//! in changesets, and its "shape" says how to decode and identify them. Views, triggers and virtual
-//! tables have no b-tree, so their root page is 0.
+//! Views, triggers and virtual tables have no b-tree, so their root page is 0.
 
 use std::sync::Arc;
 

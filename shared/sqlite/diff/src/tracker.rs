@@ -1,8 +1,4 @@
 //! The state that makes comparing a snapshot with its successor cheap.
-//!
-//! To "capture" is to derive the row changes between the two from the pages that may have been
-//! written. A "chain" is the list of overflow pages of one large row. The root of `sqlite_schema`
-//! is page 1, and `Database::open` returns `None` for an empty database.
 
 use std::sync::Arc;
 

@@ -10,9 +10,8 @@
 //! All leaves of a b-tree have the same depth, so the siblings of a leaf are not read here. `Cells`
 //! checks later that they are leaves.
 //!
-//! A page is "dirty" if the transaction may have written it, "clean" otherwise, and "touched" if it
-//! is dirty or an ancestor of a dirty page. The page map has the parent of each page in the old
-//! snapshot. It may be incomplete, and has the children only of its "expanded" pages.
+//! It follows the [`Touched`] pages, and the [`PageMap`] of the old snapshot, which may be
+//! incomplete.
 
 use std::ops::Range;
 
@@ -24,7 +23,8 @@ use crate::DiffError;
 use crate::page_map::{MAX_DEPTH, MapDelta, PageMap, Parent};
 use crate::touched::Touched;
 
-/// A run of rows: all cells of a leaf, or one cell of an interior index page.
+/// A run of rows: all cells of a leaf, or one cell of an interior page of an index or a WITHOUT
+/// ROWID table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub page: PageNo,

@@ -1,8 +1,4 @@
 //! Derives the row changes between two snapshots from the pages that differ.
-//!
-//! A log entry is `derived` if it has no changesets, so that its readers must compute them. It may
-//! have "references" instead, which are the positions of its changed rows. A `Tracker` knows the
-//! schema and the b-trees of the older snapshot.
 
 use std::borrow::Cow;
 use std::ops::Range;

@@ -1,8 +1,7 @@
 //! Counts the changed rows of a transaction at a bounded cost, and estimates them beyond it.
 //!
-//! The log entry of a large transaction has no changeset. It has only its pages, or also
-//! "references", which are the positions of its changed rows. A `Tracker` compares the snapshots
-//! before and after it, given those pages.
+//! A derived entry has no changeset to count, so a [`Tracker`] compares the snapshots before and
+//! after it.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,4 @@
 //! Computes the net difference between any two snapshots of a store.
-//!
-//! "Pieces" are a changeset that is encoded part by part, so that it need not fit in memory. A
-//! `Tracker` knows the schema and the b-trees of the older snapshot. "Settings" are the header
-//! fields and the AUTOINCREMENT counters, which changesets do not cover.
 
 use std::sync::Arc;
 

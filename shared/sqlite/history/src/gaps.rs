@@ -6,11 +6,9 @@
 //!   u            readable   readable     readable     readable: changes since 6
 //! ```
 //!
-//! SQLite can commit a state that it cannot read, such as an invalid definition or a corrupt page.
-//! A "gap" is the run of versions in which a table is unreadable. A "side" is one of the two
-//! compared versions, opened without its unreadable tables. `Trees::All` makes it map the pages of
-//! indexes too, and `Trees::Tables` ignores them. Opening reads only interior pages, so it takes a
-//! scan to find corrupt leaves.
+//! SQLite can commit a state that it cannot read, such as an invalid definition or a corrupt page,
+//! which opens a [`Gap`]. A *side* is one of the two compared versions, opened without its
+//! unreadable tables. Opening reads only interior pages, so it takes a scan to find corrupt leaves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

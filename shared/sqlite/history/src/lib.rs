@@ -13,6 +13,11 @@
 //!
 //! Versions and branches belong to `maniac-store`, the comparison of b-trees to `maniac-diff`, and
 //! the encoding of changesets to `maniac-changeset`. See docs/design/changes.md.
+//!
+//! # Terms
+//! - A log entry is *derived* if it has no changesets, so that its readers must compute them. That
+//!   is how a large transaction is logged: with only its pages, or also with
+//!   [`RowReferences`](maniac_diff::RowReferences).
 
 #![warn(missing_docs)]
 

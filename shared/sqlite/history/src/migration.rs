@@ -4,8 +4,8 @@
 //! store. How far the replay has come is not in the row: each commit of the work branch records it
 //! as a merge.
 //!
-//! An online migration runs a schema script on a "work branch", while the application keeps writing
-//! to the "source" branch. Those writes are "replayed" on the work branch. In the "cutover", the
+//! An online migration runs a schema script on a *work branch*, while the application keeps writing
+//! to the *source* branch. Those writes are *replayed* on the work branch. In the *cutover*, the
 //! source takes the work branch's content.
 
 use std::sync::Arc;

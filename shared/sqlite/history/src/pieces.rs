@@ -14,7 +14,8 @@ use maniac_store::Snapshot;
 use crate::compare::ScannedSnapshot;
 use crate::{HistoryError, TableRow, TableRows};
 
-/// The remaining pieces of a changeset. The iteration ends after an error.
+/// The remaining pieces of a changeset that is encoded part by part, so that it need not fit in
+/// memory. Each piece is a changeset itself. The iteration ends after an error.
 pub enum Pieces {
     /// A changeset that is already in memory.
     Whole(Vec<u8>),

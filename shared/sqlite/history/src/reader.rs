@@ -2,10 +2,6 @@
 //!
 //! SQLite can commit a state that it cannot read itself, such as an invalid schema. Such an entry
 //! has the changes of the readable tables, and names the others. See `gaps`.
-//!
-//! A large transaction is logged as `derived`: without changesets, and with only its pages, or also
-//! with "references", the positions of its changed rows. "Pieces" are a changeset that is encoded
-//! part by part, so that it need not fit in memory.
 
 use std::time::Duration;
 

@@ -1,9 +1,5 @@
 //! Compares one row between two snapshots by looking it up in both, so that the cost does not
 //! depend on the size of the transactions in between.
-//!
-//! A table is "tracked" if its rows appear in changesets. A "shadow table" stores the content of a
-//! virtual table. `part_of` reads only the named tables of a schema, and `sound_schema_of` all of
-//! it that can be parsed.
 
 use std::sync::Arc;
 

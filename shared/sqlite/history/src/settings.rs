@@ -19,7 +19,7 @@ pub(crate) const SEQUENCE_TABLE: &str = "sqlite_sequence";
 /// The header fields that belong to the application: pragma name and offset in page 1.
 const NUMBERS: [(&str, usize); 2] = [("user_version", 60), ("application_id", 68)];
 
-/// The header fields and the counters of a snapshot.
+/// The header fields and the AUTOINCREMENT counters of a snapshot, which changesets do not cover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The header fields, by pragma name.

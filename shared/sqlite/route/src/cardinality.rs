@@ -3,8 +3,7 @@
 //! A descent treats the subtrees of a page as equally large. Text is compared without its
 //! collation. Both affect only the estimate.
 //!
-//! The router chooses between SQLite and a mirror by the estimated cost of a query. The "fanout" of
-//! a page is its number of children, or of rows if it is a leaf.
+//! The *fanout* of a page is its number of children, or of rows if it is a leaf.
 
 use std::cmp::Ordering;
 

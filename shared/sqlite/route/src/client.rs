@@ -1,7 +1,6 @@
 //! Sends requests to mirrors, and finds the mirror that serves a branch.
 //!
-//! A mirror listens on a local socket, whose name depends on the branch and on its "tier": whether
-//! its tables are native to DuckDB, in a lake, or both.
+//! A mirror listens on a local socket, whose name depends on the branch and on its [`Tier`].
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};

@@ -1,9 +1,7 @@
 //! Chooses an engine by the cost formulas, by observed times, and by the learned models.
 //!
-//! The engines are SQLite on the store, and DuckDB on a mirror. The formulas convert a query's
-//! estimated `Work` into milliseconds. A "shape" is a hash that is equal for statements that differ
-//! only in their literals. A "tier" says whether the mirror's tables are native to DuckDB, in a
-//! lake, or both.
+//! The formulas convert a query's estimated [`Work`] into milliseconds, for the mirror's [`Tier`].
+//! Times are observed for each [`StatementText::shape`](crate::StatementText::shape).
 
 use std::num::NonZero;
 

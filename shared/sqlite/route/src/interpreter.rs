@@ -3,9 +3,8 @@
 //! A loop multiplies the frequency by the rows in its range, a filter reduces it, and a LIMIT ends
 //! the enclosing loops early. Constant keys are followed through the registers to size the ranges.
 //!
-//! The result is the cost by which a query is routed to SQLite or to a mirror. An instruction's
-//! "frequency" is its estimated number of executions. `p1`, `p2` and `p3` are its operands
-//! (<https://sqlite.org/opcode.html>). Usually `p1` is a cursor, and `p2` the target of a jump.
+//! The result is the cost by which a query is routed to SQLite or to a mirror. The *frequency* of
+//! an [`Instruction`] is its estimated number of executions.
 
 use std::collections::BTreeMap;
 

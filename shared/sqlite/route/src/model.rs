@@ -2,10 +2,6 @@
 //!
 //! Both corrections predict the logarithm of the observed time over the formula's. Each is scored
 //! on a query before it learns from that query, which is known as prequential evaluation.
-//!
-//! The formulas estimate a query's time in SQLite or in a mirror. The two corrections are a
-//! "calibration", one factor for all queries, and a regression tree over a query's "features",
-//! which describe its size and its mix of operations.
 
 use std::collections::VecDeque;
 
@@ -27,7 +23,8 @@ const MAX_RELATIVE_ERROR: f64 = 0.9;
 /// The calibration begins with this many imaginary samples on which the formula is right.
 const PRIOR_SAMPLES: usize = 4;
 
-/// The corrections for one engine: a calibration factor, and a regression tree.
+/// The corrections for one engine: a *calibration*, which is one factor for all queries, and a
+/// regression tree over a query's *features*, which describe its size and its mix of operations.
 #[derive(Default)]
 pub(crate) struct Model {
     /// The features and the logarithmic error of recent queries.

@@ -1,8 +1,7 @@
 //! Represents a statement's plan as SQLite's bytecode (<https://sqlite.org/opcode.html>).
 //!
 //! The router uses it to estimate a query's cost, and to learn the order in which SQLite would
-//! produce the rows. `p1` to `p4` are an instruction's operands. Usually `p1` is a cursor, and `p2`
-//! the target of a jump.
+//! produce the rows.
 
 use crate::protocol::{Cell, InputOrder};
 use crate::text::TIME_FUNCTIONS;
@@ -65,7 +64,8 @@ pub(crate) enum Opcode {
 /// The filter for `=` and `IS NULL`.
 pub(crate) const EQUALITY: Opcode = Opcode::Filter(0.05);
 
-/// One row of `EXPLAIN`.
+/// One row of `EXPLAIN`. `p1` to `p4` are its operands. Usually `p1` is a cursor, and `p2` the
+/// target of a jump.
 #[derive(Clone, Debug)]
 pub struct Instruction {
     pub(crate) opcode: Opcode,

@@ -1,7 +1,6 @@
 //! Examines the tokens of a statement.
 //!
-//! The router does so to apply rules and hints, and to prepare a query for a mirror. The "store"
-//! engine is SQLite itself.
+//! The router does so to apply rules and hints, and to prepare a query for a mirror.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,14 +1,11 @@
 //! Converts the estimated work of a query into its cost in each engine.
-//!
-//! The router compares the two costs. A "tier" says whether a mirror's tables are native to DuckDB,
-//! in a lake, or both. A "shape" is shared by the statements that differ only in their literals.
 
 use crate::protocol::Tier;
 
 /// SQLite ends a shorter scan before a mirror would have answered.
 const LONG_SCAN_ROWS: f64 = 50_000.0;
 
-/// The engine that runs a statement.
+/// The engine that runs a statement: SQLite on the store, or DuckDB on a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// SQLite, on the store.

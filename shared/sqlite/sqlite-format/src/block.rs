@@ -3,9 +3,6 @@
 //! ```text
 //! page ── cells ── RowBlock (rowids, field offsets) ── BlockRows ── BlockColumn
 //! ```
-//!
-//! A record is SQLite's stored form of a row. Each of its fields has a "serial type", which gives
-//! the field's type and length. A record is "short" if columns were added after it was written.
 
 use std::ops::Range;
 

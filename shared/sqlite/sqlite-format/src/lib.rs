@@ -10,6 +10,10 @@
 //! never a panic, an endless loop or an allocation out of proportion to the database. The formats
 //! are specified in SQLite's fileformat2.html.
 //!
+//! A *record* is SQLite's stored form of a row, with a [`Serial`] type for each field. It is
+//! *short* if columns were added after it was written. An *automatic index* is one that SQLite
+//! creates for a PRIMARY KEY or UNIQUE constraint.
+//!
 //! Start with [`Database`], which wraps a page source. [`Schema`] lists its tables, and [`Rows`]
 //! scans one of them. The crate only reads: it leaves the storage of pages to the caller, and the
 //! comparison of snapshots to `maniac_diff`. A [`Table`] can also be parsed without a database:

@@ -1,8 +1,7 @@
 //! Lossless conversion of SQLite values to DuckDB column types.
 //!
-//! SQLite accepts any value in any column. A value "fits" if the column's DuckDB type can hold it
-//! exactly, and the conversions return `None` otherwise. A decimal's "unscaled" value is its digits
-//! without the point.
+//! SQLite accepts any value in any column. A value *fits* if the column's DuckDB type can hold it
+//! exactly, and the conversions return `None` otherwise.
 
 use std::borrow::Cow;
 use std::fmt::Write;

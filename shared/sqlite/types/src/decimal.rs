@@ -1,8 +1,5 @@
 //! Numbers as the decimals that SQLite shows: integers with all their digits, reals with 15
 //! significant ones.
-//!
-//! A DECIMAL(`width`, `scale`) has `width` digits, of which `scale` follow the point. Its
-//! "unscaled" value is those digits as an integer.
 
 use maniac_base::Value;
 

@@ -4,6 +4,9 @@
 //! Start with [`ColumnType::of_declared`] and [`convert::fit`]. The crate only reports that a value
 //! does not fit its type. What happens to such a value, and writing to DuckDB, is up to the caller.
 //!
+//! A DECIMAL(`width`, `scale`) has `width` digits, of which `scale` follow the point. Its
+//! *unscaled* value is those digits as an integer.
+//!
 //! ```
 //! use maniac_base::Value;
 //! use maniac_types::ColumnType;

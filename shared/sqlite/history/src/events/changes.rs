@@ -1,9 +1,6 @@
 //! Lists the changes of one step, in the order in which a consumer applies them.
 //!
-//! A "step" is the run of change events that takes a consumer to one version: a snapshot or a
-//! transaction. The `Publication` says which tables the consumer receives. The letters are
-//! Debezium's operations: `r` reads a row for a snapshot, `c` creates one, `d` deletes one, and `t`
-//! truncates a table.
+//! The [`Publication`] says which tables the consumer receives.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

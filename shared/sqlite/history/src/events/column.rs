@@ -1,7 +1,4 @@
 //! Writes a column's values in its declared type, which is the one that a mirror gives it.
-//!
-//! The values go into the JSON of change events. A value "fits" if the declared type can hold it. A
-//! `Form` says how a column is written: as SQLite stores it, or converted to that type.
 
 use maniac_base::Value;
 use maniac_sqlite_format::{Affinity, Column};
@@ -21,6 +18,7 @@ pub(crate) struct EventColumn {
     pub form: Form,
 }
 
+/// How a column is written: as SQLite stores it, or converted to its declared type.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Form {
     /// See `push_value`.

@@ -1,9 +1,5 @@
 //! Turns the changes of a step into messages. Their members are those that Debezium's manual lists
 //! under "Data change events", "Schema change topic" and "Transaction metadata".
-//!
-//! A "step" is the run of events that takes a consumer to one version: a snapshot or a transaction.
-//! Each event has a "position", a text from which a consumer can resume after it. A "tombstone" is
-//! a message without a value, which lets a compacted topic forget a deleted key.
 
 use std::collections::HashMap;
 

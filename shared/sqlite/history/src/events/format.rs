@@ -1,7 +1,7 @@
 //! The options that decide how rows are written.
 //!
-//! They apply to change events. An event's "position", the text from which a consumer resumes,
-//! records them as letters. A value "fits" if its column's declared type can hold it.
+//! They apply to change events, whose [`Position`](crate::events::Position) records them as
+//! letters.
 
 use crate::HistoryError;
 

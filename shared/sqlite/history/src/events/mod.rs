@@ -7,6 +7,14 @@
 //! ```
 //!
 //! The events of a step depend only on the history, so a consumer can resume at any event.
+//!
+//! # Terms
+//! - A *step* is the run of events that takes a consumer to one version: a snapshot, a transaction,
+//!   or a change of the selected tables.
+//! - A value *fits* if its column's declared type can hold it. Otherwise
+//!   [`OnMismatch`](crate::events::format::OnMismatch) applies.
+//! - A *kind* is a type in Kafka Connect's schemas.
+//! - A *tombstone* is a message without a value, which lets a compacted topic forget a deleted key.
 
 mod changes;
 mod column;

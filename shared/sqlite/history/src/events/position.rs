@@ -1,8 +1,8 @@
 //! The position of an event, from which a consumer resumes. `docs/format.md` specifies its text.
 //!
-//! A position has the form `e2:source-options:version:time`, which names a step: the change events
-//! of one snapshot or transaction. Within a step, `:origin:events:checksum` follows. The options
-//! are the encoding's letters and the hashes of the selected tables.
+//! A position has the form `e2:source-options:version:time`, which names a step. Within a step,
+//! `:origin:events:checksum` follows. The options are the encoding's letters and the hashes of the
+//! selected tables.
 
 use std::str::FromStr;
 
@@ -56,7 +56,10 @@ pub(crate) struct StepProgress {
     pub checksum: u64,
 }
 
-/// The position after an event.
+/// The position after an event. Its text comes with the event, and a consumer resumes from it. It
+/// also records the tables and the encoding that the event was sent in.
+///
+/// A position is *lost* if the history cannot continue from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub step: StepId,

@@ -1,7 +1,7 @@
 //! The choice of tables and topics that a consumer receives.
 //!
-//! The consumer reads change events in "steps", each of which is a snapshot or a transaction. Its
-//! "position" names the last event that it has, and records the tables that were selected then.
+//! The consumer's [`Position`](crate::events::Position) records the tables that were selected at
+//! its last event.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,8 +1,6 @@
 //! Reads the whole rows that a changeset names.
 //!
-//! They become change events. `op` is Debezium's letter for a change: `c` creates a row, `u`
-//! updates it, and `d` deletes it. A large changeset arrives in "pieces", each of which is a
-//! changeset itself. An `Image` is a row's JSON.
+//! They become change events. A large changeset arrives in [`Pieces`].
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -33,7 +31,8 @@ pub(crate) struct Change {
 pub(crate) enum ChangeKind {
     /// The members that `EventTable::defined` or `EventTable::dropped` returns.
     Schema(String),
-    /// `op` is Debezium's code: `r`, `c`, `u`, `d`, or `t` for a truncation without rows.
+    /// `op` is Debezium's letter: `r` reads a row for a snapshot, `c` creates one, `u` updates one,
+    /// `d` deletes one, and `t` truncates the table and has no rows.
     Data {
         op: &'static str,
         key: String,

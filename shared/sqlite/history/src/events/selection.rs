@@ -1,7 +1,7 @@
 //! The set of published tables, in the form that a position holds.
 //!
-//! A position is the text from which a consumer of change events resumes. It has only a short hash
-//! of each name, so that its length does not depend on the names.
+//! A [`Position`](crate::events::Position) has only a short hash of each name, so that its length
+//! does not depend on the names.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,4 @@
 //! Chooses the steps that take a consumer from its position to a newer version.
-//!
-//! A "step" is a run of change events: a snapshot, a transaction, or a change of the selected
-//! tables. A "position" names the last event that the consumer has, with the tables and the
-//! encoding that it was sent in. The position is "lost" if the history cannot continue from it. To
-//! "replace" is to remove all of the consumer's rows, and to send a new snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,7 +57,7 @@ impl SnapshotMode {
     }
 }
 
-/// How a new snapshot removes the rows that the consumer has.
+/// How a new snapshot *replaces* what the consumer has, by first removing all of its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplaceBy {
     /// A transaction deletes them first. That needs the consumer's version.

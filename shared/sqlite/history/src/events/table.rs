@@ -1,8 +1,4 @@
 //! The topic of a table, and the JSON of its keys, rows and definition.
-//!
-//! These are the parts of change events. A value "fits" if its column's declared type can hold it.
-//! Otherwise the option `on_mismatch` stops the events, or makes it text or NULL. A "kind" is a
-//! type in Kafka Connect's schemas.
 
 use std::sync::Arc;
 
@@ -20,7 +16,7 @@ use crate::{HistoryError, sql_literal};
 /// The member that keeps a key distinct from others whose columns are written alike.
 const STORED_KEY: &str = "_stored_";
 
-/// A row as an event has it.
+/// A row's JSON, as an event has it.
 #[derive(PartialEq)]
 pub(crate) struct Image {
     pub json: String,

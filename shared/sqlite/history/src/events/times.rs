@@ -1,7 +1,6 @@
 //! Reads the numbers in columns of dates and times, whose unit no declaration gives.
 //!
-//! Change events write a date as days since 1970, and a time or a timestamp as microseconds. A
-//! value "fits" if the column's type can hold it, and `fit` returns `None` otherwise.
+//! Change events write a date as days since 1970, and a time or a timestamp as microseconds.
 
 use maniac_base::Value;
 use maniac_types::ColumnType;

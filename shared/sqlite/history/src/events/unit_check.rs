@@ -1,8 +1,7 @@
 //! Stops the events where the size of a number would give it the wrong unit.
 //!
 //! SQLite does not declare whether the integers in a column of times are seconds or milliseconds,
-//! so change events guess that from their size. `EventTable::guessed_times` lists those columns. A
-//! "step" is one snapshot or transaction.
+//! so change events guess that from their size. `EventTable::guessed_times` lists those columns.
 
 use maniac_base::Value;
 use maniac_sqlite_format::{Database, FormatError, Rows, Selection};

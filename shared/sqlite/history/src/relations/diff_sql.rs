@@ -3,8 +3,7 @@
 //! The rows include the effects of triggers, cascades and virtual tables, so the script runs none
 //! of these. A table whose definition differs is created again, with all its rows.
 //!
-//! A "relation" is a table or a view. The "shadow tables" of a virtual table store its content. The
-//! "settings" are the header fields and the AUTOINCREMENT counters.
+//! The script also restores the [`Settings`].
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};

@@ -1,7 +1,4 @@
 //! `maniac_events`: a row per change event.
-//!
-//! A "position" is the text that comes with each event, and from which a consumer resumes after it.
-//! A `Point` is an SQL argument that names a version, a time or a tag.
 
 use maniac_store::VersionRef;
 

@@ -1,7 +1,6 @@
 //! `maniac_log`: a row per log entry in a branch's history, oldest first.
 //!
-//! The rows of a large transaction are estimated from samples. A "resync" is a version of a
-//! followed SQLite file that was found by comparing all its pages.
+//! The rows of a large transaction are estimated from samples.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! `maniac_migrations`: a row per online migration.
-//!
-//! A migration runs its script on a "work branch", and replays there the transactions that the
-//! migrated branch, its "source", commits meanwhile.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! `maniac_remote`: the store's bucket and upload progress. It is empty if there is no bucket.
-//!
-//! A "bulk transaction" is so large that its pages go directly to pack files, together with a
-//! checkpoint, instead of to the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! `maniac_row_history` and `maniac_blame`: the changes of one row, read backwards from a snapshot.
 //!
-//! A `RowProbe` looks the row up in two snapshots, and a `RowStep` is its result: the row before
-//! and after, with the match of the table's columns.
+//! A [`RowProbe`] looks the row up in each pair of snapshots.
 
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};

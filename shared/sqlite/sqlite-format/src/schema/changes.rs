@@ -1,7 +1,4 @@
 //! Updates a schema incrementally, parsing only the objects that a transaction changed.
-//!
-//! A "shadow table" stores the content of a virtual table, and is recognized by its name and by
-//! that table's module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

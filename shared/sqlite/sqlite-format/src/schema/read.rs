@@ -1,7 +1,4 @@
 //! Reads `sqlite_schema`, the table whose b-tree starts at page 1.
-//!
-//! A "shadow table" stores the content of a virtual table, and is named after it with a suffix that
-//! depends on its module, such as `notes_data` for an FTS5 table `notes`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -1,7 +1,4 @@
 //! Table definitions and their record layout.
-//!
-//! A record is SQLite's stored form of a row. An "automatic index" is one that SQLite creates for a
-//! PRIMARY KEY or UNIQUE constraint.
 
 use maniac_base::PageNo;
 
@@ -21,6 +18,9 @@ pub enum TableKind {
     /// A table created by the application.
     Ordinary,
     /// A table that stores the content of a virtual table. Its changes are captured as usual.
+    ///
+    /// It is named after that table with a suffix that depends on the module, such as `notes_data`
+    /// for an FTS5 table `notes`.
     Shadow {
         /// The name of the virtual table.
         of: String,
