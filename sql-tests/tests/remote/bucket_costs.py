@@ -106,7 +106,7 @@ def encrypted_small_commits():
 
 
 def compressed_objects():
-    """Packs and log pieces are compressed in the bucket, read in ranges, and repaired."""
+    """Packs and log slices are compressed in the bucket, read in ranges, and repaired."""
     db = open_store()
     fill(db, 18)
     db.executescript(

@@ -20,7 +20,7 @@ from polling import eventually
 
 BUCKET = HOME / "backups/app"
 SEED = os.environ.get("MANIAC_SEED", "1")
-#: Each kind is a file, or a directory of files. An archive is missing: it needs 4,096 log pieces.
+#: Each kind is a file, or a directory of files. An archive is missing: it needs 4,096 log slices.
 KINDS = {
     "store": "log chunks catalog HEAD LOCK KEY REMOTE SHIPPED LEASE RESERVE SOURCE FOLLOWER RESUME".split(),
     "bucket": "root lease lock index log catalog chunks".split(),

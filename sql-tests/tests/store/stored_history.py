@@ -199,7 +199,7 @@ def bucket():
     assert lost.exists()
     db.close()
 
-    # Without its metadata and the replaced pieces, the bucket is reconstructed from a listing.
+    # Without its metadata and the replaced slices, the bucket is reconstructed from a listing.
     for whole in compressed(BUCKET):
         for piece in set(whole.parent.iterdir()) - {whole}:
             piece.unlink()

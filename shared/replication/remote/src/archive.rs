@@ -86,7 +86,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
     let has_first_segment = state
         .log()
         .next()
-        .is_some_and(|piece| piece.segment == Version(1));
+        .is_some_and(|slice| slice.segment == Version(1));
     let checkpoints = &mut state.index.checkpoints;
     checkpoints.retain(|checkpoint| checkpoint.version < oldest);
     let is_early_enough = |checkpoint: &StoredCheckpoint| match request.wanted {

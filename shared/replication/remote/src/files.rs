@@ -80,9 +80,9 @@ pub(crate) fn checksum_of<E>(
     let mut sum = Checksum::default();
     let mut buffer = vec![0; READ_BYTES.min(length as usize)];
     for at in (0..length).step_by(READ_BYTES) {
-        let piece = &mut buffer[..(length - at).min(READ_BYTES as u64) as usize];
-        read(at, piece)?;
-        sum.with(piece);
+        let slice = &mut buffer[..(length - at).min(READ_BYTES as u64) as usize];
+        read(at, slice)?;
+        sum.with(slice);
     }
     Ok(sum.value())
 }

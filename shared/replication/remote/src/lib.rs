@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   store ──upload──> bucket ──restore──> new store or read replica (pages cached on demand)
-//!                       └ root ──> index ──> log pieces, manifests, packs
+//!                       └ root ──> index ──> log slices, manifests, packs
 //! ```
 //!
 //! The objects hold the bytes of the store's files, compressed where that pays, so an encrypted
@@ -25,8 +25,8 @@
 //! - A *prefix* is the part of a bucket that holds one store's backup. A [`Bucket`] reaches one.
 //! - The *root* is the object that names the rest of the backup. It is replaced by
 //!   compare-and-swap.
-//! - The *index* is the object that lists the checkpoints and the older log pieces.
-//! - A *piece* is a byte range of a log segment. See [`maniac_store::LogPiece`].
+//! - The *index* is the object that lists the checkpoints and the older log slices.
+//! - A *slice* is a byte range of a log segment. See [`maniac_store::LogSlice`].
 //! - An *orphan* is an object that was uploaded, but that no root has ever named.
 //! - *Garbage* is the index's list of objects that are no longer needed. They are deleted after a
 //!   *grace period*, which keeps them for the readers of an earlier root.

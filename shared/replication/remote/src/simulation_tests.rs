@@ -237,7 +237,7 @@ fn fill_bucket(url: &str) -> u64 {
         .unwrap()
         .index;
     assert!(
-        index.checkpoints.len() > 1 && index.pieces.len() > 1,
+        index.checkpoints.len() > 1 && index.slices.len() > 1,
         "the workload must cover both kinds of object"
     );
     calls
@@ -281,7 +281,7 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
     assert_outcomes(&outcomes, 5);
 }
 
-/// Replaces all the pieces that the store has compressed, and returns the number of compressed
+/// Replaces all the slices that the store has compressed, and returns the number of compressed
 /// objects.
 fn compact(machine: &Machine) -> usize {
     let store = machine.source();
@@ -295,7 +295,7 @@ fn compact(machine: &Machine) -> usize {
         .unwrap()
         .unwrap();
     state
-        .pieces()
+        .slices()
         .filter(|stored| stored.compressed_bytes.is_some())
         .count()
 }
@@ -604,8 +604,8 @@ fn sizes_of(state: &mut BucketState) -> Vec<&mut u64> {
         sizes.push(&mut checkpoint.length);
         sizes.extend(checkpoint.packs.iter_mut().map(|pack| &mut pack.length));
     }
-    for stored in state.index.pieces.iter_mut().chain(&mut state.root.pieces) {
-        sizes.push(&mut stored.piece.end);
+    for stored in state.index.slices.iter_mut().chain(&mut state.root.slices) {
+        sizes.push(&mut stored.slice.end);
         sizes.extend(&mut stored.compressed_bytes);
     }
     sizes
@@ -661,14 +661,14 @@ fn a_false_size_in_the_bucket_makes_no_large_file_or_allocation() {
             assert_restores_stay_small(url);
         }
 
-        // The pieces keep their lengths, and move to a false offset.
+        // The slices keep their lengths, and move to a false offset.
         let mut state = read_original();
-        let tail = state.root.tail.iter_mut().map(|(piece, _)| piece);
-        let stored = state.index.pieces.iter_mut().chain(&mut state.root.pieces);
+        let tail = state.root.tail.iter_mut().map(|(slice, _)| slice);
+        let stored = state.index.slices.iter_mut().chain(&mut state.root.slices);
         let uncompressed = stored.filter(|stored| stored.compressed_bytes.is_none());
-        for piece in uncompressed.map(|stored| &mut stored.piece).chain(tail) {
-            piece.start += size;
-            piece.end += size;
+        for slice in uncompressed.map(|stored| &mut stored.slice).chain(tail) {
+            slice.start += size;
+            slice.end += size;
         }
         forge(&bucket, state);
         assert_restores_stay_small(url);

@@ -97,7 +97,7 @@ pub enum Progress<'a> {
     Silence,
     /// The request is still running.
     Heartbeat,
-    /// The mirror has sent a piece of output.
+    /// The mirror has sent a part of output.
     Output(&'a [u8]),
 }
 

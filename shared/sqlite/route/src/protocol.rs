@@ -1,6 +1,6 @@
 //! The messages between a mirror and its clients. docs/format.md describes their encoding.
 //!
-//! A connection carries one request, any number of heartbeats and pieces of output, and one
+//! A connection carries one request, any number of heartbeats and parts of output, and one
 //! [`Reply::Done`]. The client cancels its request by closing the connection.
 //!
 //! The socket decides what a client may do. A routing socket decodes only a [`Request`], which
@@ -265,7 +265,7 @@ pub enum Reply<Outcome = QueryOutcome> {
     Heartbeat,
     /// The request has ended.
     Done(Outcome),
-    /// The next piece of the request's output.
+    /// The next part of the request's output.
     Output(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 

@@ -131,7 +131,7 @@ pub use refs::{Branch, RESERVED_PREFIX, Refs, STAGING_BRANCH};
 pub use replication::install::{CheckpointImage, IncomingCheckpoint};
 pub use replication::partial::{ORIGIN, PartialDiskOpener};
 pub use replication::source::{
-    CHECKPOINT_UPLOAD_BYTES, CheckpointFiles, LogPiece, LogPosition, ReplicationSource,
+    CHECKPOINT_UPLOAD_BYTES, CheckpointFiles, LogPosition, LogSlice, ReplicationSource,
 };
 pub use replication::target::ReplicationTarget;
 pub use retention::{Retention, Tag};

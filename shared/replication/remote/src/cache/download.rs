@@ -15,7 +15,7 @@ use crate::client::fetch::{Part, Target};
 use crate::client::seek_table::SeekTable;
 use crate::error::{RemoteError, io};
 use crate::files::{self, checksum_of};
-use crate::format::{Encoding, StoredCheckpoint, StoredPack, StoredPiece};
+use crate::format::{Encoding, StoredCheckpoint, StoredPack, StoredSlice};
 
 const REQUEST_BYTES: u64 = 8 << 20;
 /// The size of the checksum at the end of a manifest.
@@ -94,7 +94,7 @@ pub(crate) fn download(
         expected.check_length(bucket, &|| progress(0, 0))?;
     }
 
-    // Open each file once, so that the many pieces of a segment share one file descriptor.
+    // Open each file once, so that the many slices of a segment share one file descriptor.
     for of_file in missing.chunk_by(|one, other| one.path == other.path) {
         let path = &of_file[0].path;
         let file: Arc<dyn File> = disk
@@ -141,8 +141,8 @@ impl Target for FileTarget {
 }
 
 impl ObjectFile {
-    pub(crate) fn piece(stored: &StoredPiece, path: PathBuf) -> ObjectFile {
-        let at = stored.piece.start;
+    pub(crate) fn slice(stored: &StoredSlice, path: PathBuf) -> ObjectFile {
+        let at = stored.slice.start;
         let length = stored.length();
         let encoding = stored.encoding;
         ObjectFile {

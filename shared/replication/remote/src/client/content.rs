@@ -58,7 +58,7 @@ impl<'a> Content<'a> {
         Ok(Content { encoding, ..plain })
     }
 
-    /// Passes the object to `write` in pieces, each with the number of content bytes that it holds.
+    /// Passes the object to `write` in slices, each with the number of content bytes that it holds.
     pub(crate) fn encode(
         &self,
         mut write: impl FnMut(&[u8], usize) -> Result<(), RemoteError>,

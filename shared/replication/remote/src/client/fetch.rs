@@ -22,7 +22,7 @@ use crate::format::seekable::{FRAME_BYTES, decompress, frame_length};
 
 const CONCURRENT_REQUESTS: usize = 8;
 /// The size of a write to the target: whole pack blocks, and small enough for the CPU cache.
-const PIECE: u64 = 256 << 10;
+const SLICE: u64 = 256 << 10;
 
 /// A denied request is retried with exponential backoff, since rotated credentials take time to
 /// reach all servers. `object_store` itself retries network errors.
@@ -166,16 +166,16 @@ impl Download<'_> {
             return self.request_frames(table).await;
         }
         let mut body = self.get(Some(self.rest.clone())).await?;
-        // Collect the response into writes of `PIECE` bytes, because a pack stores whole blocks.
-        let mut piece = Vec::with_capacity(self.next_length());
+        // Collect the response into writes of `SLICE` bytes, because a pack stores whole blocks.
+        let mut slice = Vec::with_capacity(self.next_length());
         while let Some(bytes) = body.try_next().await.map_err(Failure::Remote)? {
             let mut bytes = &bytes[..];
             while !bytes.is_empty() && !self.rest.is_empty() {
-                let taken = bytes.split_off(..bytes.len().min(self.next_length() - piece.len()));
-                piece.extend_from_slice(taken.expect("there are so many"));
-                if piece.len() == self.next_length() {
-                    self.deliver(&piece)?;
-                    piece.clear();
+                let taken = bytes.split_off(..bytes.len().min(self.next_length() - slice.len()));
+                slice.extend_from_slice(taken.expect("there are so many"));
+                if slice.len() == self.next_length() {
+                    self.deliver(&slice)?;
+                    slice.clear();
                 }
             }
         }
@@ -241,14 +241,14 @@ impl Download<'_> {
             .map_err(Failure::Remote)?;
         let file = match answer.payload {
             GetResultPayload::Stream(body) => return Ok(body),
-            // The library would read a file as a whole, or in pieces of a few KiB, so it is read
-            // below in pieces of `PIECE` bytes.
+            // The library would read a file as a whole, or in slices of a few KiB, so it is read
+            // below in slices of `SLICE` bytes.
             GetResultPayload::File(file, _) => Arc::new(file),
         };
         let end = answer.range.end;
         let read = move |at: u64| {
             let file = file.clone();
-            let mut bytes = vec![0; (end - at).min(PIECE) as usize];
+            let mut bytes = vec![0; (end - at).min(SLICE) as usize];
             let read = tokio::task::spawn_blocking(move || -> io::Result<Bytes> {
                 file.read_exact_at(&mut bytes, at)?;
                 Ok(bytes.into())
@@ -260,7 +260,7 @@ impl Download<'_> {
                 })
             }
         };
-        Ok(stream::iter(answer.range.step_by(PIECE as usize))
+        Ok(stream::iter(answer.range.step_by(SLICE as usize))
             .then(read)
             .boxed())
     }
@@ -277,7 +277,7 @@ impl Download<'_> {
     }
 
     fn next_length(&self) -> usize {
-        (self.rest.end - self.rest.start).min(PIECE) as usize
+        (self.rest.end - self.rest.start).min(SLICE) as usize
     }
 }
 

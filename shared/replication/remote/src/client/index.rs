@@ -4,15 +4,15 @@
 //!   oldest [ archive ][ archive ][ archive ][ index ][ root ] newest
 //! ```
 //!
-//! A busy store has a log piece for every second of its retention. Archives are written only once,
+//! A busy store has a log slice for every second of its retention. Archives are written only once,
 //! which keeps the frequently rewritten index small.
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::error::RemoteError;
 use crate::format::{Archive, DecodeError, Index, own_checksum};
 
-/// An archive is written once this many unarchived pieces precede the newest checkpoint.
-const ARCHIVE_PIECES: usize = 4096;
+/// An archive is written once this many unarchived slices precede the newest checkpoint.
+const ARCHIVE_SLICES: usize = 4096;
 
 /// Decodes an index or an archive with its store id. `bytes` is `None` if the object is missing.
 fn decode(bucket: &Bucket, name: &str, bytes: Option<&[u8]>) -> Result<(u128, Index), RemoteError> {
@@ -52,7 +52,7 @@ impl Index {
             .into_iter();
 
         let mut checkpoints = Vec::new();
-        let mut pieces = Vec::new();
+        let mut slices = Vec::new();
         for archive in &self.archives {
             let contents = match cached(archive) {
                 Some(contents) => contents,
@@ -67,10 +67,10 @@ impl Index {
             checkpoints.extend_from_slice(
                 last(&contents.checkpoints, archive.checkpoints).ok_or_else(too_short)?,
             );
-            pieces.extend_from_slice(last(&contents.pieces, archive.pieces).ok_or_else(too_short)?);
+            slices.extend_from_slice(last(&contents.slices, archive.slices).ok_or_else(too_short)?);
         }
         self.checkpoints.splice(..0, checkpoints);
-        self.pieces.splice(..0, pieces);
+        self.slices.splice(..0, slices);
         Ok(())
     }
 
@@ -78,17 +78,17 @@ impl Index {
     fn archive(&self, wanted: &Archive) -> Option<Index> {
         // The archives' entries come first in both lists, in the order of the archives.
         let mut checkpoints = &self.checkpoints[..];
-        let mut pieces = &self.pieces[..];
+        let mut slices = &self.slices[..];
         for archive in &self.archives {
             let its_checkpoints = checkpoints.split_off(..archive.checkpoints)?;
-            let its_pieces = pieces.split_off(..archive.pieces)?;
+            let its_slices = slices.split_off(..archive.slices)?;
             if archive.checksum == wanted.checksum {
-                if archive.checkpoints < wanted.checkpoints || archive.pieces < wanted.pieces {
+                if archive.checkpoints < wanted.checkpoints || archive.slices < wanted.slices {
                     return None;
                 }
                 return Some(Index {
                     checkpoints: its_checkpoints.to_vec(),
-                    pieces: its_pieces.to_vec(),
+                    slices: its_slices.to_vec(),
                     ..Index::default()
                 });
             }
@@ -107,12 +107,12 @@ impl Index {
         let Some((newest, older)) = self.checkpoints.split_last() else {
             return Ok(());
         };
-        let (archived_checkpoints, archived_pieces) = self.archived();
+        let (archived_checkpoints, archived_slices) = self.archived();
         let end = self
-            .pieces
-            .partition_point(|stored| stored.piece.segment < newest.segment);
-        let pieces = self.pieces.get(archived_pieces..end).unwrap_or_default();
-        if pieces.len() < ARCHIVE_PIECES {
+            .slices
+            .partition_point(|stored| stored.slice.segment < newest.segment);
+        let slices = self.slices.get(archived_slices..end).unwrap_or_default();
+        if slices.len() < ARCHIVE_SLICES {
             return Ok(());
         }
 
@@ -122,14 +122,14 @@ impl Index {
             .to_vec();
         let old = Index {
             checkpoints,
-            pieces: pieces.to_vec(),
+            slices: slices.to_vec(),
             ..Index::default()
         };
         let bytes = old.encode(store);
         let archive = Archive {
             checksum: own_checksum(&bytes),
             checkpoints: old.checkpoints.len(),
-            pieces: old.pieces.len(),
+            slices: old.slices.len(),
         };
         bucket.put(&archive.name(), bytes, should_continue)?;
         self.archives.push(archive);
@@ -138,18 +138,18 @@ impl Index {
 
     /// Deducts the given numbers of oldest entries from the archives. Removes and returns the
     /// archives that become empty.
-    pub(crate) fn expire(&mut self, mut checkpoints: usize, mut pieces: usize) -> Vec<Archive> {
+    pub(crate) fn expire(&mut self, mut checkpoints: usize, mut slices: usize) -> Vec<Archive> {
         for archive in &mut self.archives {
             let expired_checkpoints = archive.checkpoints.min(checkpoints);
             archive.checkpoints -= expired_checkpoints;
             checkpoints -= expired_checkpoints;
 
-            let expired_pieces = archive.pieces.min(pieces);
-            archive.pieces -= expired_pieces;
-            pieces -= expired_pieces;
+            let expired_slices = archive.slices.min(slices);
+            archive.slices -= expired_slices;
+            slices -= expired_slices;
         }
         self.archives
-            .extract_if(.., |archive| archive.checkpoints + archive.pieces == 0)
+            .extract_if(.., |archive| archive.checkpoints + archive.slices == 0)
             .collect()
     }
 }

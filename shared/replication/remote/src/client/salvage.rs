@@ -1,20 +1,20 @@
 //! Salvages a bucket that has lost its root, its index or an archive, by reconstructing its state.
-//! A listing supplies the newest readable index and the log pieces that follow it.
+//! A listing supplies the newest readable index and the log slices that follow it.
 
 use bytes::Bytes;
 use maniac_base::{Version, checksum};
 use maniac_log::{HEADER, footer_of, is_same_segment, last_entry};
-use maniac_store::{LogPiece, LogPosition};
+use maniac_store::{LogPosition, LogSlice};
 
 use crate::client::bucket::{Bucket, ListedObject, ObjectVersion, ShouldContinue};
 use crate::client::state::{BucketState, intact_root};
 use crate::error::RemoteError;
 use crate::format::seekable::decompress_object;
-use crate::format::{Encoding, Index, Root, StoredPiece, index_name, is_index};
+use crate::format::{Encoding, Index, Root, StoredSlice, index_name, is_index};
 
-/// Without an index, the length of a compressed piece is unknown. A longer one counts as corrupt,
+/// Without an index, the length of a compressed slice is unknown. A longer one counts as corrupt,
 /// so that a small object cannot exhaust the memory.
-const MAX_PIECE_BYTES: u64 = 1 << 30;
+const MAX_SLICE_BYTES: u64 = 1 << 30;
 
 pub(crate) struct Salvaged {
     pub state: BucketState,
@@ -48,32 +48,32 @@ pub(crate) fn salvage(
         seen: ObjectVersion::ABSENT,
     };
 
-    // Extend the index's log, piece by piece.
+    // Extend the index's log, slice by slice.
     let (published, tail) = match &root {
-        Some(root) => (&root.pieces[..], root.tail.as_ref()),
+        Some(root) => (&root.slices[..], root.tail.as_ref()),
         None => (&[][..], None),
     };
     loop {
         let positions = next_positions(&state);
-        let follows = |piece: &LogPiece| positions.contains(&(piece.segment, piece.start));
-        // The root's pieces take precedence: a fenced writer may have left others at these offsets.
-        let next = if let Some(next) = published.iter().find(|stored| follows(&stored.piece)) {
+        let follows = |slice: &LogSlice| positions.contains(&(slice.segment, slice.start));
+        // The root's slices take precedence: a fenced writer may have left others at these offsets.
+        let next = if let Some(next) = published.iter().find(|stored| follows(&stored.slice)) {
             *next
-        } else if let Some(tail) = tail.filter(|(piece, _)| follows(piece)) {
+        } else if let Some(tail) = tail.filter(|(slice, _)| follows(slice)) {
             state.root.tail = Some(tail.clone());
             break;
-        } else if let Some(next) = next_piece(bucket, &objects, &state, should_continue)? {
+        } else if let Some(next) = next_slice(bucket, &objects, &state, should_continue)? {
             next
         } else {
             break;
         };
         // Versions after the root's end were never acknowledged, so leave them out.
         if let Some(root) = &root
-            && next.piece.last > root.end.version
+            && next.slice.last > root.end.version
         {
             break;
         }
-        state.root.pieces.push(next);
+        state.root.slices.push(next);
     }
 
     let Some(last) = state.log().last() else {
@@ -135,9 +135,9 @@ fn with_archives(
     if index.archives.len() < archive_count {
         // Archives end at segment boundaries, so a checkpoint is usable if its segment is left.
         let first_segment = index
-            .pieces
+            .slices
             .first()
-            .map_or(Version(0), |stored| stored.piece.segment);
+            .map_or(Version(0), |stored| stored.slice.segment);
         index.checkpoints.retain(|at| at.segment >= first_segment);
     }
     Ok(index)
@@ -145,8 +145,8 @@ fn with_archives(
 
 /// Returns the segments and offsets at which the log can continue.
 fn next_positions(state: &BucketState) -> Vec<(Version, u64)> {
-    match state.end_of_pieces() {
-        // Without any piece, the log begins at the oldest checkpoint's segment.
+    match state.end_of_slices() {
+        // Without any slice, the log begins at the oldest checkpoint's segment.
         None => {
             let oldest = state.index.checkpoints.first();
             vec![(
@@ -164,7 +164,7 @@ fn next_positions(state: &BucketState) -> Vec<(Version, u64)> {
 /// Returns the content and the encoding of a log object, if it matches the checksum in its name.
 fn intact_content(name: &str, object: Bytes) -> Option<(Bytes, Encoding)> {
     let (content, encoding) = if name.ends_with(Encoding::Zstd.suffix()) {
-        let content = decompress_object(&object, MAX_PIECE_BYTES)?;
+        let content = decompress_object(&object, MAX_SLICE_BYTES)?;
         (Bytes::from(content), Encoding::Zstd)
     } else {
         (object, Encoding::Plain)
@@ -176,12 +176,12 @@ fn intact_content(name: &str, object: Bytes) -> Option<(Bytes, Encoding)> {
 
 /// Finds the object that continues the log. Returns `None` if there is none, or if the candidates
 /// contradict each other.
-fn next_piece(
+fn next_slice(
     bucket: &Bucket,
     objects: &[ListedObject],
     state: &BucketState,
     should_continue: ShouldContinue<'_>,
-) -> Result<Option<StoredPiece>, RemoteError> {
+) -> Result<Option<StoredSlice>, RemoteError> {
     for (segment, start) in next_positions(state) {
         let prefix = format!("log/{:016x}/{start:016x}-", segment.0);
         let names: Vec<String> = objects
@@ -197,7 +197,7 @@ fn next_piece(
             .filter_map(|(object, name)| intact_content(name, object?))
             .unzip();
 
-        // A compressed segment supersedes its pieces, some of which may have been deleted.
+        // A compressed segment supersedes its slices, some of which may have been deleted.
         if start == 0
             && let Some((footer, file)) = candidates
                 .iter()
@@ -206,10 +206,10 @@ fn next_piece(
             if !candidates.iter().all(|other| is_same_segment(file, other)) {
                 return Ok(None);
             }
-            return Ok(Some(StoredPiece::compressed(segment, &footer, file)));
+            return Ok(Some(StoredSlice::compressed(segment, &footer, file)));
         }
 
-        // An interrupted upload or a merge may have left a prefix of a piece, so take the longest
+        // An interrupted upload or a merge may have left a prefix of a slice, so take the longest
         // candidate, provided that all others are prefixes of it.
         let Some((longest, encoding)) = candidates
             .iter()
@@ -218,9 +218,9 @@ fn next_piece(
         else {
             continue;
         };
-        // Skip the segment's header, if the piece includes it, and find the last entry.
+        // Skip the segment's header, if the slice includes it, and find the last entry.
         let last = match longest.get(HEADER.saturating_sub(start) as usize..) {
-            // The piece has no entry, so it ends with the version before its segment.
+            // The slice has no entry, so it ends with the version before its segment.
             Some([]) => Some((Version(segment.0.saturating_sub(1)), 0)),
             Some(entries) => last_entry(entries).map(|last| (last.version, last.time_ms)),
             None => None,
@@ -231,16 +231,16 @@ fn next_piece(
         if !candidates.iter().all(|bytes| longest.starts_with(bytes)) {
             return Ok(None);
         }
-        let piece = LogPiece {
+        let slice = LogSlice {
             segment,
             start,
             end: start + longest.len() as u64,
             last,
             time_ms,
         };
-        return Ok(Some(StoredPiece {
+        return Ok(Some(StoredSlice {
             encoding,
-            ..StoredPiece::uncompressed(piece, checksum(longest))
+            ..StoredSlice::uncompressed(slice, checksum(longest))
         }));
     }
     Ok(None)

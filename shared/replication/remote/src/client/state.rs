@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use maniac_base::{Checksum, Version};
 use maniac_log::{EntryKind, HEADER, LogError, last_entry};
-use maniac_store::{LogPiece, LogPosition, Store, StoreError};
+use maniac_store::{LogPosition, LogSlice, Store, StoreError};
 
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::error::RemoteError;
 use crate::format::{
-    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredPiece,
+    Archive, FOREIGN, Index, ROOT_NAME, Root, StoredCheckpoint, StoredPack, StoredSlice,
     index_name, is_diverged_history, is_index, own_checksum,
 };
 
@@ -100,13 +100,13 @@ impl BucketState {
         }
     }
 
-    pub(crate) fn pieces(&self) -> impl DoubleEndedIterator<Item = &StoredPiece> {
-        self.index.pieces.iter().chain(&self.root.pieces)
+    pub(crate) fn slices(&self) -> impl DoubleEndedIterator<Item = &StoredSlice> {
+        self.index.slices.iter().chain(&self.root.slices)
     }
 
     /// Returns the end of the last log object, which excludes the root's inline tail.
-    pub(crate) fn end_of_pieces(&self) -> Option<LogPosition> {
-        let last = self.pieces().next_back()?.piece;
+    pub(crate) fn end_of_slices(&self) -> Option<LogPosition> {
+        let last = self.slices().next_back()?.slice;
         Some(LogPosition {
             version: last.last,
             segment: last.segment,
@@ -114,16 +114,16 @@ impl BucketState {
         })
     }
 
-    /// Returns all log pieces in order, including the root's inline tail.
-    pub(crate) fn log(&self) -> impl Iterator<Item = LogPiece> {
-        self.pieces()
-            .map(|stored| stored.piece)
-            .chain(self.root.tail.as_ref().map(|(piece, _)| *piece))
+    /// Returns all log slices in order, including the root's inline tail.
+    pub(crate) fn log(&self) -> impl Iterator<Item = LogSlice> {
+        self.slices()
+            .map(|stored| stored.slice)
+            .chain(self.root.tail.as_ref().map(|(slice, _)| *slice))
     }
 
     /// Returns true if the bucket has no version, or only a few changes of settings.
     pub(crate) fn is_unused(&self) -> bool {
-        // A few settings fit into the tail, so a log that has other pieces counts as used.
+        // A few settings fit into the tail, so a log that has other slices counts as used.
         let whole_log = self
             .root
             .tail
@@ -155,7 +155,7 @@ impl BucketState {
             && self
                 .log()
                 .next()
-                .is_some_and(|piece| piece.segment > Version(1))
+                .is_some_and(|slice| slice.segment > Version(1))
     }
 
     /// Returns the oldest version that can be restored, if there is any.
@@ -235,10 +235,10 @@ impl BucketState {
     /// Returns true if the store has a different commit time for the bucket's newest version. This
     /// detects diverged histories that end with the same bytes.
     pub(crate) fn has_other_time(&self, store: &Arc<Store>) -> Result<bool, RemoteError> {
-        // A piece without an entry has no reliable time, so use the last one that has an entry.
+        // A slice without an entry has no reliable time, so use the last one that has an entry.
         let Some(newest) = self
             .log()
-            .filter(|piece| piece.last >= piece.segment)
+            .filter(|slice| slice.last >= slice.segment)
             .last()
         else {
             return Ok(false);
@@ -276,18 +276,18 @@ impl BucketState {
             .map(StoredCheckpoint::name)
             .chain(packs)
             .chain(archives)
-            .chain(self.pieces().map(StoredPiece::name))
+            .chain(self.slices().map(StoredSlice::name))
             .chain(self.root.index.map(index_name))
             .collect()
     }
 
-    /// Moves the root's pieces into a new index and uploads it. The caller must publish the root.
+    /// Moves the root's slices into a new index and uploads it. The caller must publish the root.
     pub(crate) fn write_index(
         &mut self,
         bucket: &Bucket,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        self.index.pieces.append(&mut self.root.pieces);
+        self.index.slices.append(&mut self.root.slices);
         self.index.key.clone_from(&self.root.key);
         self.index
             .archive_old(bucket, self.root.store, should_continue)?;
@@ -339,59 +339,59 @@ impl BucketState {
             .collect()
     }
 
-    /// Returns the pieces of the oldest segment after `after`, unless the log ends in that segment.
-    /// Archived pieces are ignored, because archives are immutable.
-    pub(crate) fn closed_segment_after(&self, after: Version) -> Vec<StoredPiece> {
-        let (_, archived_pieces) = self.index.archived();
-        let unarchived = &self.index.pieces[archived_pieces..];
-        let first_later = unarchived.partition_point(|stored| stored.piece.segment <= after);
+    /// Returns the slices of the oldest segment after `after`, unless the log ends in that segment.
+    /// Archived slices are ignored, because archives are immutable.
+    pub(crate) fn closed_segment_after(&self, after: Version) -> Vec<StoredSlice> {
+        let (_, archived_slices) = self.index.archived();
+        let unarchived = &self.index.slices[archived_slices..];
+        let first_later = unarchived.partition_point(|stored| stored.slice.segment <= after);
         let later_in_root = self
             .root
-            .pieces
+            .slices
             .iter()
-            .filter(|stored| stored.piece.segment > after);
+            .filter(|stored| stored.slice.segment > after);
         let mut later = unarchived[first_later..]
             .iter()
             .chain(later_in_root)
             .peekable();
-        let Some(segment) = later.peek().map(|first| first.piece.segment) else {
+        let Some(segment) = later.peek().map(|first| first.slice.segment) else {
             return Vec::new();
         };
         later
-            .take_while(|stored| stored.piece.segment == segment && segment < self.root.end.segment)
+            .take_while(|stored| stored.slice.segment == segment && segment < self.root.end.segment)
             .copied()
             .collect()
     }
 
-    /// Replaces the pieces that `whole` covers, and turns them into garbage. The caller must write
+    /// Replaces the slices that `whole` covers, and turns them into garbage. The caller must write
     /// the index.
-    pub(crate) fn replace_pieces(&mut self, whole: StoredPiece) {
-        let pieces = &mut self.index.pieces;
-        let LogPiece {
+    pub(crate) fn replace_slices(&mut self, whole: StoredSlice) {
+        let slices = &mut self.index.slices;
+        let LogSlice {
             segment,
             start,
             end,
             ..
-        } = whole.piece;
-        pieces.append(&mut self.root.pieces);
+        } = whole.slice;
+        slices.append(&mut self.root.slices);
         let index_of = |offset: u64| {
-            pieces.partition_point(|stored| {
-                (stored.piece.segment, stored.piece.start) < (segment, offset)
+            slices.partition_point(|stored| {
+                (stored.slice.segment, stored.slice.start) < (segment, offset)
             })
         };
         let covered = index_of(start)..index_of(end);
-        let replaced = pieces.splice(covered, [whole]);
+        let replaced = slices.splice(covered, [whole]);
         self.index
             .garbage
             .extend(replaced.map(|old| (STILL_REFERENCED, old.name())));
     }
 
-    /// Turns the matching checkpoints and pieces into garbage, along with the packs and archives
+    /// Turns the matching checkpoints and slices into garbage, along with the packs and archives
     /// that only they use. The predicates must match a prefix of each list.
     pub(crate) fn drop_where(
         &mut self,
         drops_checkpoint: impl Fn(&StoredCheckpoint) -> bool,
-        drops_piece: impl Fn(&StoredPiece) -> bool,
+        drops_slice: impl Fn(&StoredSlice) -> bool,
     ) {
         // Drop the archives that have no other entries.
         let checkpoint_count = self
@@ -400,13 +400,13 @@ impl BucketState {
             .iter()
             .filter(|checkpoint| drops_checkpoint(checkpoint))
             .count();
-        let piece_count = self
+        let slice_count = self
             .index
-            .pieces
+            .slices
             .iter()
-            .filter(|stored| drops_piece(stored))
+            .filter(|stored| drops_slice(stored))
             .count();
-        let emptied_archives = self.index.expire(checkpoint_count, piece_count);
+        let emptied_archives = self.index.expire(checkpoint_count, slice_count);
         let mut garbage: Vec<String> = emptied_archives.iter().map(Archive::name).collect();
 
         // Drop the checkpoints, and the packs that no remaining checkpoint uses.
@@ -424,8 +424,8 @@ impl BucketState {
         }
         self.index.checkpoints = kept;
 
-        for pieces in [&mut self.index.pieces, &mut self.root.pieces] {
-            let dropped = pieces.extract_if(.., |stored| drops_piece(stored));
+        for slices in [&mut self.index.slices, &mut self.root.slices] {
+            let dropped = slices.extract_if(.., |stored| drops_slice(stored));
             garbage.extend(dropped.map(|stored| stored.name()));
         }
 
@@ -451,7 +451,7 @@ mod tests {
             .unwrap();
     }
 
-    /// Each round adds a thousand pieces and a checkpoint. Thirty rounds are retained.
+    /// Each round adds a thousand slices and a checkpoint. Thirty rounds are retained.
     #[test]
     fn an_index_stays_small_and_its_archives_are_read_once() {
         let bucket = Bucket::open("memory:///archives", "").unwrap();
@@ -464,7 +464,7 @@ mod tests {
         for n in 1..=50_u64 {
             let segment = Version(n * 1000);
             let time_ms = n as i64;
-            let piece = |at: u64| LogPiece {
+            let slice = |at: u64| LogSlice {
                 segment,
                 start: at,
                 end: at + 1,
@@ -473,8 +473,8 @@ mod tests {
             };
             state
                 .root
-                .pieces
-                .extend((0..1000).map(|at| StoredPiece::uncompressed(piece(at), at)));
+                .slices
+                .extend((0..1000).map(|at| StoredSlice::uncompressed(slice(at), at)));
             let packs = vec![StoredPack {
                 number: n as u32,
                 length: 1,
@@ -492,7 +492,7 @@ mod tests {
             });
             state.root.end.version = Version(segment.0 + 999);
             let base = Version(n.saturating_sub(29) * 1000);
-            state.drop_where(|at| at.version < base, |stored| stored.piece.segment < base);
+            state.drop_where(|at| at.version < base, |stored| stored.slice.segment < base);
             // Pretend that the other garbage has been deleted.
             state
                 .index
@@ -517,7 +517,7 @@ mod tests {
             assert!(reread.unwrap().index == state.index, "{n}");
         }
 
-        assert_eq!(state.index.pieces.len(), 30_000);
+        assert_eq!(state.index.slices.len(), 30_000);
         assert_eq!(state.index.archives.len(), 5);
         assert_eq!(
             state
@@ -542,9 +542,9 @@ mod tests {
             .unwrap()
             .state
             .index;
-        assert_eq!(salvaged.pieces.len(), 15_000);
+        assert_eq!(salvaged.slices.len(), 15_000);
         assert_eq!(salvaged.checkpoints.len(), 15);
-        assert!(state.index.pieces.ends_with(&salvaged.pieces));
+        assert!(state.index.slices.ends_with(&salvaged.slices));
         assert!(state.index.checkpoints.ends_with(&salvaged.checkpoints));
     }
 }

@@ -1,11 +1,11 @@
-//! The encoding that roots and indexes share: magic, format number, log pieces and checksum.
+//! The encoding that roots and indexes share: magic, format number, log slices and checksum.
 
 use bytes::BufMut;
 use maniac_base::{Version, strip_checksum};
-use maniac_store::LogPiece;
+use maniac_store::LogSlice;
 
 use super::fields::Fields;
-use super::objects::{Encoding, StoredPiece};
+use super::objects::{Encoding, StoredSlice};
 
 /// The only format that this build reads and writes. Lower numbers precede Maniac 0.1.0.
 pub(crate) const FORMAT: u32 = 4;
@@ -55,25 +55,25 @@ pub(crate) fn encoding(fields: &mut Fields<'_>) -> Option<Encoding> {
         .find(|encoding| *encoding as u8 == byte)
 }
 
-/// A lower bound on the size of an encoded `StoredPiece`: its `LogPiece` and its checksum.
-const MIN_STORED_PIECE_BYTES: usize = 48;
+/// A lower bound on the size of an encoded `StoredSlice`: its `LogSlice` and its checksum.
+const MIN_STORED_SLICE_BYTES: usize = 48;
 
-pub(crate) fn put_piece(out: &mut Vec<u8>, piece: &LogPiece) {
-    out.put_u64_le(piece.segment.0);
-    out.put_u64_le(piece.start);
-    out.put_u64_le(piece.end);
-    out.put_u64_le(piece.last.0);
-    out.put_u64_le(piece.time_ms as u64);
+pub(crate) fn put_slice(out: &mut Vec<u8>, slice: &LogSlice) {
+    out.put_u64_le(slice.segment.0);
+    out.put_u64_le(slice.start);
+    out.put_u64_le(slice.end);
+    out.put_u64_le(slice.last.0);
+    out.put_u64_le(slice.time_ms as u64);
 }
 
-/// Reads a piece. Returns `None` if the input is truncated or the range is empty.
-pub(crate) fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
+/// Reads a slice. Returns `None` if the input is truncated or the range is empty.
+pub(crate) fn slice(fields: &mut Fields<'_>) -> Option<LogSlice> {
     let segment = Version(fields.u64()?);
     let start = fields.u64()?;
     let end = fields.u64()?;
     let last = Version(fields.u64()?);
     let time_ms = fields.u64()? as i64;
-    (start < end).then_some(LogPiece {
+    (start < end).then_some(LogSlice {
         segment,
         start,
         end,
@@ -82,36 +82,36 @@ pub(crate) fn piece(fields: &mut Fields<'_>) -> Option<LogPiece> {
     })
 }
 
-pub(crate) fn put_pieces(out: &mut Vec<u8>, pieces: &[StoredPiece]) {
-    out.put_u32_le(pieces.len() as u32);
-    for stored in pieces {
-        put_piece(out, &stored.piece);
+pub(crate) fn put_slices(out: &mut Vec<u8>, slices: &[StoredSlice]) {
+    out.put_u32_le(slices.len() as u32);
+    for stored in slices {
+        put_slice(out, &stored.slice);
         out.put_u64_le(stored.checksum);
         out.put_u64_le(stored.compressed_bytes.unwrap_or(0));
         out.push(stored.encoding as u8);
     }
 }
 
-pub(crate) fn pieces(fields: &mut Fields<'_>) -> Option<Vec<StoredPiece>> {
-    let count = fields.count(MIN_STORED_PIECE_BYTES)?;
-    (0..count).map(|_| stored_piece(fields)).collect()
+pub(crate) fn slices(fields: &mut Fields<'_>) -> Option<Vec<StoredSlice>> {
+    let count = fields.count(MIN_STORED_SLICE_BYTES)?;
+    (0..count).map(|_| stored_slice(fields)).collect()
 }
 
-fn stored_piece(fields: &mut Fields<'_>) -> Option<StoredPiece> {
-    let piece = piece(fields)?;
+fn stored_slice(fields: &mut Fields<'_>) -> Option<StoredSlice> {
+    let slice = slice(fields)?;
     let checksum = fields.u64()?;
     let compressed_bytes = match fields.u64()? {
-        // `put_pieces` writes 0 for a piece that is not a compressed segment.
+        // `put_slices` writes 0 for a slice that is not a compressed segment.
         0 => None,
         bytes => Some(bytes),
     };
     let encoding = encoding(fields)?;
     // Only a whole segment is compressed, so any other range is invalid.
-    if compressed_bytes.is_some() && piece.start != 0 {
+    if compressed_bytes.is_some() && slice.start != 0 {
         return None;
     }
-    Some(StoredPiece {
-        piece,
+    Some(StoredSlice {
+        slice,
         checksum,
         compressed_bytes,
         encoding,

@@ -1,11 +1,11 @@
-//! The index object, which lists the checkpoints, older log pieces and garbage of a bucket.
+//! The index object, which lists the checkpoints, older log slices and garbage of a bucket.
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};
 
-use super::codec::{DecodeError, FORMAT, TRUNCATED, encoding, open, pieces, put_pieces};
+use super::codec::{DecodeError, FORMAT, TRUNCATED, encoding, open, put_slices, slices};
 use super::fields::Fields;
-use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredPiece};
+use super::objects::{Archive, StoredCheckpoint, StoredPack, StoredSlice};
 
 const INDEX: [u8; 4] = *b"MIDX";
 
@@ -20,27 +20,27 @@ const ARCHIVE_BYTES: usize = 16;
 pub(crate) struct Index {
     /// A copy of the root's key file, in case the root is lost.
     pub key: Vec<u8>,
-    /// The objects that store the oldest `checkpoints` and `pieces`. The index stores the rest.
+    /// The objects that store the oldest `checkpoints` and `slices`. The index stores the rest.
     pub archives: Vec<Archive>,
     pub checkpoints: Vec<StoredCheckpoint>,
-    pub pieces: Vec<StoredPiece>,
+    pub slices: Vec<StoredSlice>,
     /// The unreferenced objects: since when, in milliseconds since the Unix epoch, and their names.
     pub garbage: Vec<(i64, String)>,
 }
 
 impl Index {
-    /// Returns the numbers of checkpoints and of pieces that are stored in archives.
+    /// Returns the numbers of checkpoints and of slices that are stored in archives.
     pub(crate) fn archived(&self) -> (usize, usize) {
         let sum = |count: fn(&Archive) -> usize| self.archives.iter().map(count).sum();
         (
             sum(|archive| archive.checkpoints),
-            sum(|archive| archive.pieces),
+            sum(|archive| archive.slices),
         )
     }
 
     /// Encodes the index without its archived entries.
     pub(crate) fn encode(&self, store: u128) -> Vec<u8> {
-        let (archived_checkpoints, archived_pieces) = self.archived();
+        let (archived_checkpoints, archived_slices) = self.archived();
         let mut out = INDEX.to_vec();
         out.put_u32_le(FORMAT);
         out.put_u128(store);
@@ -62,7 +62,7 @@ impl Index {
             }
         }
 
-        put_pieces(&mut out, &self.pieces[archived_pieces..]);
+        put_slices(&mut out, &self.slices[archived_slices..]);
 
         out.put_u32_le(self.garbage.len() as u32);
         for (since_ms, name) in &self.garbage {
@@ -78,7 +78,7 @@ impl Index {
         for archive in &self.archives {
             out.put_u64_le(archive.checksum);
             out.put_u32_le(archive.checkpoints as u32);
-            out.put_u32_le(archive.pieces as u32);
+            out.put_u32_le(archive.slices as u32);
         }
         with_checksum(out)
     }
@@ -94,7 +94,7 @@ impl Index {
     /// Reads the fields that follow the store id. Returns `None` if they are truncated or invalid.
     fn read(fields: &mut Fields<'_>) -> Option<Index> {
         let checkpoints = read_list(fields, MIN_CHECKPOINT_BYTES, read_checkpoint)?;
-        let pieces = pieces(fields)?;
+        let slices = slices(fields)?;
         let garbage = read_list(fields, MIN_GARBAGE_BYTES, read_garbage)?;
         // The key file is a list of items of one byte each.
         let key_length = fields.count(1)?;
@@ -104,7 +104,7 @@ impl Index {
             key,
             archives,
             checkpoints,
-            pieces,
+            slices,
             garbage,
         })
     }
@@ -152,6 +152,6 @@ fn read_archive(fields: &mut Fields<'_>) -> Option<Archive> {
     Some(Archive {
         checksum: fields.u64()?,
         checkpoints: fields.u32()? as usize,
-        pieces: fields.u32()? as usize,
+        slices: fields.u32()? as usize,
     })
 }

@@ -16,7 +16,7 @@ pub(crate) use codec::own_checksum;
 pub(crate) use index::Index;
 pub(crate) use lease::{LEASE_NAME, LeaseRecord, UnfinishedOwner};
 pub(crate) use objects::{
-    Archive, DIVERGED_FOLDER, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredPiece,
+    Archive, DIVERGED_FOLDER, Encoding, FOREIGN, StoredCheckpoint, StoredPack, StoredSlice,
     index_name, is_collectable, is_diverged_history, is_index,
 };
 pub(crate) use root::{ROOT_NAME, Root};

@@ -2,7 +2,7 @@
 
 use maniac_base::{Version, checksum};
 use maniac_log::Footer;
-use maniac_store::LogPiece;
+use maniac_store::LogSlice;
 
 /// The form in which an object holds its content. Lengths and checksums are those of the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,19 +24,19 @@ impl Encoding {
 
 /// A byte range of a log segment, or a whole compressed segment, stored as an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoredPiece {
+pub(crate) struct StoredSlice {
     /// The range in the uncompressed segment.
-    pub piece: LogPiece,
+    pub slice: LogSlice,
     pub checksum: u64,
     /// The length of the object, if it is a compressed segment.
     pub compressed_bytes: Option<u64>,
     pub encoding: Encoding,
 }
 
-impl StoredPiece {
-    pub(crate) fn uncompressed(piece: LogPiece, checksum: u64) -> StoredPiece {
-        StoredPiece {
-            piece,
+impl StoredSlice {
+    pub(crate) fn uncompressed(slice: LogSlice, checksum: u64) -> StoredSlice {
+        StoredSlice {
+            slice,
             checksum,
             compressed_bytes: None,
             encoding: Encoding::Plain,
@@ -44,16 +44,16 @@ impl StoredPiece {
     }
 
     /// Describes the file of a compressed segment.
-    pub(crate) fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredPiece {
-        let piece = LogPiece {
+    pub(crate) fn compressed(segment: Version, footer: &Footer, file: &[u8]) -> StoredSlice {
+        let slice = LogSlice {
             segment,
             start: 0,
             end: footer.original_bytes,
             last: footer.last,
             time_ms: footer.time_ms,
         };
-        StoredPiece {
-            piece,
+        StoredSlice {
+            slice,
             checksum: checksum(file),
             compressed_bytes: Some(file.len() as u64),
             encoding: Encoding::Plain,
@@ -63,11 +63,11 @@ impl StoredPiece {
     /// Returns the length of the object's content in bytes.
     pub(crate) fn length(&self) -> u64 {
         self.compressed_bytes
-            .unwrap_or(self.piece.end - self.piece.start)
+            .unwrap_or(self.slice.end - self.slice.start)
     }
 
     pub(crate) fn name(&self) -> String {
-        let LogPiece { segment, start, .. } = self.piece;
+        let LogSlice { segment, start, .. } = self.slice;
         format!(
             "log/{:016x}/{start:016x}-{:016x}{}",
             segment.0,
@@ -124,16 +124,16 @@ impl StoredCheckpoint {
     }
 }
 
-/// An immutable object in index format that lists old checkpoints and pieces, so that each new
+/// An immutable object in index format that lists old checkpoints and slices, so that each new
 /// index need not repeat them. Only its unexpired entries count, which are the last ones in the
 /// object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Archive {
     /// The checksum at the end of the object.
     pub checksum: u64,
-    /// The numbers of unexpired checkpoints and pieces, which are the last ones in the object.
+    /// The numbers of unexpired checkpoints and slices, which are the last ones in the object.
     pub checkpoints: usize,
-    pub pieces: usize,
+    pub slices: usize,
 }
 
 impl Archive {

@@ -4,13 +4,13 @@
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};
-use maniac_store::{LogPiece, LogPosition};
+use maniac_store::{LogPosition, LogSlice};
 
 use super::codec::{
-    DecodeError, FORMAT, TRUNCATED, open, own_checksum, piece, pieces, put_piece, put_pieces,
+    DecodeError, FORMAT, TRUNCATED, open, own_checksum, put_slice, put_slices, slice, slices,
 };
 use super::fields::Fields;
-use super::objects::StoredPiece;
+use super::objects::StoredSlice;
 use super::seekable::{compress, decompress};
 
 const ROOT: [u8; 4] = *b"MRMT";
@@ -34,10 +34,10 @@ pub(crate) struct Root {
     pub index: Option<(u64, u64)>,
     /// The file `KEY` of an encrypted store.
     pub key: Vec<u8>,
-    /// The log pieces that follow those of the index.
-    pub pieces: Vec<StoredPiece>,
-    /// The last piece of the log with its bytes, if it is small enough to be inlined.
-    pub tail: Option<(LogPiece, Vec<u8>)>,
+    /// The log slices that follow those of the index.
+    pub slices: Vec<StoredSlice>,
+    /// The last slice of the log with its bytes, if it is small enough to be inlined.
+    pub tail: Option<(LogSlice, Vec<u8>)>,
     /// The compressed bytes that all uploads of this tail have sent, while it was growing.
     pub tail_sent: u32,
 }
@@ -59,16 +59,16 @@ impl Root {
             last: [0; 8],
             index: None,
             key,
-            pieces: Vec::new(),
+            slices: Vec::new(),
             tail: None,
             tail_sent: 0,
         }
     }
 
-    /// Returns `tail_sent` if `piece` starts with the tail, and otherwise 0.
-    pub(crate) fn sent_of(&self, piece: &LogPiece) -> u32 {
+    /// Returns `tail_sent` if `slice` starts with the tail, and otherwise 0.
+    pub(crate) fn sent_of(&self, slice: &LogSlice) -> u32 {
         match &self.tail {
-            Some((tail, _)) if (tail.segment, tail.start) == (piece.segment, piece.start) => {
+            Some((tail, _)) if (tail.segment, tail.start) == (slice.segment, slice.start) => {
                 self.tail_sent
             }
             _ => 0,
@@ -76,9 +76,9 @@ impl Root {
     }
 
     /// Replaces the tail, and counts its upload.
-    pub(crate) fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
+    pub(crate) fn set_tail(&mut self, tail: Option<(LogSlice, Vec<u8>)>) {
         self.tail_sent = match &tail {
-            Some((piece, bytes)) => self.sent_of(piece) + compress(bytes).len() as u32,
+            Some((slice, bytes)) => self.sent_of(slice) + compress(bytes).len() as u32,
             None => 0,
         };
         self.tail = tail;
@@ -101,16 +101,16 @@ impl Root {
         out.put_u64_le(checksum);
         out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
-        put_pieces(&mut out, &self.pieces);
+        put_slices(&mut out, &self.slices);
         // `tail_sent` counts the compressed bytes that all uploads of this tail have sent.
         out.put_u32_le(self.tail_sent);
         match &self.tail {
             // A length of 0 says that there is no tail.
             None => out.put_u32_le(0),
-            Some((piece, bytes)) => {
+            Some((slice, bytes)) => {
                 let frame = compress(bytes);
                 out.put_u32_le(frame.len() as u32);
-                put_piece(&mut out, piece);
+                put_slice(&mut out, slice);
                 out.extend_from_slice(&frame);
             }
         }
@@ -147,17 +147,17 @@ impl Root {
         // `count(1)` reads a length in bytes, and checks that so many bytes are left.
         let key_length = fields.count(1)?;
         let key = fields.bytes(key_length)?.to_vec();
-        let pieces = pieces(fields)?;
+        let slices = slices(fields)?;
         let tail_sent = fields.u32()?;
         let tail = match fields.count(1)? {
             0 => None,
             length => {
-                let piece = piece(fields)?;
+                let slice = slice(fields)?;
                 let bytes = decompress(fields.bytes(length)?)?;
-                if piece.end - piece.start != bytes.len() as u64 {
+                if slice.end - slice.start != bytes.len() as u64 {
                     return None;
                 }
-                Some((piece, bytes))
+                Some((slice, bytes))
             }
         };
         Some(Root {
@@ -170,7 +170,7 @@ impl Root {
             last,
             index,
             key,
-            pieces,
+            slices,
             tail,
             tail_sent,
         })

@@ -1,20 +1,20 @@
 //! Round trips and malformed input for the root and the index.
 
 use maniac_base::{Version, with_checksum};
-use maniac_store::{LogPiece, LogPosition};
+use maniac_store::{LogPosition, LogSlice};
 
 use super::*;
 
 fn example() -> (Root, Index) {
-    let piece = LogPiece {
+    let slice = LogSlice {
         segment: Version(1),
         start: 0,
         end: 5,
         last: Version(7),
         time_ms: 9,
     };
-    let stored = StoredPiece {
-        piece,
+    let stored = StoredSlice {
+        slice,
         checksum: 11,
         compressed_bytes: Some(3),
         encoding: Encoding::Plain,
@@ -39,10 +39,10 @@ fn example() -> (Root, Index) {
         archives: vec![Archive {
             checksum: 12,
             checkpoints: 0,
-            pieces: 0,
+            slices: 0,
         }],
         checkpoints: vec![checkpoint],
-        pieces: vec![stored],
+        slices: vec![stored],
         garbage: vec![(2, "log/1/2".into())],
     };
     let root = Root {
@@ -59,8 +59,8 @@ fn example() -> (Root, Index) {
         last: [1; 8],
         index: Some((3, 4)),
         key: vec![9; 120],
-        pieces: vec![stored],
-        tail: Some((piece, vec![1, 2, 3, 4, 5])),
+        slices: vec![stored],
+        tail: Some((slice, vec![1, 2, 3, 4, 5])),
         tail_sent: 18,
     };
     (root, index)

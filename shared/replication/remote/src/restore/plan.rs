@@ -1,19 +1,19 @@
-//! Selects the checkpoint and the log pieces that a restore needs, without any I/O.
+//! Selects the checkpoint and the log slices that a restore needs, without any I/O.
 
 use maniac_base::Version;
-use maniac_store::{LogPiece, TimeSearch, VersionRef, time_text};
+use maniac_store::{LogSlice, TimeSearch, VersionRef, time_text};
 
 use crate::client::bucket::Bucket;
 use crate::client::state::BucketState;
 use crate::error::RemoteError;
-use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPiece};
+use crate::format::{ROOT_NAME, StoredCheckpoint, StoredSlice};
 
 /// The objects that a restore downloads.
 pub(crate) struct RestorePlan<'a> {
     pub checkpoint: Option<&'a StoredCheckpoint>,
     /// Later checkpoints, which bulk transactions in the log need.
     pub later: &'a [StoredCheckpoint],
-    pub pieces: Vec<StoredPiece>,
+    pub slices: Vec<StoredSlice>,
     pub with_tail: bool,
     /// The segment that the log ends in.
     pub last: Version,
@@ -34,8 +34,8 @@ pub(crate) fn plan_restore<'a>(
 ) -> Result<RestorePlan<'a>, RemoteError> {
     let end = state.root.end;
     let oldest_checkpoint = state.index.checkpoints.first();
-    let tail = state.root.tail.as_ref().map(|(piece, _)| *piece);
-    let first_segment = state.log().next().map_or(Version(1), |piece| piece.segment);
+    let tail = state.root.tail.as_ref().map(|(slice, _)| *slice);
+    let first_segment = state.log().next().map_or(Version(1), |slice| slice.segment);
     let out_of_range = |asked: String| RemoteError::OutOfRange {
         url: url.to_owned(),
         asked,
@@ -66,71 +66,71 @@ pub(crate) fn plan_restore<'a>(
         None => return Err(out_of_range(asked)),
     };
 
-    // A piece is needed if its first entry is, that is, unless the log before it reaches the limit.
-    let mut pieces = Vec::new();
+    // A slice is needed if its first entry is, that is, unless the log before it reaches the limit.
+    let mut slices = Vec::new();
     let mut reached = from;
-    for stored in state.pieces().filter(|stored| stored.piece.segment >= from) {
-        if pieces.is_empty() || reached < limit {
-            pieces.push(*stored);
+    for stored in state.slices().filter(|stored| stored.slice.segment >= from) {
+        if slices.is_empty() || reached < limit {
+            slices.push(*stored);
         }
-        reached = stored.piece.last;
+        reached = stored.slice.last;
     }
     let with_tail =
-        tail.is_some_and(|tail| tail.segment >= from && (pieces.is_empty() || reached < limit));
+        tail.is_some_and(|tail| tail.segment >= from && (slices.is_empty() || reached < limit));
     let last = if with_tail {
         tail
     } else {
-        pieces.last().map(|stored| stored.piece)
+        slices.last().map(|stored| stored.slice)
     };
     let last = last.ok_or_else(|| out_of_range(asked))?.segment;
     Ok(RestorePlan {
         checkpoint,
         later: &[],
-        pieces,
+        slices,
         with_tail,
         last,
     })
 }
 
-/// Fails with `Corrupt` unless each piece begins its segment or continues the previous piece. The
+/// Fails with `Corrupt` unless each slice begins its segment or continues the previous slice. The
 /// offsets come from the bucket, and a false one would otherwise make a file of any size.
 pub(crate) fn check_offsets(
     bucket: &Bucket,
-    pieces: impl IntoIterator<Item = LogPiece>,
+    slices: impl IntoIterator<Item = LogSlice>,
 ) -> Result<(), RemoteError> {
-    let mut previous: Option<LogPiece> = None;
-    for piece in pieces {
+    let mut previous: Option<LogSlice> = None;
+    for slice in slices {
         let end_of_previous = match previous {
-            Some(previous) if previous.segment == piece.segment => previous.end,
+            Some(previous) if previous.segment == slice.segment => previous.end,
             _ => 0,
         };
-        if piece.start > end_of_previous {
+        if slice.start > end_of_previous {
             let reason = format!(
                 "its log has a gap before byte {} of segment {}",
-                piece.start, piece.segment
+                slice.start, slice.segment
             );
             return Err(bucket.corrupt(ROOT_NAME, &reason));
         }
-        previous = Some(piece);
+        previous = Some(slice);
     }
     Ok(())
 }
 
 /// Returns the version up to which the log must be read to find the version at a time.
 fn search_limit(state: &BucketState, time_ms: i64) -> Version {
-    // Leave out the pieces without an entry, which have no commit time.
-    let pieces: Vec<_> = state
+    // Leave out the slices without an entry, which have no commit time.
+    let slices: Vec<_> = state
         .log()
-        .filter(|piece| piece.last >= piece.segment)
+        .filter(|slice| slice.last >= slice.segment)
         .collect();
-    let last_before = pieces.iter().rposition(|piece| piece.time_ms <= time_ms);
-    let start_ms = last_before.map_or(time_ms, |index| pieces[index].time_ms);
+    let last_before = slices.iter().rposition(|slice| slice.time_ms <= time_ms);
+    let start_ms = last_before.map_or(time_ms, |index| slices[index].time_ms);
     // A clock can step back, so `TimeSearch` decides when later commits cannot matter.
     let mut search = TimeSearch::new(time_ms, (Version(0), start_ms));
-    for piece in &pieces[last_before.unwrap_or(0)..] {
-        search.visit(piece.last, piece.time_ms);
+    for slice in &slices[last_before.unwrap_or(0)..] {
+        search.visit(slice.last, slice.time_ms);
         if search.is_complete() {
-            return piece.last;
+            return slice.last;
         }
     }
     state.root.end.version

@@ -19,7 +19,7 @@ use maniac_disk::threads;
 use maniac_disk::{Disk, Locks, Open};
 use maniac_log::{LogError, Segment};
 use maniac_store::{
-    GivenKey, KeyChoice, LogPiece, LogPosition, OpenOptions, Store, StoreError, Task, TaskLock,
+    GivenKey, KeyChoice, LogPosition, LogSlice, OpenOptions, Store, StoreError, Task, TaskLock,
 };
 use parking_lot::Mutex;
 
@@ -31,7 +31,7 @@ use crate::client::location::FetchMode;
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
 use crate::files::{self, host_disk};
-use crate::format::{StoredCheckpoint, StoredPack, StoredPiece};
+use crate::format::{StoredCheckpoint, StoredPack, StoredSlice};
 use crate::restore::freshness::{record_current, record_failure};
 use crate::restore::plan::check_offsets;
 use crate::restore::staging::{GENERATION, restore_from};
@@ -362,11 +362,11 @@ impl ReplicaUpdater {
         state: &BucketState,
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
-        for (piece, source) in sources(state) {
+        for (slice, source) in sources(state) {
             let end = store.log().head().end();
-            let LogPiece { segment, start, .. } = piece;
+            let LogSlice { segment, start, .. } = slice;
             let is_appended =
-                segment < end.segment || (segment == end.segment && piece.end <= end.position);
+                segment < end.segment || (segment == end.segment && slice.end <= end.position);
             if is_appended {
                 continue;
             }
@@ -375,7 +375,7 @@ impl ReplicaUpdater {
             } else {
                 0
             };
-            // Bytes are missing before the piece, or versions are missing before its segment.
+            // Bytes are missing before the slice, or versions are missing before its segment.
             let has_gap = start > from || (segment > end.segment && segment != end.version.next());
             if has_gap {
                 return Ok(false);
@@ -383,8 +383,8 @@ impl ReplicaUpdater {
             store
                 .log()
                 .shipping()
-                .append_bytes(segment, from, piece.end, |path| {
-                    self.write(store, piece, &source, from, path, should_continue)
+                .append_bytes(segment, from, slice.end, |path| {
+                    self.write(store, slice, &source, from, path, should_continue)
                 })?;
         }
         Ok(true)
@@ -399,24 +399,24 @@ impl ReplicaUpdater {
         checkpoint: &StoredCheckpoint,
         should_continue: ShouldContinue<'_>,
     ) -> Result<bool, RemoteError> {
-        let pieces: Vec<_> = sources(state)
-            .filter(|(piece, _)| piece.segment == checkpoint.segment)
+        let slices: Vec<_> = sources(state)
+            .filter(|(slice, _)| slice.segment == checkpoint.segment)
             .collect();
-        let (Some((first, _)), Some((last, _))) = (pieces.first(), pieces.last()) else {
+        let (Some((first, _)), Some((last, _))) = (slices.first(), slices.last()) else {
             return Ok(false);
         };
         // The segment must be there from its start up to the checkpoint's version.
         if first.start > 0 || last.last < checkpoint.version {
             return Ok(false);
         }
-        check_offsets(&self.bucket, pieces.iter().map(|(piece, _)| *piece))?;
+        check_offsets(&self.bucket, slices.iter().map(|(slice, _)| *slice))?;
         self.download_checkpoint(checkpoint, should_continue)?;
         store.log().shipping().skip_to(
             checkpoint.segment,
             last.end,
             |path| -> Result<(), RemoteError> {
-                for (piece, source) in &pieces {
-                    self.write(store, *piece, source, piece.start, path, should_continue)?;
+                for (slice, source) in &slices {
+                    self.write(store, *slice, source, slice.start, path, should_continue)?;
                 }
                 Ok(())
             },
@@ -426,36 +426,36 @@ impl ReplicaUpdater {
         Ok(true)
     }
 
-    /// Copies a piece into its segment file, starting at the segment offset `from`.
+    /// Copies a slice into its segment file, starting at the segment offset `from`.
     fn write(
         &self,
         store: &Store,
-        piece: LogPiece,
-        source: &PieceBytes<'_>,
+        slice: LogSlice,
+        source: &SliceBytes<'_>,
         from: u64,
         path: &Path,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
         let disk = self.bucket.disk();
-        let start = from - piece.start;
-        let end = piece.end - piece.start;
+        let start = from - slice.start;
+        let end = slice.end - slice.start;
         let file = disk.open(path, Open::Write).map_err(io(path, "open"))?;
         let object = match source {
-            PieceBytes::Root(bytes) => {
+            SliceBytes::Root(bytes) => {
                 return file
                     .write_all_at(&bytes[start as usize..], from)
                     .map_err(io(path, "write"));
             }
             // The replica's log is not compressed, so a compressed segment is unpacked into it.
-            PieceBytes::Object(stored) if stored.compressed_bytes.is_some() => {
+            SliceBytes::Object(stored) if stored.compressed_bytes.is_some() => {
                 let mut write = |bytes: &[u8], at| {
                     file.write_all_at(bytes, at)
                         .map_err(LogError::io(path, "write"))
                 };
                 let segment = self.download_compressed(store, stored, should_continue)?;
-                return Ok(segment.decompress(from..piece.end, &mut write)?);
+                return Ok(segment.decompress(from..slice.end, &mut write)?);
             }
-            PieceBytes::Object(stored) => ObjectFile::piece(stored, path.to_owned()),
+            SliceBytes::Object(stored) => ObjectFile::slice(stored, path.to_owned()),
         };
         object.check_length(&self.bucket, should_continue)?;
         let parts = object.parts(start..end, file.into());
@@ -472,7 +472,7 @@ impl ReplicaUpdater {
     fn download_compressed(
         &self,
         store: &Store,
-        stored: &StoredPiece,
+        stored: &StoredSlice,
         should_continue: ShouldContinue<'_>,
     ) -> Result<Segment, RemoteError> {
         let disk = self.bucket.disk();
@@ -481,7 +481,7 @@ impl ReplicaUpdater {
         // There are no packs to download, so the `false` that concerns them has no effect.
         download(
             &self.bucket,
-            &[ObjectFile::piece(stored, path.clone())],
+            &[ObjectFile::slice(stored, path.clone())],
             &[],
             false,
             &|_, _| should_continue(),
@@ -489,7 +489,7 @@ impl ReplicaUpdater {
         let segment = store
             .log()
             .shipping()
-            .downloaded_segment(stored.piece.segment, &path);
+            .downloaded_segment(stored.slice.segment, &path);
         files::remove(disk, &path)?;
         Ok(segment?)
     }
@@ -515,22 +515,22 @@ impl ReplicaUpdater {
     }
 }
 
-/// The location of a piece's bytes.
-enum PieceBytes<'a> {
-    Object(&'a StoredPiece),
-    /// The piece is inlined in the root.
+/// The location of a slice's bytes.
+enum SliceBytes<'a> {
+    Object(&'a StoredSlice),
+    /// The slice is inlined in the root.
     Root(&'a [u8]),
 }
 
-/// Returns the bucket's log pieces in order, with their locations.
-fn sources(state: &BucketState) -> impl Iterator<Item = (LogPiece, PieceBytes<'_>)> {
+/// Returns the bucket's log slices in order, with their locations.
+fn sources(state: &BucketState) -> impl Iterator<Item = (LogSlice, SliceBytes<'_>)> {
     let tail = state
         .root
         .tail
         .as_ref()
-        .map(|(piece, bytes)| (*piece, PieceBytes::Root(bytes)));
+        .map(|(slice, bytes)| (*slice, SliceBytes::Root(bytes)));
     state
-        .pieces()
-        .map(|stored| (stored.piece, PieceBytes::Object(stored)))
+        .slices()
+        .map(|stored| (stored.slice, SliceBytes::Object(stored)))
         .chain(tail)
 }

@@ -15,7 +15,7 @@ use maniac_disk::os::process_access;
 use maniac_disk::{Access, Disk, Open};
 use maniac_log::{LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
-    GivenKey, KeyChoice, LogPiece, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock,
+    GivenKey, KeyChoice, LogSlice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock,
     TimeSearch, VersionRef, check_staging, time_text,
 };
 
@@ -149,7 +149,7 @@ pub(crate) fn restore_from(
     };
     let _guard = lock_staging(disk, &staging, target, access)?;
 
-    // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
+    // If a checkpoint is lost, retry with an older one. If a log slice is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let key = ambient_key(&staging)?;
     // `earlier` replaces the requested version once that is known to be lost, and `loss` is the
@@ -205,7 +205,7 @@ pub(crate) fn restore_from(
             Err(error) => error,
         };
 
-        // Forget the checkpoints that need the lost object, and stop before a lost log piece.
+        // Forget the checkpoints that need the lost object, and stop before a lost log slice.
         let intact_before = intact.len();
         let is_intact = |at: &StoredCheckpoint| {
             !at.packs
@@ -217,7 +217,7 @@ pub(crate) fn restore_from(
         for list in [&mut state.index.checkpoints, &mut intact, &mut later] {
             list.retain(is_intact);
         }
-        let before_loss = version_before_lost_piece(&state, &error).map(VersionRef::Version);
+        let before_loss = version_before_lost_slice(&state, &error).map(VersionRef::Version);
         if before_loss.is_some() && before_loss != earlier {
             earlier = before_loss;
         } else if intact.len() == intact_before {
@@ -284,14 +284,14 @@ pub(crate) fn restore_from(
     Ok(version)
 }
 
-/// If `error` reports a lost log piece, returns the last version of the piece before it.
-fn version_before_lost_piece(state: &BucketState, error: &RemoteError) -> Option<Version> {
+/// If `error` reports a lost log slice, returns the last version of the slice before it.
+fn version_before_lost_slice(state: &BucketState, error: &RemoteError) -> Option<Version> {
     let mut previous = None;
-    for stored in state.pieces() {
+    for stored in state.slices() {
         if error.is_loss_of(&stored.name()) {
             return previous;
         }
-        previous = Some(stored.piece.last);
+        previous = Some(stored.slice.last);
     }
     None
 }
@@ -484,23 +484,23 @@ fn assemble(
         None
     };
     // A compressed segment is written with its own length, which a download checks.
-    let written_pieces = plan.pieces.iter().map(|stored| LogPiece {
-        end: stored.piece.start + stored.length(),
-        ..stored.piece
+    let written_slices = plan.slices.iter().map(|stored| LogSlice {
+        end: stored.slice.start + stored.length(),
+        ..stored.slice
     });
-    check_offsets(bucket, written_pieces.chain(tail.map(|(piece, _)| *piece)))?;
+    check_offsets(bucket, written_slices.chain(tail.map(|(slice, _)| *slice)))?;
 
     for dir in DIRECTORIES.map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
     }
     remove_left_over(disk, staging, &plan)?;
 
-    // Download the log pieces, the manifests and the packs.
+    // Download the log slices, the manifests and the packs.
     let mut objects: Vec<ObjectFile> = Vec::new();
-    for stored in &plan.pieces {
-        objects.push(ObjectFile::piece(
+    for stored in &plan.slices {
+        objects.push(ObjectFile::slice(
             stored,
-            segment_path(staging, stored.piece.segment),
+            segment_path(staging, stored.slice.segment),
         ));
     }
     objects.extend(plan.checkpoints().map(|checkpoint| {
@@ -527,10 +527,10 @@ fn assemble(
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
     }
-    if let Some((piece, bytes)) = tail {
-        let path = segment_path(staging, piece.segment);
+    if let Some((slice, bytes)) = tail {
+        let path = segment_path(staging, slice.segment);
         let file = disk.open(&path, Open::Create);
-        file.and_then(|file| file.write_all_at(bytes, piece.start))
+        file.and_then(|file| file.write_all_at(bytes, slice.start))
             .map_err(io(&path, "write"))?;
     }
     if !state.root.key.is_empty() {
@@ -573,21 +573,21 @@ fn version_at(
         None => (Version(0), time_ms),
     };
     // The clock may have stepped back at the checkpoint, which only an earlier commit reveals. So
-    // begin the search with the last piece that ends before the checkpoint.
+    // begin the search with the last slice that ends before the checkpoint.
     let earlier = state
         .log()
-        .filter(|piece| (piece.segment..start_version).contains(&piece.last))
+        .filter(|slice| (slice.segment..start_version).contains(&slice.last))
         .last();
     let first_commit = match earlier {
-        Some(piece) => (piece.last, piece.time_ms),
+        Some(slice) => (slice.last, slice.time_ms),
         None => (start_version, start_ms),
     };
     let mut search = TimeSearch::new(time_ms, first_commit);
     search.visit(start_version, start_ms);
 
     let key = ambient_key(staging)?;
-    let segments_of_pieces = plan.pieces.iter().map(|stored| stored.piece.segment);
-    let segments: BTreeSet<Version> = segments_of_pieces.chain([plan.last]).collect();
+    let segments_of_slices = plan.slices.iter().map(|stored| stored.slice.segment);
+    let segments: BTreeSet<Version> = segments_of_slices.chain([plan.last]).collect();
     for segment in segments {
         visit_headers(disk, (staging, key.as_ref()), segment, |header| {
             if header.version > start_version {
@@ -626,12 +626,12 @@ fn remove_left_over(
     for path in ["HEAD", "KEY"].map(|name| staging.join(name)) {
         files::remove(disk, &path)?;
     }
-    // Each segment is cut after its last piece. The root's inline tail is written again later.
+    // Each segment is cut after its last slice. The root's inline tail is written again later.
     let mut ends = BTreeMap::from([(segment_path(staging, plan.last), 0)]);
-    for stored in &plan.pieces {
+    for stored in &plan.slices {
         ends.insert(
-            segment_path(staging, stored.piece.segment),
-            stored.piece.start + stored.length(),
+            segment_path(staging, stored.slice.segment),
+            stored.slice.start + stored.length(),
         );
     }
     let manifest = plan

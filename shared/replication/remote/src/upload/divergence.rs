@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_store::{LogPiece, Store, Task, UploadRecord};
+use maniac_store::{LogSlice, Store, Task, UploadRecord};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::state::{BucketState, intact_root};
@@ -14,7 +14,7 @@ use crate::format::Encoding;
 use crate::format::seekable::decompress_object;
 use crate::lock::lock_task;
 use crate::upload::histories::{self, HistoryKind};
-use crate::upload::local_piece::LocalPiece;
+use crate::upload::local_slice::LocalSlice;
 use crate::upload::uploader::Uploader;
 use crate::upload::writer::WriterId;
 
@@ -150,20 +150,20 @@ fn has_received(
         .checkpoints
         .iter()
         .map(|at| (at.version, at.time_ms));
-    let piece_ends = state.log().map(|piece| (piece.last, piece.time_ms));
-    if piece_ends
+    let slice_ends = state.log().map(|slice| (slice.last, slice.time_ms));
+    if slice_ends
         .chain(checkpoints)
         .any(|at| at == (version, time_ms))
     {
         return Ok(true);
     }
 
-    // Otherwise compare the bytes of the piece that has the version.
-    let covers = |piece: &LogPiece| {
-        piece.segment == end.segment && piece.start < end.offset && end.offset <= piece.end
+    // Otherwise compare the bytes of the slice that has the version.
+    let covers = |slice: &LogSlice| {
+        slice.segment == end.segment && slice.start < end.offset && end.offset <= slice.end
     };
-    let (piece, bytes) = match (
-        state.pieces().find(|stored| covers(&stored.piece)),
+    let (slice, bytes) = match (
+        state.slices().find(|stored| covers(&stored.slice)),
         &state.root.tail,
     ) {
         (None, Some((tail, bytes))) if covers(tail) => (*tail, Some(bytes.clone())),
@@ -173,7 +173,7 @@ fn has_received(
                 Encoding::Plain => Some(bytes.to_vec()),
                 Encoding::Zstd => decompress_object(bytes, stored.length()),
             };
-            (stored.piece, object.and_then(|(bytes, _)| decode(&bytes)))
+            (stored.slice, object.and_then(|(bytes, _)| decode(&bytes)))
         }
         // The bucket has compressed or pruned that part of the log, so rely on the store's own
         // record of its uploads.
@@ -185,14 +185,14 @@ fn has_received(
         }
     };
     let segment = store.log().shipping().segment(end.segment)?;
-    let mut local_bytes = vec![0; (end.offset - piece.start) as usize];
-    // In a diverged log, the piece need not begin at an entry, so open the segment from its start.
-    let from_start = LogPiece {
+    let mut local_bytes = vec![0; (end.offset - slice.start) as usize];
+    // In a diverged log, the slice need not begin at an entry, so open the segment from its start.
+    let from_start = LogSlice {
         start: 0,
         end: end.offset,
-        ..piece
+        ..slice
     };
-    LocalPiece::new(store, segment, from_start)?.read(piece.start, &mut local_bytes)?;
+    LocalSlice::new(store, segment, from_start)?.read(slice.start, &mut local_bytes)?;
     // A segment that begins after the version has no entry that could be compared.
     Ok(end.segment <= version && bytes.is_some_and(|bytes| bytes.starts_with(&local_bytes)))
 }

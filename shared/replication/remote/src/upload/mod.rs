@@ -9,7 +9,7 @@ pub(crate) mod histories;
 pub(crate) mod lease;
 mod lease_file;
 pub(crate) mod local_file;
-mod local_piece;
+mod local_slice;
 pub(crate) mod ownership;
 #[cfg(test)]
 mod ownership_tests;

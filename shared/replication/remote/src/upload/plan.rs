@@ -1,16 +1,16 @@
 //! Decides what an upload sends, without any I/O.
 //!
-//! Log pieces become objects, except that a small last one is inlined in the
+//! Log slices become objects, except that a small last one is inlined in the
 //! [`Root`](crate::format::Root).
 
-use maniac_store::{CHECKPOINT_UPLOAD_BYTES, LogPiece, LogPosition};
+use maniac_store::{CHECKPOINT_UPLOAD_BYTES, LogPosition, LogSlice};
 
 use crate::client::state::BucketState;
-use crate::format::StoredPiece;
+use crate::format::StoredSlice;
 
-/// A last piece up to this size is stored in the root, so that a small upload is one request.
+/// A last slice up to this size is stored in the root, so that a small upload is one request.
 pub(crate) const MAX_INLINE_BYTES: u64 = 128 << 10;
-/// Each root repeats that piece. After this many bytes in all, a request for an object is cheaper.
+/// Each root repeats that slice. After this many bytes in all, a request for an object is cheaper.
 const MAX_INLINE_SENT_BYTES: u32 = 24 << 10;
 /// A closing store uploads a checkpoint if the log after the last one is this many times as large
 /// as the database. The checkpoints thus add at most a quarter to the uploaded bytes.
@@ -27,38 +27,38 @@ pub(crate) enum LogChange {
     Rewritten,
 }
 
-/// The log pieces that one upload sends, and the end of the bucket's log afterwards.
+/// The log slices that one upload sends, and the end of the bucket's log afterwards.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UploadPlan {
-    /// The pieces that become objects, in log order.
-    pub objects: Vec<LogPiece>,
-    /// The last piece, if it is small enough to be stored in the root.
-    pub inline: Option<LogPiece>,
+    /// The slices that become objects, in log order.
+    pub objects: Vec<LogSlice>,
+    /// The last slice, if it is small enough to be stored in the root.
+    pub inline: Option<LogSlice>,
     pub end: LogPosition,
     /// The commit time of `end.version`, in milliseconds since the Unix epoch.
     pub time_ms: i64,
 }
 
 impl UploadPlan {
-    /// Plans the upload of `pieces`, the local log after the bucket's last log object. Returns
+    /// Plans the upload of `slices`, the local log after the bucket's last log object. Returns
     /// `None` if the bucket is up to date.
     pub(crate) fn new(
         state: &BucketState,
-        mut pieces: Vec<LogPiece>,
+        mut slices: Vec<LogSlice>,
         change: LogChange,
     ) -> Option<UploadPlan> {
-        let newest = *pieces.last()?;
+        let newest = *slices.last()?;
         let LogPosition {
             version, segment, ..
         } = state.root.end;
         if change == LogChange::Appended && (newest.last, newest.segment) == (version, segment) {
             return None;
         }
-        // A piece in the root is sent again with each upload while it grows. `sent_of` counts those
-        // bytes, and beyond a limit the piece becomes an object.
-        let inline = pieces.pop_if(|piece| {
-            piece.end - piece.start <= MAX_INLINE_BYTES
-                && state.root.sent_of(piece) < MAX_INLINE_SENT_BYTES
+        // A slice in the root is sent again with each upload while it grows. `sent_of` counts those
+        // bytes, and beyond a limit the slice becomes an object.
+        let inline = slices.pop_if(|slice| {
+            slice.end - slice.start <= MAX_INLINE_BYTES
+                && state.root.sent_of(slice) < MAX_INLINE_SENT_BYTES
         });
         let end = LogPosition {
             version: newest.last,
@@ -66,19 +66,19 @@ impl UploadPlan {
             offset: newest.end,
         };
 
-        // An empty segment has no commit time, so the piece before it may have to supply one.
-        let last_object = pieces
+        // An empty segment has no commit time, so the slice before it may have to supply one.
+        let last_object = slices
             .last()
             .copied()
-            .or_else(|| state.pieces().next_back().map(|stored| stored.piece));
-        let has_time = |piece: &LogPiece| piece.last == end.version && piece.time_ms != 0;
+            .or_else(|| state.slices().next_back().map(|stored| stored.slice));
+        let has_time = |slice: &LogSlice| slice.last == end.version && slice.time_ms != 0;
         let time_ms = match last_object {
             _ if has_time(&newest) => newest.time_ms,
-            Some(piece) if has_time(&piece) => piece.time_ms,
+            Some(slice) if has_time(&slice) => slice.time_ms,
             _ => state.root.time_ms,
         };
         Some(UploadPlan {
-            objects: pieces,
+            objects: slices,
             inline,
             end,
             time_ms,
@@ -108,7 +108,7 @@ pub(crate) fn choose_checkpoint(
     let bytes = log_bytes_to_restore(state);
     let since_ms = match state.index.checkpoints.last() {
         Some(checkpoint) => Some(checkpoint.time_ms),
-        None => state.log().next().map(|piece| piece.time_ms),
+        None => state.log().next().map(|slice| slice.time_ms),
     };
     let is_old = since_ms.is_some_and(|since_ms| state.root.time_ms.abs_diff(since_ms) >= step_ms);
     if bytes >= CHECKPOINT_UPLOAD_BYTES || is_old || is_needed {
@@ -128,11 +128,11 @@ pub(crate) fn is_checkpoint_due_at_close(state: &BucketState, database_bytes: u6
 /// Returns the size of the log after the bucket's newest checkpoint, or else of the whole log.
 fn log_bytes_to_restore(state: &BucketState) -> u64 {
     let newest = state.index.checkpoints.last().map(|at| at.version);
-    let is_newer = |stored: &&StoredPiece| newest.is_none_or(|version| stored.piece.last > version);
+    let is_newer = |stored: &&StoredSlice| newest.is_none_or(|version| stored.slice.last > version);
     state
-        .pieces()
+        .slices()
         .filter(is_newer)
-        .map(|stored| stored.piece.end - stored.piece.start)
+        .map(|stored| stored.slice.end - stored.slice.start)
         .sum()
 }
 
@@ -144,8 +144,8 @@ mod tests {
     use crate::client::bucket::ObjectVersion;
     use crate::format::{Index, Root, StoredCheckpoint};
 
-    fn piece(segment: u64, bytes: u64, last: u64, time_ms: i64) -> LogPiece {
-        LogPiece {
+    fn slice(segment: u64, bytes: u64, last: u64, time_ms: i64) -> LogSlice {
+        LogSlice {
             segment: Version(segment),
             start: 0,
             end: bytes,
@@ -154,16 +154,16 @@ mod tests {
         }
     }
 
-    fn bucket_with(pieces: &[LogPiece]) -> BucketState {
+    fn bucket_with(slices: &[LogSlice]) -> BucketState {
         let mut root = Root::first(1, 2, Vec::new());
-        for &piece in pieces {
-            root.pieces.push(StoredPiece::uncompressed(piece, 0));
+        for &slice in slices {
+            root.slices.push(StoredSlice::uncompressed(slice, 0));
             root.end = LogPosition {
-                version: piece.last,
-                segment: piece.segment,
-                offset: piece.end,
+                version: slice.last,
+                segment: slice.segment,
+                offset: slice.end,
             };
-            root.time_ms = piece.time_ms;
+            root.time_ms = slice.time_ms;
         }
         BucketState {
             root,
@@ -173,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_small_last_piece_is_inlined() {
+    fn only_a_small_last_slice_is_inlined() {
         let plan =
-            |pieces| UploadPlan::new(&bucket_with(&[]), pieces, LogChange::Appended).unwrap();
-        let first = piece(1, 100, 3, 30);
-        let small = piece(4, MAX_INLINE_BYTES, 5, 50);
-        let large = piece(4, MAX_INLINE_BYTES + 1, 5, 50);
+            |slices| UploadPlan::new(&bucket_with(&[]), slices, LogChange::Appended).unwrap();
+        let first = slice(1, 100, 3, 30);
+        let small = slice(4, MAX_INLINE_BYTES, 5, 50);
+        let large = slice(4, MAX_INLINE_BYTES + 1, 5, 50);
         let end = LogPosition {
             version: Version(5),
             segment: Version(4),
@@ -203,29 +203,29 @@ mod tests {
 
     #[test]
     fn an_uploaded_version_is_sent_again_only_if_it_was_rewritten() {
-        let pieces = vec![piece(1, 100, 3, 30)];
-        let state = bucket_with(&pieces);
+        let slices = vec![slice(1, 100, 3, 30)];
+        let state = bucket_with(&slices);
 
         assert_eq!(
-            UploadPlan::new(&state, pieces.clone(), LogChange::Appended),
+            UploadPlan::new(&state, slices.clone(), LogChange::Appended),
             None
         );
         assert_eq!(
             UploadPlan::new(&state, Vec::new(), LogChange::Rewritten),
             None
         );
-        assert!(UploadPlan::new(&state, pieces, LogChange::Rewritten).is_some());
+        assert!(UploadPlan::new(&state, slices, LogChange::Rewritten).is_some());
     }
 
     #[test]
     fn an_empty_segment_is_uploaded_with_the_time_of_the_last_commit() {
-        let full = piece(1, 100, 3, 30);
-        let empty = piece(4, 64, 3, 0);
-        for (state, pieces) in [
+        let full = slice(1, 100, 3, 30);
+        let empty = slice(4, 64, 3, 0);
+        for (state, slices) in [
             (bucket_with(&[]), vec![full, empty]),
             (bucket_with(&[full]), vec![empty]),
         ] {
-            let plan = UploadPlan::new(&state, pieces, LogChange::Appended).unwrap();
+            let plan = UploadPlan::new(&state, slices, LogChange::Appended).unwrap();
             assert_eq!((plan.end.segment, plan.time_ms), (Version(4), 30));
         }
     }
@@ -238,7 +238,7 @@ mod tests {
             (8 << 20, 2 << 20, true),
             (8 << 20, 3 << 20, false),
         ] {
-            let state = bucket_with(&[piece(1, log_bytes, 5, 50)]);
+            let state = bucket_with(&[slice(1, log_bytes, 5, 50)]);
             assert_eq!(is_checkpoint_due_at_close(&state, database_bytes), is_due);
         }
     }
@@ -246,8 +246,8 @@ mod tests {
     #[test]
     fn a_checkpoint_is_due_by_need_age_or_size() {
         let mut state = bucket_with(&[
-            piece(4, 100, 5, 50),
-            piece(6, CHECKPOINT_UPLOAD_BYTES - 1, 7, 70),
+            slice(4, 100, 5, 50),
+            slice(6, CHECKPOINT_UPLOAD_BYTES - 1, 7, 70),
         ]);
 
         // The bucket has no checkpoint yet.
@@ -280,7 +280,7 @@ mod tests {
         );
 
         // One more byte of log makes it due by size.
-        state.root.pieces[1].piece.end += 1;
+        state.root.slices[1].slice.end += 1;
         assert_eq!(
             choose_checkpoint(&state, 21, false),
             CheckpointChoice::Newest

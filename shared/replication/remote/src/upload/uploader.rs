@@ -1,7 +1,7 @@
 //! Uploads new log entries and checkpoints, and publishes them by replacing the root.
 //!
 //! ```text
-//!   new log ──> log pieces (a small last piece is inlined) ───────> root
+//!   new log ──> log slices (a small last slice is inlined) ───────> root
 //!   checkpoint, when due ──> packs, manifest ──> new index ───────> root
 //! ```
 //!
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, PageSource, Version, strip_checksum};
 use maniac_log::LogError;
-use maniac_store::{CheckpointFiles, LogPiece, LogPosition, Store, StoreError};
+use maniac_store::{CheckpointFiles, LogPosition, LogSlice, Store, StoreError};
 
 use super::plan::{
     CheckpointChoice, LogChange, UploadPlan, choose_checkpoint, is_checkpoint_due_at_close,
@@ -29,17 +29,17 @@ use crate::error::RemoteError;
 use crate::format::key_file::{data_keys, has_same_keys};
 use crate::format::{Index, ROOT_NAME, Root, is_diverged_history, is_index};
 use crate::upload::checkpoint::CheckpointSender;
-use crate::upload::compaction::{LogCompactor, merge_small_pieces};
+use crate::upload::compaction::{LogCompactor, merge_small_slices};
 use crate::upload::histories::{self, HistoryKind, has_history_of};
 use crate::upload::lease::{check_not_taken, check_released};
-use crate::upload::local_piece::{LocalPiece, send_compressed, send_piece};
+use crate::upload::local_slice::{LocalSlice, send_compressed, send_slice};
 
-/// If the root lists more pieces, they move to the index, since every upload rewrites the root.
-const MAX_ROOT_PIECES: usize = 64;
+/// If the root lists more slices, they move to the index, since every upload rewrites the root.
+const MAX_ROOT_SLICES: usize = 64;
 /// Unreferenced objects are kept this long, for readers of an earlier root.
 pub(crate) const GRACE_MS: i64 = 60 * 60 * 1000;
 
-/// The visibility of the log pieces that were just uploaded.
+/// The visibility of the log slices that were just uploaded.
 #[derive(PartialEq)]
 enum LogVisibility {
     /// The root refers to them.
@@ -219,7 +219,7 @@ impl Uploader {
             }
             // Another store has claimed the prefix, but has uploaded no commit, so take it over.
             Some(mut state) if state.root.store != first.store && state.is_unused() => {
-                // Turn all of the other store's checkpoints and pieces into garbage.
+                // Turn all of the other store's checkpoints and slices into garbage.
                 state.drop_where(|_| true, |_| true);
                 BucketState {
                     root: Root {
@@ -296,7 +296,7 @@ impl Uploader {
         mut state: BucketState,
         should_continue: ShouldContinue<'_>,
     ) -> Result<(), RemoteError> {
-        // Turn all checkpoints and pieces into garbage.
+        // Turn all checkpoints and slices into garbage.
         state.drop_where(|_| true, |_| true);
         let Root {
             store: id,
@@ -421,7 +421,7 @@ impl Uploader {
             && matches!(self.compactor.next(store, state), Ok(Some(_)))
     }
 
-    /// Replaces the pieces of one segment with the store's compressed file. `uploaded` is as in
+    /// Replaces the slices of one segment with the store's compressed file. `uploaded` is as in
     /// `flush`.
     pub(crate) fn compact(
         &mut self,
@@ -436,13 +436,13 @@ impl Uploader {
             // The cached state is missing or stale, so wait until an upload has renewed it.
             return Ok(());
         };
-        if let Some(pieces) = self.compactor.next(store, &state)? {
-            let segment = pieces[0].piece.segment;
+        if let Some(slices) = self.compactor.next(store, &state)? {
+            let segment = slices[0].slice.segment;
             if let Some(whole) =
                 self.compactor
-                    .send(&self.bucket, store, &pieces, should_continue)?
+                    .send(&self.bucket, store, &slices, should_continue)?
             {
-                state.replace_pieces(whole);
+                state.replace_slices(whole);
                 state.write_index(&self.bucket, should_continue)?;
                 self.publish(store, &mut state, should_continue)?;
                 tracing::info!(url = self.bucket.url(), %segment, bytes = whole.length(), "compressed segment uploaded");
@@ -520,12 +520,12 @@ impl Uploader {
         // Only a successful write of the root proves that this writer may still delete objects.
         let has_written_root = state.root.number > root_number_before;
         if has_written_root {
-            let is_full = state.root.pieces.len() > MAX_ROOT_PIECES;
+            let is_full = state.root.slices.len() > MAX_ROOT_SLICES;
             let has_new_index = is_full || state.root.index != index_before;
             let has_deleted =
                 self.remove_garbage(store, &mut state, has_new_index, should_continue)?;
             if has_deleted || is_full {
-                merge_small_pieces(&self.bucket, store, &mut state, should_continue)?;
+                merge_small_slices(&self.bucket, store, &mut state, should_continue)?;
                 state.write_index(&self.bucket, should_continue)?;
                 self.publish(store, &mut state, should_continue)?;
             }
@@ -710,37 +710,37 @@ impl Uploader {
         let mut restarts_log =
             has_other_files && !self.bridge(store, state, &key, should_continue)?;
 
-        // List the local pieces that follow the bucket's last log object.
-        let pieces = loop {
-            let pieces = store
+        // List the local slices that follow the bucket's last log object.
+        let slices = loop {
+            let slices = store
                 .replication_source()
-                .log_pieces(state.end_of_pieces(), checkpoint);
-            let supplies = |tail: &LogPiece| match &pieces {
-                Ok(pieces) => pieces
+                .log_slices(state.end_of_slices(), checkpoint);
+            let supplies = |tail: &LogSlice| match &slices {
+                Ok(slices) => slices
                     .iter()
-                    .any(|piece| (piece.segment, piece.start) == (tail.segment, tail.start)),
+                    .any(|slice| (slice.segment, slice.start) == (tail.segment, tail.start)),
                 Err(error) => !matches!(error, StoreError::Log(LogError::Purged { .. })),
             };
             match state.root.tail.take() {
                 // The local log no longer supplies the inline tail, so preserve it as an object.
                 Some((tail, bytes)) if !restarts_log && !supplies(&tail) => {
-                    let stored = send_piece(
+                    let stored = send_slice(
                         &self.bucket,
                         store,
                         tail,
                         &read_from(&bytes),
                         should_continue,
                     )?;
-                    state.root.pieces.push(stored);
+                    state.root.slices.push(stored);
                 }
                 tail => {
                     state.root.tail = tail;
-                    break pieces;
+                    break slices;
                 }
             }
         };
-        let pieces = match pieces {
-            Ok(pieces) if !restarts_log => pieces,
+        let slices = match slices {
+            Ok(slices) if !restarts_log => slices,
             // The log must also be replaced if the store has pruned entries that the bucket lacks.
             Ok(_) | Err(StoreError::Log(LogError::Purged { .. })) => {
                 tracing::info!(
@@ -754,7 +754,7 @@ impl Uploader {
                 restarts_log = true;
                 state.root.key = key;
                 state.drop_where(|_| true, |_| true);
-                store.replication_source().log_pieces(None, checkpoint)?
+                store.replication_source().log_slices(None, checkpoint)?
             }
             Err(error) => return Err(error.into()),
         };
@@ -769,7 +769,7 @@ impl Uploader {
         } else {
             LogChange::Appended
         };
-        let Some(plan) = UploadPlan::new(state, pieces, change) else {
+        let Some(plan) = UploadPlan::new(state, slices, change) else {
             // The bucket's log is up to date.
             return Ok(visibility);
         };
@@ -825,40 +825,40 @@ impl Uploader {
         self.bucket.begin_transfer(
             plan.objects
                 .iter()
-                .map(|piece| piece.end - piece.start)
+                .map(|slice| slice.end - slice.start)
                 .sum(),
         );
-        for &piece in &plan.objects {
+        for &slice in &plan.objects {
             // One handle serves checksum and upload, since re-encryption may replace the file.
-            let segment = store.log().shipping().segment(piece.segment)?;
+            let segment = store.log().shipping().segment(slice.segment)?;
             // The last segment stays uncompressed, so that a restore can append to it without a
             // key.
-            let is_whole = piece.start == 0 && piece.segment < plan.end.segment;
+            let is_whole = slice.start == 0 && slice.segment < plan.end.segment;
             if is_whole
                 && let Some(whole) =
                     send_compressed(&self.bucket, store, &segment, should_continue)?
             {
                 // The transfer counts uncompressed bytes, so add those that were saved.
                 self.bucket
-                    .advance_transfer(piece.end.saturating_sub(whole.length()));
-                state.root.pieces.push(whole);
+                    .advance_transfer(slice.end.saturating_sub(whole.length()));
+                state.root.slices.push(whole);
                 continue;
             }
             // Verify the entries' checksums, so that no local corruption is uploaded.
-            segment.check_range(piece.start..piece.end)?;
-            let local = LocalPiece::new(store, segment, piece)?;
+            segment.check_range(slice.start..slice.end)?;
+            let local = LocalSlice::new(store, segment, slice)?;
             let read = |at: u64, out: &mut [u8]| local.read(at, out);
-            let stored = send_piece(&self.bucket, store, piece, &read, should_continue)?;
-            state.root.pieces.push(stored);
+            let stored = send_slice(&self.bucket, store, slice, &read, should_continue)?;
+            state.root.slices.push(stored);
         }
 
         let tail = match plan.inline {
-            Some(piece) => {
-                let mut bytes = vec![0; (piece.end - piece.start) as usize];
-                let segment = store.log().shipping().segment(piece.segment)?;
-                segment.read(piece.start, &mut bytes)?;
-                segment.check_range(piece.start..piece.end)?;
-                Some((piece, bytes))
+            Some(slice) => {
+                let mut bytes = vec![0; (slice.end - slice.start) as usize];
+                let segment = store.log().shipping().segment(slice.segment)?;
+                segment.read(slice.start, &mut bytes)?;
+                segment.check_range(slice.start..slice.end)?;
+                Some((slice, bytes))
             }
             None => None,
         };
@@ -932,20 +932,20 @@ impl Uploader {
             .tail
             .take()
             .filter(|(tail, _)| tail.last >= tail.segment);
-        for (piece, bytes) in tail
+        for (slice, bytes) in tail
             .into_iter()
             .chain(store.replication_source().bridge(end)?)
         {
-            let stored = send_piece(
+            let stored = send_slice(
                 &self.bucket,
                 store,
-                piece,
+                slice,
                 &read_from(&bytes),
                 should_continue,
             )?;
-            state.root.pieces.push(stored);
+            state.root.slices.push(stored);
         }
-        Ok(state.end_of_pieces().is_some())
+        Ok(state.end_of_slices().is_some())
     }
 
     /// Writes the root, unless the key was rotated during the upload. The root's key file could
@@ -1087,7 +1087,7 @@ fn expire(store: &Store, state: &mut BucketState) -> Result<bool, RemoteError> {
     let garbage_before = state.index.garbage.len();
     state.drop_where(
         |at| at.version < version,
-        |stored| stored.piece.segment < segment,
+        |stored| stored.slice.segment < segment,
     );
     Ok(state.index.garbage.len() > garbage_before)
 }
@@ -1106,7 +1106,7 @@ fn due_checkpoint(
     let fits = |files: &CheckpointFiles| {
         state
             .log()
-            .any(|piece| piece.segment == files.segment && piece.last >= files.version)
+            .any(|slice| slice.segment == files.segment && slice.last >= files.version)
     };
     match choose_checkpoint(state, step_ms, is_needed) {
         CheckpointChoice::Oldest => Ok(store

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use maniac_base::Checksum;
 use maniac_log::segment_path;
-use maniac_store::{LogPiece, Store, UploadProgress};
+use maniac_store::{LogSlice, Store, UploadProgress};
 use parking_lot::Mutex;
 
 use crate::cache::download::{ObjectFile, manifest_path, pack_path};
@@ -23,7 +23,7 @@ use crate::format::{Encoding, Index, ROOT_NAME, Root};
 use crate::upload::histories::{has_history_of, record_diverged};
 use crate::upload::lease::check_not_taken;
 use crate::upload::local_file::LocalFile;
-use crate::upload::local_piece::LocalPiece;
+use crate::upload::local_slice::LocalSlice;
 use crate::upload::uploader::Uploader;
 
 /// The interval of the bucket's verification by the wall clock.
@@ -36,7 +36,7 @@ const VERIFYING: &str = "verifying the bucket";
 struct DataObject {
     file: ObjectFile,
     /// The object's range of the log, if it is a part of a segment.
-    piece: Option<LogPiece>,
+    slice: Option<LogSlice>,
 }
 
 /// Data objects by name.
@@ -213,7 +213,7 @@ fn repair(
                 object = name,
                 "object is missing or corrupt"
             );
-            if !upload_again(bucket, store, expected, object.piece, should_continue)? {
+            if !upload_again(bucket, store, expected, object.slice, should_continue)? {
                 irreparable = Some(name.clone());
             }
             repaired.push(name.clone());
@@ -280,18 +280,18 @@ fn reconstruct(
     Ok(state)
 }
 
-/// Returns the pieces, manifests and packs that a restore may read.
+/// Returns the slices, manifests and packs that a restore may read.
 fn data_objects(store: &Store, state: &BucketState) -> Objects {
     let mut objects = Objects::new();
-    let mut add = |file: ObjectFile, piece: Option<LogPiece>| {
-        objects.insert(file.object.clone(), DataObject { file, piece });
+    let mut add = |file: ObjectFile, slice: Option<LogSlice>| {
+        objects.insert(file.object.clone(), DataObject { file, slice });
     };
-    for stored in state.pieces() {
-        let file = ObjectFile::piece(stored, segment_path(store.path(), stored.piece.segment));
+    for stored in state.slices() {
+        let file = ObjectFile::slice(stored, segment_path(store.path(), stored.slice.segment));
         // A compressed segment is a whole file, so it is read like a pack and needs no range.
         add(
             file,
-            stored.compressed_bytes.is_none().then_some(stored.piece),
+            stored.compressed_bytes.is_none().then_some(stored.slice),
         );
     }
     for checkpoint in &state.index.checkpoints {
@@ -368,7 +368,7 @@ fn upload_again(
     bucket: &Bucket,
     store: &Store,
     expected: &ObjectFile,
-    piece: Option<LogPiece>,
+    slice: Option<LogSlice>,
     should_continue: ShouldContinue<'_>,
 ) -> Result<bool, RemoteError> {
     let overwrite = |read: ReadAt<'_>| -> Result<bool, RemoteError> {
@@ -384,17 +384,17 @@ fn upload_again(
         bucket.overwrite_file(&expected.object, content, should_continue)?;
         Ok(true)
     };
-    // An object that is no log piece is a pack or a manifest, and has a local file of its own.
-    let Some(piece) = piece else {
+    // An object that is no log slice is a pack or a manifest, and has a local file of its own.
+    let Some(slice) = slice else {
         let Ok(file) = LocalFile::open(store, expected.path.clone()) else {
             return Ok(false);
         };
         return overwrite(&|at, bytes| file.read(at, bytes));
     };
-    let Ok(segment) = store.log().shipping().segment(piece.segment) else {
+    let Ok(segment) = store.log().shipping().segment(slice.segment) else {
         return Ok(false);
     };
-    let Ok(local) = LocalPiece::new(store, segment, piece) else {
+    let Ok(local) = LocalSlice::new(store, segment, slice) else {
         return Ok(false);
     };
     overwrite(&|at, bytes| local.read(at, bytes))

@@ -474,7 +474,7 @@ impl Upload {
         })?)
     }
 
-    /// Replaces the pieces of one segment with its compressed file, unless another process is
+    /// Replaces the slices of one segment with its compressed file, unless another process is
     /// uploading.
     fn compact(&self, store: &Store, uploader: &mut Uploader) -> Result<(), RemoteError> {
         let should_continue = || self.allows_housekeeping(store);

@@ -42,14 +42,14 @@ pub struct LogPosition {
 
 /// A run of whole entries in one segment's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogPiece {
+pub struct LogSlice {
     /// The first version of the segment.
     pub segment: Version,
-    /// The byte offset of the start. A piece that starts at 0 includes the segment header.
+    /// The byte offset of the start. A slice that starts at 0 includes the segment header.
     pub start: u64,
     /// The byte offset of the end, exclusive.
     pub end: u64,
-    /// The newest version in the piece, or the version before the segment if it has no entry.
+    /// The newest version in the slice, or the version before the segment if it has no entry.
     pub last: Version,
     /// The commit time of `last`, in milliseconds since the Unix epoch.
     pub time_ms: i64,
@@ -88,16 +88,16 @@ impl<'a> ReplicationSource<'a> {
         }
     }
 
-    /// Syncs the visible log and returns its pieces after `from`, or from its start. `max` is an
+    /// Syncs the visible log and returns its slices after `from`, or from its start. `max` is an
     /// inclusive limit, and must be the version of a checkpoint.
     ///
     /// # Errors
     /// `Log` with `Purged` if the log no longer reaches back to `from`.
-    pub fn log_pieces(
+    pub fn log_slices(
         &self,
         from: Option<LogPosition>,
         max: Option<Version>,
-    ) -> Result<Vec<LogPiece>, StoreError> {
+    ) -> Result<Vec<LogSlice>, StoreError> {
         // Do not end inside a commit over several branches, which a replica must get whole.
         let to = self
             .epochs
@@ -107,14 +107,14 @@ impl<'a> ReplicationSource<'a> {
         let from = self.local_position(from)?;
         let (log_reader, mut cursor) = self.log.reader_at(from.segment, from.offset.max(HEADER))?;
         let mut version = from.version;
-        // A log that was just reset to a checkpoint has a header but no entry, so a piece from the
+        // A log that was just reset to a checkpoint has a header but no entry, so a slice from the
         // start of a segment always includes the header.
         let end = if from.offset == 0 {
             HEADER
         } else {
             from.offset
         };
-        let mut piece = LogPiece {
+        let mut slice = LogSlice {
             segment: from.segment,
             start: from.offset,
             end,
@@ -122,14 +122,14 @@ impl<'a> ReplicationSource<'a> {
             time_ms: 0,
         };
 
-        // Read the entries, and start a new piece with each segment.
-        let mut pieces = Vec::new();
+        // Read the entries, and start a new slice with each segment.
+        let mut slices = Vec::new();
         while version < to {
             let entry = log_reader.read(version, &mut cursor)?;
             let segment = log_reader.segment(cursor.segment).first;
-            if segment != piece.segment {
-                pieces.push(piece);
-                piece = LogPiece {
+            if segment != slice.segment {
+                slices.push(slice);
+                slice = LogSlice {
                     segment,
                     start: 0,
                     end: 0,
@@ -139,26 +139,26 @@ impl<'a> ReplicationSource<'a> {
             }
             version = entry.header.version;
             cursor.offset += entry.header.length;
-            piece.end = cursor.offset;
-            piece.last = version;
-            piece.time_ms = entry.header.time_ms;
+            slice.end = cursor.offset;
+            slice.last = version;
+            slice.time_ms = entry.header.time_ms;
         }
         // Drop the scanned log from this process's resident memory.
         log_reader.release();
-        pieces.push(piece);
+        slices.push(slice);
 
         // Include an empty new segment, because a checkpoint may point to it.
         let segment = self.log.head().end().segment;
-        if segment > piece.segment && segment == to.next() {
-            pieces.push(LogPiece {
+        if segment > slice.segment && segment == to.next() {
+            slices.push(LogSlice {
                 segment,
                 start: 0,
                 end: HEADER,
-                ..piece
+                ..slice
             });
         }
-        pieces.retain(|piece| piece.start < piece.end);
-        Ok(pieces)
+        slices.retain(|slice| slice.start < slice.end);
+        Ok(slices)
     }
 
     /// Translates a position, whose segment may be pruned or from another node, to the local log.
@@ -199,7 +199,7 @@ impl<'a> ReplicationSource<'a> {
     ///
     /// # Errors
     /// `InDoubt` if the end of the segment is not committed in time, and `Log` on an I/O error.
-    pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogPiece, Vec<u8>)>, StoreError> {
+    pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogSlice, Vec<u8>)>, StoreError> {
         if self.log.head().end().segment == from.segment {
             // End the segment whatever its size (0), and wait until its entries are committed.
             let end = self.log.end_segment(0)?.version;
@@ -207,13 +207,13 @@ impl<'a> ReplicationSource<'a> {
                 .wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
         }
         let first = from.version.next();
-        let pieces = self.log_pieces(Some(from), None)?;
+        let slices = self.log_slices(Some(from), None)?;
         // A segment starts just after `from`, so nothing has to be bridged.
         if self.log.list()?.contains(&first) {
             return Ok(None);
         }
-        // The first piece reaches the end of its segment only if another piece follows it.
-        let [rest, _, ..] = pieces[..] else {
+        // The first slice reaches the end of its segment only if another slice follows it.
+        let [rest, _, ..] = slices[..] else {
             return Err(StoreError::InDoubt {
                 reason: "the end of the log is not committed yet".into(),
             });
@@ -223,16 +223,16 @@ impl<'a> ReplicationSource<'a> {
             .log
             .shipping()
             .excerpt(rest.segment, rest.start..rest.end)?;
-        let piece = LogPiece {
+        let slice = LogSlice {
             segment: first,
             start: 0,
             end: bytes.len() as u64,
             ..rest
         };
-        Ok(Some((piece, bytes)))
+        Ok(Some((slice, bytes)))
     }
 
-    /// Reads bytes of a segment at offset `start`. They must lie within a [`LogPiece`].
+    /// Reads bytes of a segment at offset `start`. They must lie within a [`LogSlice`].
     ///
     /// # Errors
     /// `Log` if a file cannot be read.

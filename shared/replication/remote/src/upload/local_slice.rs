@@ -1,45 +1,45 @@
-//! Reads pieces of the store's log for an upload, from uncompressed and from compressed segments.
+//! Reads slices of the store's log for an upload, from uncompressed and from compressed segments.
 //!
 //! `expect_orphans` is called before each upload, because a crash may leave the object in the
 //! bucket before anything refers to it.
 
 use maniac_disk::File;
 use maniac_log::{LogError, Segment};
-use maniac_store::{LogPiece, Store};
+use maniac_store::{LogSlice, Store};
 
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::content::{Content, ReadAt, read_from};
 use crate::error::{RemoteError, io};
 use crate::files;
-use crate::format::StoredPiece;
+use crate::format::StoredSlice;
 
-/// The uncompressed bytes of a piece. They stay readable if the segment is removed or replaced.
-pub(crate) struct LocalPiece {
+/// The uncompressed bytes of a slice. They stay readable if the segment is removed or replaced.
+pub(crate) struct LocalSlice {
     segment: Segment,
     start: u64,
-    /// A temporary file without a name that holds the piece, if the segment is compressed.
+    /// A temporary file without a name that holds the slice, if the segment is compressed.
     decompressed: Option<Box<dyn File>>,
 }
 
-impl LocalPiece {
+impl LocalSlice {
     pub(crate) fn new(
         store: &Store,
         segment: Segment,
-        piece: LogPiece,
-    ) -> Result<LocalPiece, RemoteError> {
+        slice: LogSlice,
+    ) -> Result<LocalSlice, RemoteError> {
         let decompressed = if segment.compressed_file().is_some() {
-            Some(decompress(store, &segment, piece)?)
+            Some(decompress(store, &segment, slice)?)
         } else {
             None
         };
-        Ok(LocalPiece {
+        Ok(LocalSlice {
             segment,
-            start: piece.start,
+            start: slice.start,
             decompressed,
         })
     }
 
-    /// Reads bytes at an offset from the start of the piece.
+    /// Reads bytes at an offset from the start of the slice.
     pub(crate) fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), RemoteError> {
         match &self.decompressed {
             Some(file) => file
@@ -50,11 +50,11 @@ impl LocalPiece {
     }
 }
 
-/// Decompresses a piece into a temporary file.
+/// Decompresses a slice into a temporary file.
 fn decompress(
     store: &Store,
     segment: &Segment,
-    piece: LogPiece,
+    slice: LogSlice,
 ) -> Result<Box<dyn File>, RemoteError> {
     let disk = &**store.disk();
     let dir = store.path().join("log");
@@ -64,26 +64,26 @@ fn decompress(
     // The open file stays usable, and its space is freed when it is closed.
     files::remove(disk, &path)?;
     let mut write = |bytes: &[u8], at| {
-        file.write_all_at(bytes, at - piece.start)
+        file.write_all_at(bytes, at - slice.start)
             .map_err(LogError::io(&path, "write"))
     };
-    segment.decompress(piece.start..piece.end, &mut write)?;
+    segment.decompress(slice.start..slice.end, &mut write)?;
     Ok(file)
 }
 
-/// Uploads a piece, whose uncompressed bytes `read` supplies.
-pub(crate) fn send_piece(
+/// Uploads a slice, whose uncompressed bytes `read` supplies.
+pub(crate) fn send_slice(
     bucket: &Bucket,
     store: &Store,
-    piece: LogPiece,
+    slice: LogSlice,
     read: ReadAt<'_>,
     should_continue: ShouldContinue<'_>,
-) -> Result<StoredPiece, RemoteError> {
-    let content = Content::compressible(piece.end - piece.start, read)?;
+) -> Result<StoredSlice, RemoteError> {
+    let content = Content::compressible(slice.end - slice.start, read)?;
     let checksum = files::checksum_of(content.length, read)?;
-    let stored = StoredPiece {
+    let stored = StoredSlice {
         encoding: content.encoding,
-        ..StoredPiece::uncompressed(piece, checksum)
+        ..StoredSlice::uncompressed(slice, checksum)
     };
     store.upload_state().expect_orphans()?;
     bucket.put_file(&stored.name(), content, should_continue)?;
@@ -96,13 +96,13 @@ pub(crate) fn send_compressed(
     store: &Store,
     segment: &Segment,
     should_continue: ShouldContinue<'_>,
-) -> Result<Option<StoredPiece>, RemoteError> {
+) -> Result<Option<StoredSlice>, RemoteError> {
     let Some((footer, file)) = segment.compressed_file() else {
         return Ok(None);
     };
     // Verify the checksums, so that no local corruption is uploaded.
     segment.check_range(0..segment.file_length()?)?;
-    let stored = StoredPiece::compressed(segment.first, footer, file);
+    let stored = StoredSlice::compressed(segment.first, footer, file);
     store.upload_state().expect_orphans()?;
     bucket.put_file(
         &stored.name(),
