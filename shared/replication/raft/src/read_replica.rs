@@ -584,7 +584,7 @@ impl ReplicaWriter {
         };
         let log = store.log();
         // Entries that a crashed process wrote but did not publish are committed too. Take the
-        // append lock to repair a torn tail, and then publish them.
+        // append lock to repair a torn entry, and then publish them.
         log.with_appends_blocked(|| Ok::<_, StoreError>(()))?;
         log.replica().publish_committed(log.head().written());
         let version = store.refresh()?;

@@ -663,10 +663,10 @@ fn a_false_size_in_the_bucket_makes_no_large_file_or_allocation() {
 
         // The slices keep their lengths, and move to a false offset.
         let mut state = read_original();
-        let tail = state.root.tail.iter_mut().map(|(slice, _)| slice);
+        let inline = state.root.inline.iter_mut().map(|(slice, _)| slice);
         let stored = state.index.slices.iter_mut().chain(&mut state.root.slices);
         let uncompressed = stored.filter(|stored| stored.compressed_bytes.is_none());
-        for slice in uncompressed.map(|stored| &mut stored.slice).chain(tail) {
+        for slice in uncompressed.map(|stored| &mut stored.slice).chain(inline) {
             slice.start += size;
             slice.end += size;
         }

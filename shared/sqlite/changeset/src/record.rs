@@ -72,15 +72,15 @@ impl<'c> Field<'c> {
     pub fn value(&self) -> Option<Value<'c>> {
         // The field was validated when its record was parsed, so the fallbacks here are never used.
         let word = || <[u8; 8]>::try_from(&self.0[1..]).unwrap_or_default();
-        let tail = || {
+        let content = || {
             let start = read_varint(&self.0[1..]).map_or(0, |(_, varint_bytes)| varint_bytes);
             Cow::Borrowed(&self.0[1 + start..])
         };
         match self.0[0] {
             INTEGER => Some(Value::Integer(i64::from_be_bytes(word()))),
             REAL => Some(Value::Real(f64::from_bits(u64::from_be_bytes(word())))),
-            TEXT => Some(Value::Text(tail())),
-            BLOB => Some(Value::Blob(tail())),
+            TEXT => Some(Value::Text(content())),
+            BLOB => Some(Value::Blob(content())),
             NULL => Some(Value::Null),
             _ => None,
         }
@@ -142,8 +142,8 @@ impl<'c> Record<'c> {
         std::iter::from_fn(move || {
             // The record is valid, so this fails only at its end.
             let len = field_len(rest).ok()?;
-            let (field, tail) = rest.split_at(len);
-            rest = tail;
+            let (field, after) = rest.split_at(len);
+            rest = after;
             Some(Field(field))
         })
     }

@@ -1,6 +1,6 @@
 //! Detects rows whose overflow pages changed while their leaf did not.
 //!
-//! SQLite overwrites a row of the same size in place. If only the row's tail differs, the leaf
+//! SQLite overwrites a row of the same size in place. If only the row's end differs, the leaf
 //! stays clean. Every dirty page that belonged to no b-tree must therefore be accounted for. In the
 //! new snapshot it is one of these:
 //!

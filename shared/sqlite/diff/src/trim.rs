@@ -18,24 +18,25 @@ pub(crate) fn same_cells(
     }
     let changed_end = changed_end.min(old.bytes().len());
     // The two pages are equal from this offset to their end.
-    let tail = common_suffix_start(&old.bytes()[..changed_end], &new.bytes()[..changed_end]);
+    let suffix_start =
+        common_suffix_start(&old.bytes()[..changed_end], &new.bytes()[..changed_end]);
     // A cell has at least four bytes. An invalid offset is not skipped, so the parser reports it.
     let offset_limit = old.bytes().len() - 3;
     // An offset beyond 16 bits only occurs on a page of 64 KiB. Skipping nothing is always correct.
-    let (Ok(tail), Ok(width)) = (
-        u16::try_from(tail),
-        u16::try_from(offset_limit.saturating_sub(tail)),
+    let (Ok(suffix_start), Ok(width)) = (
+        u16::try_from(suffix_start),
+        u16::try_from(offset_limit.saturating_sub(suffix_start)),
     ) else {
         return (0, 0);
     };
-    // An offset below `tail` wraps around, so one comparison checks both bounds.
-    let above_tail = |offset: &[u8; 2]| u16::from_be_bytes(*offset).wrapping_sub(tail);
-    let is_within = |offset: &[u8; 2]| above_tail(offset) < width;
+    // An offset below `suffix_start` wraps around, so one comparison checks both bounds.
+    let into_suffix = |offset: &[u8; 2]| u16::from_be_bytes(*offset).wrapping_sub(suffix_start);
+    let is_within = |offset: &[u8; 2]| into_suffix(offset) < width;
     let old = old.cell_offsets();
     let new = new.cell_offsets();
     let mut front = common_prefix_len(old, new);
     // Usually the whole prefix qualifies, which a branch-free maximum confirms.
-    if old[..front].iter().map(above_tail).fold(0, u16::max) >= width {
+    if old[..front].iter().map(into_suffix).fold(0, u16::max) >= width {
         front = old[..front]
             .iter()
             .take_while(|offset| is_within(offset))

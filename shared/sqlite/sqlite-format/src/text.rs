@@ -69,12 +69,17 @@ pub(crate) fn utf8_to_utf16(bytes: &[u8], encoding: Encoding) -> Vec<u8> {
 
 /// Appends a code point as UTF-8. Unlike a `char`, it may be a surrogate.
 fn push_utf8(out: &mut Vec<u8>, code: u32) {
-    let tail = |shift: u32| (0x80 | (code >> shift & 0x3f)) as u8;
+    let continuation = |shift: u32| (0x80 | (code >> shift & 0x3f)) as u8;
     match code {
         0..0x80 => out.push(code as u8),
-        0x80..0x800 => out.extend([(0xc0 | code >> 6) as u8, tail(0)]),
-        0x800..0x10000 => out.extend([(0xe0 | code >> 12) as u8, tail(6), tail(0)]),
-        _ => out.extend([(0xf0 | code >> 18) as u8, tail(12), tail(6), tail(0)]),
+        0x80..0x800 => out.extend([(0xc0 | code >> 6) as u8, continuation(0)]),
+        0x800..0x10000 => out.extend([(0xe0 | code >> 12) as u8, continuation(6), continuation(0)]),
+        _ => out.extend([
+            (0xf0 | code >> 18) as u8,
+            continuation(12),
+            continuation(6),
+            continuation(0),
+        ]),
     }
 }
 

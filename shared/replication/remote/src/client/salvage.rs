@@ -49,8 +49,8 @@ pub(crate) fn salvage(
     };
 
     // Extend the index's log, slice by slice.
-    let (published, tail) = match &root {
-        Some(root) => (&root.slices[..], root.tail.as_ref()),
+    let (published, inline) = match &root {
+        Some(root) => (&root.slices[..], root.inline.as_ref()),
         None => (&[][..], None),
     };
     loop {
@@ -59,8 +59,8 @@ pub(crate) fn salvage(
         // The root's slices take precedence: a fenced writer may have left others at these offsets.
         let next = if let Some(next) = published.iter().find(|stored| follows(&stored.slice)) {
             *next
-        } else if let Some(tail) = tail.filter(|(slice, _)| follows(slice)) {
-            state.root.tail = Some(tail.clone());
+        } else if let Some(inline) = inline.filter(|(slice, _)| follows(slice)) {
+            state.root.inline = Some(inline.clone());
             break;
         } else if let Some(next) = next_slice(bucket, &objects, &state, should_continue)? {
             next

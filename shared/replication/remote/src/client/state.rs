@@ -104,7 +104,7 @@ impl BucketState {
         self.index.slices.iter().chain(&self.root.slices)
     }
 
-    /// Returns the end of the last log object, which excludes the root's inline tail.
+    /// Returns the end of the last log object, which excludes the root's inline slice.
     pub(crate) fn end_of_slices(&self) -> Option<LogPosition> {
         let last = self.slices().next_back()?.slice;
         Some(LogPosition {
@@ -114,21 +114,21 @@ impl BucketState {
         })
     }
 
-    /// Returns all log slices in order, including the root's inline tail.
+    /// Returns all log slices in order, including the root's inline slice.
     pub(crate) fn log(&self) -> impl Iterator<Item = LogSlice> {
         self.slices()
             .map(|stored| stored.slice)
-            .chain(self.root.tail.as_ref().map(|(slice, _)| *slice))
+            .chain(self.root.inline.as_ref().map(|(slice, _)| *slice))
     }
 
     /// Returns true if the bucket has no version, or only a few changes of settings.
     pub(crate) fn is_unused(&self) -> bool {
-        // A few settings fit into the tail, so a log that has other slices counts as used.
+        // A few settings fit into the inline slice, so a log that has other slices counts as used.
         let whole_log = self
             .root
-            .tail
+            .inline
             .as_ref()
-            .filter(|(tail, _)| (tail.segment, tail.start) == (Version(1), 0));
+            .filter(|(inline, _)| (inline.segment, inline.start) == (Version(1), 0));
         let Some(mut entries) = whole_log.and_then(|(_, bytes)| bytes.get(HEADER as usize..))
         else {
             return self.root.end.version == Version(0);

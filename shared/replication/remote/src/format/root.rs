@@ -36,10 +36,11 @@ pub(crate) struct Root {
     pub key: Vec<u8>,
     /// The log slices that follow those of the index.
     pub slices: Vec<StoredSlice>,
-    /// The last slice of the log with its bytes, if it is small enough to be inlined.
-    pub tail: Option<(LogSlice, Vec<u8>)>,
-    /// The compressed bytes that all uploads of this tail have sent, while it was growing.
-    pub tail_sent: u32,
+    /// The *inline slice* with its bytes: the last slice of the log, if it is small enough to be
+    /// stored in the root itself instead of an object.
+    pub inline: Option<(LogSlice, Vec<u8>)>,
+    /// The compressed bytes that all uploads of this inline slice have sent, while it was growing.
+    pub inline_sent: u32,
 }
 
 impl Root {
@@ -60,28 +61,28 @@ impl Root {
             index: None,
             key,
             slices: Vec::new(),
-            tail: None,
-            tail_sent: 0,
+            inline: None,
+            inline_sent: 0,
         }
     }
 
-    /// Returns `tail_sent` if `slice` starts with the tail, and otherwise 0.
+    /// Returns `inline_sent` if `slice` starts with the inline slice, and otherwise 0.
     pub(crate) fn sent_of(&self, slice: &LogSlice) -> u32 {
-        match &self.tail {
-            Some((tail, _)) if (tail.segment, tail.start) == (slice.segment, slice.start) => {
-                self.tail_sent
+        match &self.inline {
+            Some((inline, _)) if (inline.segment, inline.start) == (slice.segment, slice.start) => {
+                self.inline_sent
             }
             _ => 0,
         }
     }
 
-    /// Replaces the tail, and counts its upload.
-    pub(crate) fn set_tail(&mut self, tail: Option<(LogSlice, Vec<u8>)>) {
-        self.tail_sent = match &tail {
+    /// Replaces the inline slice, and counts its upload.
+    pub(crate) fn set_inline(&mut self, inline: Option<(LogSlice, Vec<u8>)>) {
+        self.inline_sent = match &inline {
             Some((slice, bytes)) => self.sent_of(slice) + compress(bytes).len() as u32,
             None => 0,
         };
-        self.tail = tail;
+        self.inline = inline;
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -102,10 +103,9 @@ impl Root {
         out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
         put_slices(&mut out, &self.slices);
-        // `tail_sent` counts the compressed bytes that all uploads of this tail have sent.
-        out.put_u32_le(self.tail_sent);
-        match &self.tail {
-            // A length of 0 says that there is no tail.
+        out.put_u32_le(self.inline_sent);
+        match &self.inline {
+            // A length of 0 says that there is no inline slice.
             None => out.put_u32_le(0),
             Some((slice, bytes)) => {
                 let frame = compress(bytes);
@@ -148,8 +148,8 @@ impl Root {
         let key_length = fields.count(1)?;
         let key = fields.bytes(key_length)?.to_vec();
         let slices = slices(fields)?;
-        let tail_sent = fields.u32()?;
-        let tail = match fields.count(1)? {
+        let inline_sent = fields.u32()?;
+        let inline = match fields.count(1)? {
             0 => None,
             length => {
                 let slice = slice(fields)?;
@@ -171,8 +171,8 @@ impl Root {
             index,
             key,
             slices,
-            tail,
-            tail_sent,
+            inline,
+            inline_sent,
         })
     }
 }

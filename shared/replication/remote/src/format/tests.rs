@@ -60,8 +60,8 @@ fn example() -> (Root, Index) {
         index: Some((3, 4)),
         key: vec![9; 120],
         slices: vec![stored],
-        tail: Some((slice, vec![1, 2, 3, 4, 5])),
-        tail_sent: 18,
+        inline: Some((slice, vec![1, 2, 3, 4, 5])),
+        inline_sent: 18,
     };
     (root, index)
 }

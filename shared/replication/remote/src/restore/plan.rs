@@ -14,7 +14,7 @@ pub(crate) struct RestorePlan<'a> {
     /// Later checkpoints, which bulk transactions in the log need.
     pub later: &'a [StoredCheckpoint],
     pub slices: Vec<StoredSlice>,
-    pub with_tail: bool,
+    pub with_inline: bool,
     /// The segment that the log ends in.
     pub last: Version,
 }
@@ -34,7 +34,7 @@ pub(crate) fn plan_restore<'a>(
 ) -> Result<RestorePlan<'a>, RemoteError> {
     let end = state.root.end;
     let oldest_checkpoint = state.index.checkpoints.first();
-    let tail = state.root.tail.as_ref().map(|(slice, _)| *slice);
+    let inline = state.root.inline.as_ref().map(|(slice, _)| *slice);
     let first_segment = state.log().next().map_or(Version(1), |slice| slice.segment);
     let out_of_range = |asked: String| RemoteError::OutOfRange {
         url: url.to_owned(),
@@ -75,10 +75,10 @@ pub(crate) fn plan_restore<'a>(
         }
         reached = stored.slice.last;
     }
-    let with_tail =
-        tail.is_some_and(|tail| tail.segment >= from && (slices.is_empty() || reached < limit));
-    let last = if with_tail {
-        tail
+    let with_inline = inline
+        .is_some_and(|inline| inline.segment >= from && (slices.is_empty() || reached < limit));
+    let last = if with_inline {
+        inline
     } else {
         slices.last().map(|stored| stored.slice)
     };
@@ -87,7 +87,7 @@ pub(crate) fn plan_restore<'a>(
         checkpoint,
         later: &[],
         slices,
-        with_tail,
+        with_inline,
         last,
     })
 }

@@ -524,13 +524,13 @@ enum SliceBytes<'a> {
 
 /// Returns the bucket's log slices in order, with their locations.
 fn sources(state: &BucketState) -> impl Iterator<Item = (LogSlice, SliceBytes<'_>)> {
-    let tail = state
+    let inline = state
         .root
-        .tail
+        .inline
         .as_ref()
         .map(|(slice, bytes)| (*slice, SliceBytes::Root(bytes)));
     state
         .slices()
         .map(|stored| (stored.slice, SliceBytes::Object(stored)))
-        .chain(tail)
+        .chain(inline)
 }

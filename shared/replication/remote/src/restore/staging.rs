@@ -478,8 +478,8 @@ fn assemble(
         later,
         ..plan_restore(bucket.url(), state, at)?
     };
-    let tail = if plan.with_tail {
-        state.root.tail.as_ref()
+    let inline = if plan.with_inline {
+        state.root.inline.as_ref()
     } else {
         None
     };
@@ -488,7 +488,10 @@ fn assemble(
         end: stored.slice.start + stored.length(),
         ..stored.slice
     });
-    check_offsets(bucket, written_slices.chain(tail.map(|(slice, _)| *slice)))?;
+    check_offsets(
+        bucket,
+        written_slices.chain(inline.map(|(slice, _)| *slice)),
+    )?;
 
     for dir in DIRECTORIES.map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
@@ -527,7 +530,7 @@ fn assemble(
         origin::remember(bucket);
         origin::write(staging, bucket, follows)?;
     }
-    if let Some((slice, bytes)) = tail {
+    if let Some((slice, bytes)) = inline {
         let path = segment_path(staging, slice.segment);
         let file = disk.open(&path, Open::Create);
         file.and_then(|file| file.write_all_at(bytes, slice.start))
@@ -626,7 +629,7 @@ fn remove_left_over(
     for path in ["HEAD", "KEY"].map(|name| staging.join(name)) {
         files::remove(disk, &path)?;
     }
-    // Each segment is cut after its last slice. The root's inline tail is written again later.
+    // Each segment is cut after its last slice. The root's inline slice is written again later.
     let mut ends = BTreeMap::from([(segment_path(staging, plan.last), 0)]);
     for stored in &plan.slices {
         ends.insert(

@@ -164,9 +164,9 @@ fn has_received(
     };
     let (slice, bytes) = match (
         state.slices().find(|stored| covers(&stored.slice)),
-        &state.root.tail,
+        &state.root.inline,
     ) {
-        (None, Some((tail, bytes))) if covers(tail) => (*tail, Some(bytes.clone())),
+        (None, Some((inline, bytes))) if covers(inline) => (*inline, Some(bytes.clone())),
         (Some(stored), _) if stored.compressed_bytes.is_none() => {
             let object = bucket.get(&stored.name(), should_continue)?;
             let decode = |bytes: &[u8]| match stored.encoding {

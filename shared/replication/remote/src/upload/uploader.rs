@@ -715,26 +715,26 @@ impl Uploader {
             let slices = store
                 .replication_source()
                 .log_slices(state.end_of_slices(), checkpoint);
-            let supplies = |tail: &LogSlice| match &slices {
+            let supplies = |inline: &LogSlice| match &slices {
                 Ok(slices) => slices
                     .iter()
-                    .any(|slice| (slice.segment, slice.start) == (tail.segment, tail.start)),
+                    .any(|slice| (slice.segment, slice.start) == (inline.segment, inline.start)),
                 Err(error) => !matches!(error, StoreError::Log(LogError::Purged { .. })),
             };
-            match state.root.tail.take() {
-                // The local log no longer supplies the inline tail, so preserve it as an object.
-                Some((tail, bytes)) if !restarts_log && !supplies(&tail) => {
+            match state.root.inline.take() {
+                // The local log no longer supplies the inline slice, so preserve it as an object.
+                Some((inline, bytes)) if !restarts_log && !supplies(&inline) => {
                     let stored = send_slice(
                         &self.bucket,
                         store,
-                        tail,
+                        inline,
                         &read_from(&bytes),
                         should_continue,
                     )?;
                     state.root.slices.push(stored);
                 }
-                tail => {
-                    state.root.tail = tail;
+                inline => {
+                    state.root.inline = inline;
                     break slices;
                 }
             }
@@ -852,7 +852,7 @@ impl Uploader {
             state.root.slices.push(stored);
         }
 
-        let tail = match plan.inline {
+        let inline = match plan.inline {
             Some(slice) => {
                 let mut bytes = vec![0; (slice.end - slice.start) as usize];
                 let segment = store.log().shipping().segment(slice.segment)?;
@@ -862,7 +862,7 @@ impl Uploader {
             }
             None => None,
         };
-        state.root.set_tail(tail);
+        state.root.set_inline(inline);
         // The root records the log's last bytes, by which a diverged store is detected.
         store.replication_source().read_log(
             plan.end.segment,
@@ -927,12 +927,12 @@ impl Uploader {
         }
 
         // An empty segment is superseded by the local segment of the same name.
-        let tail = state
+        let inline = state
             .root
-            .tail
+            .inline
             .take()
-            .filter(|(tail, _)| tail.last >= tail.segment);
-        for (slice, bytes) in tail
+            .filter(|(inline, _)| inline.last >= inline.segment);
+        for (slice, bytes) in inline
             .into_iter()
             .chain(store.replication_source().bridge(end)?)
         {

@@ -150,18 +150,24 @@ fn real_text(value: f64) -> String {
     let digits = all.trim_end_matches('0');
     // Like C's `%g`, use an exponent below 1e-4, and from 1e15 on.
     if !(-4..15).contains(&exponent) {
-        let (head, tail) = digits.split_at(1);
-        let tail = if tail.is_empty() { "0" } else { tail };
+        let (head, decimals) = digits.split_at(1);
+        let decimals = if decimals.is_empty() { "0" } else { decimals };
         let exponent_sign = if exponent < 0 { '-' } else { '+' };
-        return format!("{sign}{head}.{tail}e{exponent_sign}{:02}", exponent.abs());
+        return format!(
+            "{sign}{head}.{decimals}e{exponent_sign}{:02}",
+            exponent.abs()
+        );
     }
     if exponent < 0 {
         return format!("{sign}0.{}{digits}", "0".repeat((-exponent - 1) as usize));
     }
     let whole = exponent as usize + 1;
     let padded = format!("{digits:0<whole$}");
-    let (head, tail) = padded.split_at(whole);
-    format!("{sign}{head}.{}", if tail.is_empty() { "0" } else { tail })
+    let (head, decimals) = padded.split_at(whole);
+    format!(
+        "{sign}{head}.{}",
+        if decimals.is_empty() { "0" } else { decimals }
+    )
 }
 
 #[cfg(test)]
