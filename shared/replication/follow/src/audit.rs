@@ -15,7 +15,7 @@ use maniac_store::{Snapshot, Store};
 
 use crate::capture::FileCapture;
 use crate::error::{FollowError, Result};
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader};
 use crate::rollback::freelist::parse_trunk;
 use crate::rollback::journal_file::MAGIC;
@@ -111,7 +111,7 @@ pub fn first_difference(
 /// Returns true if the file may hold pages that are not committed.
 pub(crate) fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader) -> Result<bool> {
     // A journal gets its magic when it is synced, just before the database is written.
-    if let Some(journal) = AppFile::open(&database.file.path, Role::Journal)?
+    if let Some(journal) = AppFile::open(&database.file.path, FileRole::Journal)?
         && journal.read_array(0)? == Some(MAGIC)
     {
         return Ok(true);
@@ -121,7 +121,7 @@ pub(crate) fn is_being_written(database: &DatabaseFile, format: &DatabaseHeader)
 
 /// Returns the pages of the WAL, and the free pages, which a rollback does not restore.
 fn skipped_pages(file: &Path, head: &Snapshot) -> Result<BTreeSet<u32>> {
-    let mut pages = match AppFile::open(file, Role::Wal)? {
+    let mut pages = match AppFile::open(file, FileRole::Wal)? {
         Some(file) => WalFile {
             file,
             page_size: head.page_size(),

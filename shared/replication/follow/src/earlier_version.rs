@@ -12,7 +12,7 @@ use maniac_store::{Snapshot, Store, StoreError};
 
 use crate::audit::{free_pages, is_being_written};
 use crate::error::Result;
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader};
 use crate::wal::log_file::{End, WalFile};
 
@@ -79,7 +79,7 @@ impl RecoveredFile {
         };
 
         let mut wal_pages = BTreeMap::new();
-        if let Some(file) = AppFile::open(path, Role::Wal)? {
+        if let Some(file) = AppFile::open(path, FileRole::Wal)? {
             let page_size = format.page_size;
             let wal = WalFile { file, page_size };
             let end = wal.recover(End::default())?.end;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use maniac_disk::os::Os;
 use maniac_disk::{Disk, Stat};
 
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::events::time_to_next_tick;
 
 /// The byte of the `-shm` file that a writer locks (<https://sqlite.org/walformat.html>).
@@ -26,10 +26,10 @@ impl FileFingerprint {
     pub fn take(file: &Path) -> Option<FileFingerprint> {
         let now_ms = Os.now_ms();
         let resolved = Os.resolve(file).ok()?;
-        let paths = [file.to_owned(), Role::Wal.path(&resolved)];
+        let paths = [file.to_owned(), FileRole::Wal.path(&resolved)];
         let stats = stats(&paths);
         let is_recent = |stat: &Stat| !time_to_next_tick(stat, now_ms).is_zero();
-        let writer = match AppFile::open(&resolved, Role::Index).ok()? {
+        let writer = match AppFile::open(&resolved, FileRole::Index).ok()? {
             Some(index) => index.other_lock(WRITE_LOCK..WRITE_LOCK + 1).ok()?,
             None => None,
         };

@@ -17,7 +17,7 @@ const PAGE_NUMBER_BYTES: usize = 4;
 
 /// The content that a reference expects of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum PageRole {
     Schema,
     /// The root of a table or an index.
     Root,
@@ -30,7 +30,7 @@ pub(crate) enum Role {
 }
 
 /// A reference to a page.
-pub(crate) type Link = (PageNo, Role);
+pub(crate) type Link = (PageNo, PageRole);
 
 /// Returns the references of a page, after validating it.
 pub(crate) fn checked_links(db: &Database<'_>, link: Link) -> Result<Vec<Link>, FormatError> {
@@ -49,19 +49,19 @@ fn read(
     check: impl Fn(&[u8]) -> Result<(), &'static str>,
 ) -> Result<Vec<Link>, FormatError> {
     match role {
-        Role::FreeLeaf | Role::Overflow(0) => Ok(Vec::new()),
-        Role::Overflow(rest) => {
+        PageRole::FreeLeaf | PageRole::Overflow(0) => Ok(Vec::new()),
+        PageRole::Overflow(rest) => {
             let page = db.page(no, no, 0)?;
             let next = page_number(&page.as_chunks().0[0]);
-            Ok(vec![(next, Role::Overflow(rest - 1))])
+            Ok(vec![(next, PageRole::Overflow(rest - 1))])
         }
-        Role::FreeTrunk => trunk_links(db, no),
-        Role::Schema | Role::Root | Role::Table | Role::Index => {
+        PageRole::FreeTrunk => trunk_links(db, no),
+        PageRole::Schema | PageRole::Root | PageRole::Table | PageRole::Index => {
             let mut links = tree_links(db, &db.tree_page(no, no, 0)?, role, check)?;
             // Page 1 also has the database header, which refers to the freelist.
             let first_trunk = db.header().freelist_trunk;
             if no.0 == 1 && first_trunk != 0 {
-                links.push((PageNo(first_trunk), Role::FreeTrunk));
+                links.push((PageNo(first_trunk), PageRole::FreeTrunk));
             }
             Ok(links)
         }
@@ -92,10 +92,10 @@ fn trunk_links(db: &Database<'_>, no: PageNo) -> Result<Vec<Link>, FormatError> 
     links.extend(
         leaves
             .iter()
-            .map(|leaf| (page_number(leaf), Role::FreeLeaf)),
+            .map(|leaf| (page_number(leaf), PageRole::FreeLeaf)),
     );
     if next_trunk.0 != 0 {
-        links.push((next_trunk, Role::FreeTrunk));
+        links.push((next_trunk, PageRole::FreeTrunk));
     }
     Ok(links)
 }
@@ -104,13 +104,13 @@ fn trunk_links(db: &Database<'_>, no: PageNo) -> Result<Vec<Link>, FormatError> 
 fn tree_links(
     db: &Database<'_>,
     page: &TreePage<'_>,
-    role: Role,
+    role: PageRole,
     check: impl Fn(&[u8]) -> Result<(), &'static str>,
 ) -> Result<Vec<Link>, FormatError> {
     let child_role = match (role, page.kind().is_table()) {
-        (Role::Schema, true) => Role::Schema,
-        (Role::Root | Role::Table, true) => Role::Table,
-        (Role::Root | Role::Index, false) => Role::Index,
+        (PageRole::Schema, true) => PageRole::Schema,
+        (PageRole::Root | PageRole::Table, true) => PageRole::Table,
+        (PageRole::Root | PageRole::Index, false) => PageRole::Index,
         _ => {
             return Err(FormatError::malformed(
                 page.no(),
@@ -137,13 +137,13 @@ fn tree_links(
         }
         match cell.overflow {
             // The number is that of the pages which follow `first` in its chain.
-            Some(first) => links.push((first, Role::Overflow(overflow_pages(db, &cell) - 1))),
+            Some(first) => links.push((first, PageRole::Overflow(overflow_pages(db, &cell) - 1))),
             None => check(cell.local).map_err(malformed)?,
         }
-        if role == Role::Schema
+        if role == PageRole::Schema
             && let Some(root) = root_page(&full_payload(db, &cell)?).map_err(malformed)?
         {
-            links.push((root, Role::Root));
+            links.push((root, PageRole::Root));
         }
     }
     Ok(links)

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use crate::audit::{free_pages, is_being_written};
 use crate::capture::{default_store, is_plain_file, wait};
 use crate::error::{FollowError, Result};
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader};
 use crate::fingerprint::FileFingerprint;
 use crate::status_file::{StatusFile, is_running};
@@ -202,7 +202,7 @@ fn compare_wal(
     head: &Snapshot,
 ) -> Result<Option<WalComparison>> {
     let mut comparison = WalComparison::default();
-    let Some(file) = AppFile::open(database, Role::Wal)? else {
+    let Some(file) = AppFile::open(database, FileRole::Wal)? else {
         return Ok(Some(comparison));
     };
     let wal = WalFile {

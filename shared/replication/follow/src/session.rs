@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{FollowError, Result};
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader};
 use crate::files::events::FileEvents;
 use crate::files::watcher::Event;
@@ -112,13 +112,13 @@ impl Session {
 
         // SQLite first rolls back a journal, and then uses an existing WAL whatever the header
         // says. Select the reader in the same way.
-        let has_active_journal = match AppFile::open(path, Role::Journal)? {
+        let has_active_journal = match AppFile::open(path, FileRole::Journal)? {
             // A journal gets its magic when it is synced, before the database is written.
             Some(journal) => journal.read_array(0)? == Some(MAGIC),
             None => false,
         };
         let has_wal = Os
-            .stat(&Role::Wal.path(path))
+            .stat(&FileRole::Wal.path(path))
             .is_ok_and(|wal| wal.length > 0);
         let reader = if has_wal || (header.is_wal && !has_active_journal) {
             Reader::Wal(Box::new(WalReader::new(
@@ -225,7 +225,7 @@ impl Session {
                 events.refresh();
                 while let Some(event) = events.pop() {
                     require(
-                        !matches!(event, Event::Lost | Event::Written(Role::Database)),
+                        !matches!(event, Event::Lost | Event::Written(FileRole::Database)),
                         "it keeps being emptied",
                     )?;
                 }

@@ -9,7 +9,7 @@
 use maniac_base::{PageNo, PageSource};
 use maniac_sqlite_format::{Database, FormatError};
 
-use crate::page_links::{Link, Role, checked_links, links};
+use crate::page_links::{Link, PageRole, checked_links, links};
 
 const FIRST: PageNo = PageNo(1);
 const NO_PARENT: PageNo = PageNo(0);
@@ -18,13 +18,13 @@ const LOOSE: PageNo = PageNo(u32::MAX);
 /// The offset of the number of free pages in the header.
 const FREELIST_COUNT_OFFSET: usize = 36;
 /// The roles in the order of their stored numbers, from 1. Higher numbers are overflow pages.
-const ROLES: [Role; 6] = [
-    Role::Schema,
-    Role::Root,
-    Role::Table,
-    Role::Index,
-    Role::FreeTrunk,
-    Role::FreeLeaf,
+const ROLES: [PageRole; 6] = [
+    PageRole::Schema,
+    PageRole::Root,
+    PageRole::Table,
+    PageRole::Index,
+    PageRole::FreeTrunk,
+    PageRole::FreeLeaf,
 ];
 const FIRST_OVERFLOW: u64 = ROLES.len() as u64 + 1;
 /// The stored number of a page to which nothing refers.
@@ -35,12 +35,12 @@ type Result<T> = std::result::Result<T, FormatError>;
 #[derive(Clone, Copy, PartialEq)]
 struct Node {
     parent: PageNo,
-    role: Role,
+    role: PageRole,
 }
 
 impl Node {
     fn is_on_freelist(self) -> bool {
-        matches!(self.role, Role::FreeTrunk | Role::FreeLeaf)
+        matches!(self.role, PageRole::FreeTrunk | PageRole::FreeLeaf)
     }
 }
 
@@ -56,8 +56,8 @@ pub(crate) struct Structure {
 }
 
 /// Returns the number under which a role is stored.
-fn role_number(role: Role) -> u64 {
-    if let Role::Overflow(rest) = role {
+fn role_number(role: PageRole) -> u64 {
+    if let PageRole::Overflow(rest) = role {
         return FIRST_OVERFLOW + u64::from(rest);
     }
     let index = ROLES.iter().position(|other| *other == role);
@@ -152,7 +152,7 @@ impl Structure {
             let role = match tag >> 1 {
                 UNUSED => continue,
                 number @ 1..FIRST_OVERFLOW => ROLES[number as usize - 1],
-                number => Role::Overflow((number - FIRST_OVERFLOW).try_into().ok()?),
+                number => PageRole::Overflow((number - FIRST_OVERFLOW).try_into().ok()?),
             };
             let node = Node {
                 parent: PageNo(read()?.try_into().ok()?),
@@ -169,7 +169,7 @@ impl Structure {
     /// Returns true for a leaf of the freelist, whose content is irrelevant.
     pub(crate) fn is_free(&self, no: PageNo) -> bool {
         self.node(no)
-            .is_some_and(|node| node.role == Role::FreeLeaf)
+            .is_some_and(|node| node.role == PageRole::FreeLeaf)
     }
 
     fn node(&self, no: PageNo) -> Option<Node> {
@@ -226,7 +226,7 @@ impl Structure {
     fn walk(&mut self, old: &Database<'_>, new: &Database<'_>) -> Result<()> {
         self.nodes
             .resize(self.nodes.len().max(new.page_count() as usize + 1), None);
-        let mut pending: Vec<(PageNo, Link)> = vec![(NO_PARENT, (FIRST, Role::Schema))];
+        let mut pending: Vec<(PageNo, Link)> = vec![(NO_PARENT, (FIRST, PageRole::Schema))];
         while let Some((parent, (no, role))) = pending.pop() {
             if no.0 == 0 || no.0 > new.page_count() {
                 return Err(FormatError::malformed(

@@ -3,7 +3,7 @@
 
 mod truncation_tests;
 
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::DatabaseHeader;
 use crate::rollback::journal_file::JournalFile;
 use crate::wal::log_file::{End, WalFile};
@@ -22,7 +22,7 @@ fn edited(bytes: &[u8], edit: Edit) -> Vec<u8> {
     bytes
 }
 
-fn open(role: Role, bytes: Vec<u8>) -> AppFile {
+fn open(role: FileRole, bytes: Vec<u8>) -> AppFile {
     let directory = tempfile::tempdir().unwrap();
     let database = directory.path().join("app.db");
     std::fs::write(role.path(&database), bytes).unwrap();
@@ -68,7 +68,7 @@ fn a_wal_ends_at_its_last_valid_commit() {
     ];
     for (name, edit, frames, has_invalid_commit) in cases {
         let wal = WalFile {
-            file: open(Role::Wal, edited(WAL, edit)),
+            file: open(FileRole::Wal, edited(WAL, edit)),
             page_size: PAGE,
         };
 
@@ -106,7 +106,7 @@ fn a_journal_has_the_pages_of_its_valid_records() {
         ("another page size", |journal| journal[26] = 4, None),
     ];
     for (name, edit, pages) in cases {
-        let mut journal = JournalFile::new(open(Role::Journal, edited(JOURNAL, edit)), PAGE);
+        let mut journal = JournalFile::new(open(FileRole::Journal, edited(JOURNAL, edit)), PAGE);
         let is_valid = journal.refresh().unwrap();
         assert_eq!(
             is_valid.then(|| Vec::from_iter(journal.pages())).as_deref(),

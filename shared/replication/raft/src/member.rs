@@ -54,7 +54,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The way in which a node gets its cluster.
-pub(crate) enum Origin {
+pub(crate) enum Startup {
     Existing,
     /// The node has it, and restarts after this failure.
     Failed(Failure),
@@ -204,7 +204,7 @@ fn try_take_over(
         return Ok(false);
     }
     check_in_place(store)?;
-    let origin = failure.map_or(Origin::Existing, Origin::Failed);
+    let origin = failure.map_or(Startup::Existing, Startup::Failed);
     run(store, config, lock, origin)?;
     Ok(true)
 }
@@ -237,7 +237,7 @@ pub(crate) fn run(
     store: &Arc<Store>,
     config: &Config,
     lock: TaskLock,
-    origin: Origin,
+    origin: Startup,
 ) -> Result<(), StoreError> {
     let tls = config.tls()?;
     let runtime = new_runtime(THREADS)?;
@@ -264,10 +264,10 @@ pub(crate) fn run(
     }
     let mut failure = None;
     match &origin {
-        Origin::Existing => (),
-        Origin::Failed(last) => failure = Some(last.clone()),
-        Origin::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
-        Origin::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
+        Startup::Existing => (),
+        Startup::Failed(last) => failure = Some(last.clone()),
+        Startup::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
+        Startup::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
     }
 
     // Start Raft and the two gRPC servers on the node's runtime.
@@ -319,7 +319,7 @@ pub(crate) fn run(
         let service = Service::new(proposer.clone(), leasing.clone(), pace, apply_change);
 
         // Other nodes join as soon as this one answers, so the cluster must exist by then.
-        if let Origin::Found(voters) = origin
+        if let Startup::Found(voters) = origin
             && !raft.is_initialized().await.map_err(io::Error::other)?
         {
             raft.initialize(voters).await.map_err(io::Error::other)?;

@@ -14,7 +14,7 @@ use crate::client::attach;
 use crate::config::{Config, cluster_error, misconfigured};
 use crate::copy_check::check_not_a_copy;
 use crate::join::query_cluster;
-use crate::member::{Origin, is_started, run, stand_by};
+use crate::member::{Startup, is_started, run, stand_by};
 use crate::node_file::{NodeFile, check_in_place};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -206,7 +206,7 @@ fn enter(
             ));
         }
         check_not_a_copy(&store, config)?;
-        return run(&store, config, lock, Origin::Existing);
+        return run(&store, config, lock, Startup::Existing);
     }
 
     let decision = match &config.join {
@@ -228,7 +228,7 @@ fn enter(
     let origin = match decision {
         Decision::Found(voters) => {
             prepare_to_found(&store)?;
-            Origin::Found(voters)
+            Startup::Found(voters)
         }
         Decision::Join(member) => {
             // Replace the empty store by one with the cluster's store id and keys.
@@ -238,7 +238,7 @@ fn enter(
                     .take_identity(member.store, member.key_file.as_deref())?;
                 attach(&store);
             }
-            Origin::Join(member.cluster)
+            Startup::Join(member.cluster)
         }
     };
     run(&store, config, lock, origin)

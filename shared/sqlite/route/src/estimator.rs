@@ -66,7 +66,7 @@ impl Choice {
 
 /// The runs of one shape of query at one size.
 #[derive(Clone, Copy, Default)]
-struct RunHistory {
+struct RunStats {
     /// For each engine, the moving average of the observed time over the formula's.
     ratios: [Option<f64>; 2],
     runs: u64,
@@ -75,7 +75,7 @@ struct RunHistory {
 /// The observed times of one connection's queries, and the models that were learned from them.
 pub struct Estimator {
     tier: Tier,
-    histories: LruCache<(u64, i32), RunHistory>,
+    run_stats: LruCache<(u64, i32), RunStats>,
     /// The corrections of the formulas, indexed by `Engine`.
     models: [Model; 2],
 }
@@ -85,7 +85,7 @@ impl Estimator {
     pub fn new(tier: Tier) -> Estimator {
         Estimator {
             tier,
-            histories: LruCache::new(MAX_SHAPES),
+            run_stats: LruCache::new(MAX_SHAPES),
             models: Default::default(),
         }
     }
@@ -101,8 +101,8 @@ impl Estimator {
     pub fn choose(&self, shape: u64, work: &Work) -> Choice {
         // For each engine, `ratios` has the average of the observed time over the formula's, or
         // `None` if the query has not been timed there.
-        let RunHistory { ratios, runs } = self
-            .histories
+        let RunStats { ratios, runs } = self
+            .run_stats
             .peek(&key(shape, work))
             .copied()
             .unwrap_or_default();
@@ -148,11 +148,11 @@ impl Estimator {
     pub fn observe(&mut self, shape: u64, work: &Work, engine: Engine, elapsed_ms: f64) {
         // The ratio must be positive, because its logarithm is taken.
         let ratio = elapsed_ms.max(1e-3) / self.formulas(work)[engine as usize];
-        let history = self
-            .histories
-            .get_or_insert_mut(key(shape, work), RunHistory::default);
-        history.runs += 1;
-        match &mut history.ratios[engine as usize] {
+        let stats = self
+            .run_stats
+            .get_or_insert_mut(key(shape, work), RunStats::default);
+        stats.runs += 1;
+        match &mut stats.ratios[engine as usize] {
             // A geometric mean is less sensitive to a single stall.
             Some(average) => *average *= (ratio / *average).powf(SMOOTHING),
             // The luck of one filter says nothing about other queries, so the model does not learn.
@@ -168,10 +168,10 @@ impl Estimator {
 
     /// Takes SQLite's time over the formula's from another connection, unless this one has its own.
     pub fn adopt(&mut self, shape: u64, work: &Work, ratio: f64) {
-        let history = self
-            .histories
-            .get_or_insert_mut(key(shape, work), RunHistory::default);
-        history.ratios[Engine::Store as usize].get_or_insert(ratio);
+        let stats = self
+            .run_stats
+            .get_or_insert_mut(key(shape, work), RunStats::default);
+        stats.ratios[Engine::Store as usize].get_or_insert(ratio);
     }
 
     /// Returns the uncorrected cost in milliseconds, indexed by `Engine`.
@@ -180,7 +180,7 @@ impl Estimator {
     }
 }
 
-/// Returns the key of a history. The runs of one shape are comparable only at similar sizes.
+/// Returns the key of a `RunStats`. The runs of one shape are comparable only at similar sizes.
 fn key(shape: u64, work: &Work) -> (u64, i32) {
     (shape, work.size_class())
 }

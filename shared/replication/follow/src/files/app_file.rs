@@ -11,7 +11,7 @@ use crate::error::{FollowError, Result};
 
 /// The files of one SQLite database. Its WAL and its journal are its *logs*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum FileRole {
     Database,
     Wal,
     /// The WAL index.
@@ -19,15 +19,20 @@ pub(crate) enum Role {
     Journal,
 }
 
-impl Role {
-    pub(crate) const ALL: [Role; 4] = [Role::Database, Role::Wal, Role::Index, Role::Journal];
+impl FileRole {
+    pub(crate) const ALL: [FileRole; 4] = [
+        FileRole::Database,
+        FileRole::Wal,
+        FileRole::Index,
+        FileRole::Journal,
+    ];
 
     pub(crate) fn path(self, database: &Path) -> PathBuf {
         let suffix = match self {
-            Role::Database => "",
-            Role::Wal => "-wal",
-            Role::Index => "-shm",
-            Role::Journal => "-journal",
+            FileRole::Database => "",
+            FileRole::Wal => "-wal",
+            FileRole::Index => "-shm",
+            FileRole::Journal => "-journal",
         };
         with_suffix(database, suffix)
     }
@@ -43,13 +48,13 @@ pub(crate) struct AppFile {
 
 impl AppFile {
     /// Returns `None` if the file does not exist.
-    pub(crate) fn open(database: &Path, role: Role) -> Result<Option<AppFile>> {
+    pub(crate) fn open(database: &Path, role: FileRole) -> Result<Option<AppFile>> {
         let path = role.path(database);
         // Closing a file would release the POSIX locks of an SQLite in this process, so the two
         // files that SQLite locks are opened in a way that avoids this.
         let file = match role {
-            Role::Database | Role::Index => ForeignFile::open(&path),
-            Role::Wal | Role::Journal => ForeignFile::open_unlocked(&path),
+            FileRole::Database | FileRole::Index => ForeignFile::open(&path),
+            FileRole::Wal | FileRole::Journal => ForeignFile::open_unlocked(&path),
         };
         match file.and_then(|file| Ok((file.stat()?.identity, file))) {
             Ok((identity, file)) => Ok(Some(AppFile {

@@ -7,7 +7,7 @@ use maniac_disk::Disk;
 use maniac_disk::os::{LockMode, Os};
 
 use crate::error::{FollowError, Result};
-use crate::files::app_file::{AppFile, Role, u32_at, with_suffix};
+use crate::files::app_file::{AppFile, FileRole, u32_at, with_suffix};
 
 const PENDING_BYTE: u64 = 1 << 30;
 /// Readers share these bytes, and a writer locks them exclusively before it changes the file.
@@ -124,7 +124,7 @@ impl DatabaseFile {
             reason: "it does not exist any more",
         };
         Ok(DatabaseFile {
-            file: AppFile::open(path, Role::Database)?.ok_or_else(missing)?,
+            file: AppFile::open(path, FileRole::Database)?.ok_or_else(missing)?,
         })
     }
 

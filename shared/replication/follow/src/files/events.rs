@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use maniac_disk::os::Os;
 use maniac_disk::{Disk, Stat};
 
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::watcher::{Event, Subscription};
 use crate::scheduler::Waker;
 
@@ -22,7 +22,7 @@ const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
 const NS_PER_SECOND: i128 = 1_000_000_000;
 const NS_PER_MS: i128 = 1_000_000;
 
-type ByRole<T> = [T; Role::ALL.len()];
+type ByRole<T> = [T; FileRole::ALL.len()];
 
 /// Returns the time after which another write will certainly change the file's change time.
 pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
@@ -60,7 +60,7 @@ pub(crate) struct FileEvents {
 impl FileEvents {
     pub(crate) fn new(database: &Path, status_file: &Path, waker: Waker) -> FileEvents {
         FileEvents {
-            paths: Role::ALL.map(|role| role.path(database)),
+            paths: FileRole::ALL.map(|role| role.path(database)),
             status_file: status_file.to_owned(),
             waker,
             subscription: None,
@@ -76,12 +76,12 @@ impl FileEvents {
     }
 
     pub(crate) fn database(&self) -> &Path {
-        &self.paths[Role::Database as usize]
+        &self.paths[FileRole::Database as usize]
     }
 
     /// Returns the metadata of the database at the last restart or verification.
     pub(crate) fn database_stat(&self) -> Option<Stat> {
-        self.stats[Role::Database as usize]
+        self.stats[FileRole::Database as usize]
     }
 
     /// Like [`FileEvents::database_stat`], but only if each later write changes the metadata.
@@ -118,7 +118,7 @@ impl FileEvents {
 
     /// Queues a creation event for each file that exists beside the database.
     fn queue_existing_files(&mut self) {
-        for role in [Role::Wal, Role::Index, Role::Journal] {
+        for role in [FileRole::Wal, FileRole::Index, FileRole::Journal] {
             let Some(stat) = self.stats[role as usize] else {
                 continue;
             };
@@ -241,19 +241,19 @@ impl FileEvents {
         let touched_earlier = std::mem::take(&mut self.touched);
         self.receive();
         // A file is silent if its metadata has changed without any event.
-        let is_silent = |events: &FileEvents, role: Role| {
+        let is_silent = |events: &FileEvents, role: FileRole| {
             let index = role as usize;
             old[index] != new[index] && !touched_earlier[index] && !events.touched[index]
         };
 
         // If a file was replaced, its event may still be on its way. If it does not arrive, or the
         // file is the database itself, the sequence of events is lost.
-        let identity = |stats: &ByRole<Option<Stat>>, role: Role| {
+        let identity = |stats: &ByRole<Option<Stat>>, role: FileRole| {
             stats[role as usize].map(|stat| stat.identity)
         };
         let is_replaced = |events: &FileEvents| {
-            let is_suspect = |role| role == Role::Database || is_silent(events, role);
-            Role::ALL
+            let is_suspect = |role| role == FileRole::Database || is_silent(events, role);
+            FileRole::ALL
                 .into_iter()
                 .any(|role| identity(&old, role) != identity(&new, role) && is_suspect(role))
         };
@@ -268,8 +268,8 @@ impl FileEvents {
         // The files are not examined at one instant, so any log may have been written before and
         // after the database. Queue the events in that order. A log's own change time counts only
         // without events, because opening the log as root changes that too.
-        let database = is_silent(self, Role::Database).then_some(Role::Database);
-        let is_written = |role: &Role| {
+        let database = is_silent(self, FileRole::Database).then_some(FileRole::Database);
+        let is_written = |role: &FileRole| {
             // A log that was changed within the clock tick of the last check may have been written
             // again without a new change time.
             let was_recent =
@@ -280,7 +280,7 @@ impl FileEvents {
             // `is_reported` is `Some(true)` if the kernel has reported the newest change.
             self.is_reported != Some(true) && new[*role as usize].is_some() && is_changed
         };
-        let logs: Vec<Role> = [Role::Wal, Role::Journal]
+        let logs: Vec<FileRole> = [FileRole::Wal, FileRole::Journal]
             .into_iter()
             .filter(is_written)
             .collect();
@@ -309,7 +309,7 @@ impl FileEvents {
             self.is_reported = Some(true);
             self.last_change = Instant::now();
         }
-        if inbox.touched[Role::Database as usize] {
+        if inbox.touched[FileRole::Database as usize] {
             self.last_database_change = Some(Instant::now());
         }
         self.touched = std::array::from_fn(|index| self.touched[index] || inbox.touched[index]);

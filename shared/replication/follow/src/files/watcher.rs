@@ -20,7 +20,7 @@ use maniac_disk::os::{
 use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::scheduler::Waker;
 
 /// The time for which writes do not wake the thread again.
@@ -34,21 +34,21 @@ const MAX_EVENTS: usize = 1 << 16;
 
 pub(crate) enum Event {
     /// The handle is `None` if the file was unreadable, or was deleted before it could be opened.
-    Created(Role, Option<Box<AppFile>>),
-    Removed(Role),
-    Written(Role),
-    Closed(Role),
+    Created(FileRole, Option<Box<AppFile>>),
+    Removed(FileRole),
+    Written(FileRole),
+    Closed(FileRole),
     /// The database was replaced, or later events are missing.
     Lost,
 }
 
 impl Event {
-    fn of(role: Role, change: Change) -> Event {
+    fn of(role: FileRole, change: Change) -> Event {
         match change {
             Change::Written => Event::Written(role),
             Change::Closed => Event::Closed(role),
-            Change::Created if role != Role::Database => Event::Created(role, None),
-            Change::Removed if role != Role::Database => Event::Removed(role),
+            Change::Created if role != FileRole::Database => Event::Created(role, None),
+            Change::Removed if role != FileRole::Database => Event::Removed(role),
             // The database itself was created or removed, so it is another file now.
             _ => Event::Lost,
         }
@@ -60,7 +60,7 @@ impl Event {
 pub(crate) struct Inbox {
     pub events: Vec<Event>,
     /// The files that have had an event, including the events that were not queued.
-    pub touched: [bool; Role::ALL.len()],
+    pub touched: [bool; FileRole::ALL.len()],
     /// The newest event is a write to the database. A writer with a journal ends with that instead.
     pub ends_with_write: Option<bool>,
     open_files: usize,
@@ -91,7 +91,7 @@ struct Watches {
 /// A file that was created, and that the watcher has yet to open.
 struct UnopenedFile {
     subscriber: u64,
-    role: Role,
+    role: FileRole,
     /// The position of its event in the subscriber's inbox.
     index: usize,
 }
@@ -122,7 +122,7 @@ impl Subscriber {
 struct Routes {
     subscribers: BTreeMap<u64, Subscriber>,
     /// The subscribers of each file name in each watched directory.
-    names: BTreeMap<WatchId, BTreeMap<OsString, Vec<(u64, Role)>>>,
+    names: BTreeMap<WatchId, BTreeMap<OsString, Vec<(u64, FileRole)>>>,
     unopened: VecDeque<UnopenedFile>,
     /// The subscribers to wake, and whether a caller waits for them.
     due: BTreeMap<u64, bool>,
@@ -153,7 +153,7 @@ impl Routes {
                 if change != Change::Closed {
                     subscriber.inbox.touched[role as usize] = true;
                     subscriber.inbox.ends_with_write =
-                        Some((role, change) == (Role::Database, Change::Written));
+                        Some((role, change) == (FileRole::Database, Change::Written));
                 }
                 if let Some(index) = subscriber.push(Event::of(role, change)) {
                     unopened.push_back(UnopenedFile {
@@ -163,7 +163,7 @@ impl Routes {
                     });
                 }
                 // A subscriber that reads in batches is not woken for each commit.
-                let is_commit = (role, change) == (Role::Wal, Change::Written);
+                let is_commit = (role, change) == (FileRole::Wal, Change::Written);
                 if subscriber.batching.is_none() || !is_commit {
                     due.entry(id).or_default();
                 }
@@ -198,7 +198,13 @@ impl Routes {
     }
 
     /// Returns `None` unless the handle is certainly the file of the event, and not a later one.
-    fn open(&mut self, queue: &ChangeQueue, id: u64, role: Role, index: usize) -> Option<AppFile> {
+    fn open(
+        &mut self,
+        queue: &ChangeQueue,
+        id: u64,
+        role: FileRole,
+        index: usize,
+    ) -> Option<AppFile> {
         // Counts the later creations and removals of this file. A loss may hide both.
         let later_events = |routes: &mut Routes| {
             let weights = routes.subscriber(id).inbox.events[index + 1..]
@@ -346,7 +352,7 @@ impl Subscription {
                 .subscribers
                 .last_key_value()
                 .map_or(0, |(id, _)| id + 1);
-            for role in Role::ALL {
+            for role in FileRole::ALL {
                 let name = role
                     .path(database)
                     .file_name()
@@ -382,7 +388,7 @@ impl Subscription {
     pub(crate) fn start(&self) {
         self.watcher.with_routes(|routes| {
             routes.subscriber(self.id).is_queuing = true;
-            for role in [Role::Wal, Role::Index, Role::Journal] {
+            for role in [FileRole::Wal, FileRole::Index, FileRole::Journal] {
                 let subscriber = routes.subscriber(self.id);
                 if Os.stat(&role.path(&subscriber.database)).is_ok()
                     && let Some(index) = subscriber.push(Event::Created(role, None))

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use maniac_disk::os::LockMode;
 
 use crate::error::Result;
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader, HEADER_BYTES};
 use crate::files::events::FileEvents;
 use crate::files::watcher::Event;
@@ -167,31 +167,31 @@ impl Journals {
     fn absorb(&mut self, event: Event) -> Attempt<bool> {
         let open_journal = self.queue.back_mut().filter(|journal| !journal.is_removed);
         match (event, open_journal) {
-            (Event::Created(Role::Journal, file), None) => {
+            (Event::Created(FileRole::Journal, file), None) => {
                 let file = file.map(|file| JournalFile::new(*file, self.format.page_size));
                 self.queue.push_back(Journal {
                     file,
                     ..Journal::default()
                 });
             }
-            (Event::Written(Role::Journal), Some(journal)) => {
+            (Event::Written(FileRole::Journal), Some(journal)) => {
                 // A write to the journal after one to the database continues it.
                 journal.is_continued |= journal.has_written_database
             }
-            (Event::Closed(Role::Journal), Some(journal)) => journal.is_closed = true,
-            (Event::Written(Role::Database), Some(journal)) => {
+            (Event::Closed(FileRole::Journal), Some(journal)) => journal.is_closed = true,
+            (Event::Written(FileRole::Database), Some(journal)) => {
                 journal.has_written_database = true;
                 // If the writer has closed the journal, this write is another process's rollback.
                 journal.is_recovered = journal.is_closed;
             }
-            (Event::Removed(Role::Journal), Some(journal)) => {
+            (Event::Removed(FileRole::Journal), Some(journal)) => {
                 journal.is_removed = true;
                 read_records(journal, self.is_new)?;
                 // A journal that was never synced has changed nothing, so forget it.
                 self.queue
                     .pop_back_if(|journal| journal.active_file().is_none());
             }
-            (Event::Written(Role::Database), None) => {
+            (Event::Written(FileRole::Database), None) => {
                 // Only a commit is followed by a truncation. A transaction that has spilled or
                 // crashed may have been rolled back, so it does not explain this write.
                 let Some(last) = self.queue.back_mut() else {
@@ -205,7 +205,10 @@ impl Journals {
             }
             // Events are missing, the file has changed to WAL mode, or a second journal has
             // appeared although the first was not removed.
-            (Event::Lost | Event::Written(Role::Wal) | Event::Created(Role::Journal, _), _) => {
+            (
+                Event::Lost | Event::Written(FileRole::Wal) | Event::Created(FileRole::Journal, _),
+                _,
+            ) => {
                 return Err(Stop::Gap(CHANGING));
             }
             _ => {}
@@ -294,7 +297,7 @@ impl Journals {
         };
         let Some(journal) = &journal.file else {
             // Open the journal again, so that a lasting error is reported instead of a gap.
-            AppFile::open(events.database(), Role::Journal)?;
+            AppFile::open(events.database(), FileRole::Journal)?;
             return Err(Stop::Gap(CHANGING));
         };
         if !is_locked || journal.is_active() {

@@ -8,7 +8,7 @@ use maniac_disk::Open;
 use maniac_store::KeyChoice;
 
 use super::{PAGE, WAL, frame};
-use crate::files::app_file::{Role, u32_at};
+use crate::files::app_file::{FileRole, u32_at};
 use crate::files::database::DatabaseFile;
 use crate::files::events::FileEvents;
 use crate::open_store;
@@ -71,7 +71,7 @@ fn compare(scenario: Scenario, polls: usize, pages: u32) -> (u32, Vec<u8>) {
     // Replace the file, and compare it with the branch in a new session.
     fs::write(&path, database(scenario, 2)).unwrap();
     if let Scenario::Wal(page_count) = scenario {
-        fs::write(Role::Wal.path(&path), wal(page_count)).unwrap();
+        fs::write(FileRole::Wal.path(&path), wal(page_count)).unwrap();
     }
     let baseline = (scenario == Scenario::Resumed).then(|| Baseline {
         stamp: FileStamp::read(&DatabaseFile::open(&path).unwrap())

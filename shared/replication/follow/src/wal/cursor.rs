@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use maniac_disk::os::LockMode;
 
 use crate::error::Result;
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
 use crate::files::events::{CLOCK_TICK, FileEvents};
 use crate::poll::{Attempt, Poll, Stop, require};
@@ -205,7 +205,7 @@ impl WalCursor {
             Presence::Removed => Ok(Some(Poll::Current)),
             Presence::Present => {
                 // The WAL was created, but the watcher could not open it.
-                let is_present = AppFile::open(events.database(), Role::Wal)?.is_some();
+                let is_present = AppFile::open(events.database(), FileRole::Wal)?.is_some();
                 // If the WAL exists and no event explains the failure, its frames may have been
                 // missed.
                 require(self.refresh(events)? || !is_present, MISSED)?;

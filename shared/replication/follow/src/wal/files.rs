@@ -2,7 +2,7 @@
 //!
 //! The events come from inotify, in the order in which they happened.
 
-use crate::files::app_file::Role;
+use crate::files::app_file::FileRole;
 use crate::files::events::FileEvents;
 use crate::files::watcher::Event;
 use crate::poll::{Attempt, Stop, require};
@@ -25,11 +25,11 @@ pub(crate) enum Exposure {
 }
 
 impl Exposure {
-    fn after_write(self, role: Role) -> Exposure {
+    fn after_write(self, role: FileRole) -> Exposure {
         match (self, role) {
-            (Exposure::NoFrame, Role::Wal) => Exposure::Written,
-            (Exposure::Written, Role::Database) => Exposure::Checkpointed,
-            (Exposure::Checkpointed, Role::Wal) => Exposure::Overwritten,
+            (Exposure::NoFrame, FileRole::Wal) => Exposure::Written,
+            (Exposure::Written, FileRole::Database) => Exposure::Checkpointed,
+            (Exposure::Checkpointed, FileRole::Wal) => Exposure::Overwritten,
             _ => self,
         }
     }
@@ -93,7 +93,7 @@ impl WalFiles {
             let follows_write = std::mem::take(&mut self.evidence.ends_with_database_write);
             has_other_files |= matches!(event, Event::Created(..) | Event::Removed(_));
             match event {
-                Event::Created(Role::Wal, file) => {
+                Event::Created(FileRole::Wal, file) => {
                     // A second WAL without the removal of the first means that events are missing.
                     require(self.presence == Presence::Absent, MISSED)?;
                     self.wal = file.map(|file| WalFile {
@@ -108,19 +108,19 @@ impl WalFiles {
                     };
                     self.close_final_index();
                 }
-                Event::Created(Role::Index, file) => {
+                Event::Created(FileRole::Index, file) => {
                     self.index = file.map(|file| WalIndex::new(*file));
                     self.is_index_final = false;
                 }
-                Event::Removed(Role::Wal) => self.presence = Presence::Removed,
-                Event::Removed(Role::Index) => self.is_index_final = true,
+                Event::Removed(FileRole::Wal) => self.presence = Presence::Removed,
+                Event::Removed(FileRole::Index) => self.is_index_final = true,
                 Event::Written(role) => self.note_write(role)?,
                 // `closing` counts the processes that have closed the index, but not yet the
                 // database.
-                Event::Closed(Role::Index) => {
+                Event::Closed(FileRole::Index) => {
                     self.evidence.closing = self.evidence.closing.saturating_add(1)
                 }
-                Event::Closed(Role::Database) => {
+                Event::Closed(FileRole::Database) => {
                     // A program that writes the database and closes it without an index has
                     // overwritten it.
                     require(self.evidence.closing > 0 || !follows_write, REWRITTEN)?;
@@ -140,12 +140,12 @@ impl WalFiles {
     }
 
     /// Applies a write to the file with this `role`.
-    fn note_write(&mut self, role: Role) -> Attempt<()> {
+    fn note_write(&mut self, role: FileRole) -> Attempt<()> {
         let evidence = &mut self.evidence;
         evidence.exposure = evidence.exposure.after_write(role);
         evidence.recent_exposure = evidence.recent_exposure.after_write(role);
         match role {
-            Role::Database => {
+            FileRole::Database => {
                 // Only a checkpoint of a WAL that is being read may write the database.
                 let reason = if self.presence == Presence::Absent {
                     REWRITTEN
@@ -156,11 +156,11 @@ impl WalFiles {
                 evidence.has_unexplained_write = true;
                 evidence.ends_with_database_write = true;
             }
-            Role::Wal => {
+            FileRole::Wal => {
                 evidence.is_wal_written = true;
                 self.close_final_index();
             }
-            Role::Index => {
+            FileRole::Index => {
                 evidence.is_index_written = true;
                 // The commit counter may have been reset, so forget it. A zero stays valid while
                 // the WAL has not been written.
@@ -170,7 +170,7 @@ impl WalFiles {
                     }
                 }
             }
-            Role::Journal => {}
+            FileRole::Journal => {}
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use maniac_log::LogError;
 use maniac_store::{OpenOptions, StoreError};
 
 use super::evict::cache_limit_bytes;
-use super::origin::{self, Origin};
+use super::origin::{self, OriginFile};
 use super::pack::{data_path, is_pack, table_path};
 use super::reader::{Backing, IS_INTERRUPTED, PartialFile, Reader};
 use crate::client::bucket::Bucket;
@@ -50,7 +50,7 @@ pub(crate) fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk>
 /// Returns the disk for opening `store`, from the bucket that its file `ORIGIN` names.
 fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
     match origin::read(&disk, store) {
-        Ok(Some(Origin { bucket, follows })) => Ok(restored_disk(bucket, follows)),
+        Ok(Some(OriginFile { bucket, follows })) => Ok(restored_disk(bucket, follows)),
         // The download has completed in the meantime.
         Ok(None) => Ok(disk),
         Err(RemoteError::Store(error)) => Err(error),

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use maniac_disk::Disk;
 use maniac_store::{ORIGIN, Task};
 
-use super::origin::{self, Origin};
+use super::origin::{self, OriginFile};
 use super::pack::{PartialPack, partial_in};
 use crate::client::bucket::Bucket;
 use crate::client::fetch::{Part, fetch};
@@ -117,7 +117,7 @@ pub(crate) fn fetch_missing(
     store: &Path,
     progress: Progress<'_>,
 ) -> Result<u64, RemoteError> {
-    let Some(Origin { bucket, .. }) = origin::read(disk, store)? else {
+    let Some(OriginFile { bucket, .. }) = origin::read(disk, store)? else {
         // Without `ORIGIN`, the store is already complete.
         return Ok(0);
     };

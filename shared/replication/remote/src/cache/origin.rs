@@ -40,7 +40,7 @@ pub(crate) fn remember(bucket: &Arc<Bucket>) {
 }
 
 /// The contents of `ORIGIN`.
-pub(crate) struct Origin {
+pub(crate) struct OriginFile {
     pub bucket: Arc<Bucket>,
     /// True for a read replica, which only its `ReplicaUpdater` may modify.
     pub follows: bool,
@@ -66,7 +66,7 @@ fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteE
 }
 
 /// Reads a store's `ORIGIN`. Returns `None` if the store is fully downloaded.
-pub(crate) fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Origin>, RemoteError> {
+pub(crate) fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<OriginFile>, RemoteError> {
     read_file(disk, &store.join(ORIGIN))
 }
 
@@ -82,7 +82,7 @@ pub fn restored_from(store: &Path) -> Option<String> {
 }
 
 /// Parses such a file, and opens its bucket. Returns `None` if the file does not exist.
-fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, RemoteError> {
+fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<OriginFile>, RemoteError> {
     let text = match files::read_text(&**disk, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(io_error(path, "read"))?,
@@ -106,7 +106,7 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, Remote
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }
     };
-    Ok(Some(Origin {
+    Ok(Some(OriginFile {
         bucket,
         follows: line("follows") == "true",
     }))

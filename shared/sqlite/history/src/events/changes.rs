@@ -8,7 +8,7 @@ use std::sync::Arc;
 use maniac_diff::match_changed;
 use maniac_sqlite_format::Table;
 
-use super::position::Origin;
+use super::position::StepOrigin;
 use super::publication::Publication;
 use super::rows::{Change, ChangeKind, ChangesetRows};
 use super::scan::{DatabaseVersion, TableScan};
@@ -46,7 +46,7 @@ impl Changes {
     pub(crate) fn of_snapshot(
         publication: &mut Publication,
         state: &DatabaseVersion,
-        origin: &Origin,
+        origin: &StepOrigin,
     ) -> Changes {
         let tables: Vec<_> = state
             .schema
@@ -60,14 +60,14 @@ impl Changes {
             .map(|table| schema_change(table, table.defined(None)))
             .collect();
         // A snapshot of the schema alone has no rows.
-        let tables_with_rows = if *origin == Origin::Schema {
+        let tables_with_rows = if *origin == StepOrigin::Schema {
             &[]
         } else {
             &tables[..]
         };
         for table in tables_with_rows {
             // The consumer still has outdated rows, so truncate the table first.
-            if *origin == Origin::Replacement {
+            if *origin == StepOrigin::Replacement {
                 let kind = ChangeKind::Data {
                     op: "t",
                     key: table.empty_key(),

@@ -10,7 +10,7 @@ use super::changes::Changes;
 use super::connect::{self, TopicTypes};
 use super::format::Format;
 use super::json::{push_integer, quoted};
-use super::position::{Origin, StepId, StepProgress};
+use super::position::{StepId, StepOrigin, StepProgress};
 use super::publication::Publication;
 use super::rows::{Change, ChangeKind};
 use super::table::EventTable;
@@ -48,7 +48,7 @@ pub(crate) struct EventStep {
     /// The position after the last event.
     position: String,
     /// The state from which the step starts.
-    origin: Origin,
+    origin: StepOrigin,
     /// True if each message is wrapped with its Kafka Connect schema.
     has_schemas: bool,
     changes: Changes,
@@ -74,7 +74,7 @@ impl EventStep {
         publication: &Publication,
         id: &StepId,
         time_ms: i64,
-        origin: Origin,
+        origin: StepOrigin,
         changes: Changes,
     ) -> EventStep {
         let name = &publication.name;
@@ -117,7 +117,10 @@ impl EventStep {
 
     fn is_snapshot(&self) -> bool {
         // A change of the selected tables is sent like a transaction.
-        !matches!(self.origin, Origin::Version(_) | Origin::Selection { .. })
+        !matches!(
+            self.origin,
+            StepOrigin::Version(_) | StepOrigin::Selection { .. }
+        )
     }
 
     /// Returns the next event, or `None` after the step's last one.

@@ -18,7 +18,7 @@ const PREFIX: &str = "e2:";
 
 /// The state that a step starts from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum StepOrigin {
     /// The consumer has this version, so the step is a transaction.
     Version(Version),
     /// The consumer has nothing, and gets all tables.
@@ -50,7 +50,7 @@ pub(crate) struct StepId {
 /// How much of a step has been delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StepProgress {
-    pub origin: Origin,
+    pub origin: StepOrigin,
     pub events: u64,
     /// The checksum of the changes in these events.
     pub checksum: u64,
@@ -81,16 +81,16 @@ impl Position {
             [] => None,
             [origin, events, checksum] => {
                 let origin = match *origin {
-                    "s" => Origin::Snapshot,
-                    "r" => Origin::Replacement,
-                    "n" => Origin::Schema,
+                    "s" => StepOrigin::Snapshot,
+                    "r" => StepOrigin::Replacement,
+                    "n" => StepOrigin::Schema,
                     // The selection has changed, with the tables' rows (`t`) or with only their
                     // definitions (`d`). The previous selection follows the letter.
-                    _ if origin.starts_with(['t', 'd']) => Origin::Selection {
+                    _ if origin.starts_with(['t', 'd']) => StepOrigin::Selection {
                         previous: TableSelection::parse(&origin[1..])?,
                         has_rows: origin.starts_with('t'),
                     },
-                    version => Origin::Version(Version(version.parse().ok()?)),
+                    version => StepOrigin::Version(Version(version.parse().ok()?)),
                 };
                 Some(StepProgress {
                     origin,
@@ -147,11 +147,11 @@ impl StepProgress {
         let mut text = String::with_capacity(step.len() + 40);
         text.extend([step, ":"]);
         match &self.origin {
-            Origin::Version(version) => push_integer(&mut text, version.0),
-            Origin::Snapshot => text.push('s'),
-            Origin::Replacement => text.push('r'),
-            Origin::Schema => text.push('n'),
-            Origin::Selection { previous, has_rows } => {
+            StepOrigin::Version(version) => push_integer(&mut text, version.0),
+            StepOrigin::Snapshot => text.push('s'),
+            StepOrigin::Replacement => text.push('r'),
+            StepOrigin::Schema => text.push('n'),
+            StepOrigin::Selection { previous, has_rows } => {
                 text.extend([if *has_rows { "t" } else { "d" }, &previous.text()])
             }
         }

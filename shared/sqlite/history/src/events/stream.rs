@@ -9,7 +9,7 @@ use maniac_store::{Entry, Snapshot, StoreError};
 use super::changes::Changes;
 use super::envelope::{Event, EventStep};
 use super::format::{Encoding, choose};
-use super::position::{Origin, Position, StepId};
+use super::position::{Position, StepId, StepOrigin};
 use super::publication::Publication;
 use super::scan::DatabaseVersion;
 use super::selection::TableSelection;
@@ -181,10 +181,10 @@ impl Events {
         match (start, mode) {
             // A truncation needs no knowledge of what the consumer has, so its position is ignored.
             (_, SnapshotMode::Always) if replace_by == ReplaceBy::Truncate => {
-                events.restart(Origin::Replacement)?
+                events.restart(StepOrigin::Replacement)?
             }
-            (Start::Snapshot, SnapshotMode::NoData) => events.restart(Origin::Schema)?,
-            (Start::Snapshot, _) => events.restart(Origin::Snapshot)?,
+            (Start::Snapshot, SnapshotMode::NoData) => events.restart(StepOrigin::Schema)?,
+            (Start::Snapshot, _) => events.restart(StepOrigin::Snapshot)?,
             (Start::Version(from), _) if from > last => {
                 return Err(HistoryError::Backwards { from, to: last });
             }
@@ -236,7 +236,7 @@ impl Events {
     }
 
     /// Starts a snapshot of the last version, with the requested tables and encoding.
-    fn restart(&mut self, origin: Origin) -> Result<(), HistoryError> {
+    fn restart(&mut self, origin: StepOrigin) -> Result<(), HistoryError> {
         self.planned.clear();
         self.publication.encoding = self.encoding;
         self.publication.select(self.publication.requested());
@@ -261,7 +261,7 @@ impl Events {
                     reason,
                     "events cannot continue; taking a new snapshot"
                 );
-                self.restart(Origin::Replacement)
+                self.restart(StepOrigin::Replacement)
             }
             // The rows that precede a new snapshot cannot be written, so they cannot be deleted
             // either.
@@ -318,7 +318,7 @@ impl Events {
 
         // The consumer has a part of the step, so generate that part again, and compare checksums.
         match progress.origin.clone() {
-            Origin::Version(from) => {
+            StepOrigin::Version(from) => {
                 self.version = from;
                 self.begin_transaction(self.snapshot(id.version)?)?;
             }
@@ -372,7 +372,13 @@ impl Events {
 
     /// Makes the changes the current step. `time_ms` is `None` if the commit's entry has been
     /// pruned.
-    fn begin(&mut self, version: Version, time_ms: Option<i64>, origin: Origin, changes: Changes) {
+    fn begin(
+        &mut self,
+        version: Version,
+        time_ms: Option<i64>,
+        origin: StepOrigin,
+        changes: Changes,
+    ) {
         let id = self.publication.step_id(version, time_ms.unwrap_or(0));
         let time_ms = time_ms.unwrap_or_else(|| self.end.store().now_ms());
         self.step = Some(EventStep::new(
@@ -389,13 +395,13 @@ impl Events {
     fn begin_snapshot(
         &mut self,
         snapshot: Arc<Snapshot>,
-        origin: Origin,
+        origin: StepOrigin,
     ) -> Result<(), HistoryError> {
         let version = snapshot.version();
         let schema = schema_of(&snapshot)?;
         let state = DatabaseVersion { snapshot, schema };
         let changes = match &origin {
-            Origin::Selection { previous, has_rows } => {
+            StepOrigin::Selection { previous, has_rows } => {
                 Changes::of_selection(&self.publication, &state, previous, *has_rows)
             }
             origin => Changes::of_snapshot(&mut self.publication, &state, origin),
@@ -411,7 +417,7 @@ impl Events {
         let has_rows = self.mode != SnapshotMode::NoData;
         self.begin_snapshot(
             self.snapshot(self.version)?,
-            Origin::Selection { previous, has_rows },
+            StepOrigin::Selection { previous, has_rows },
         )
     }
 
@@ -481,7 +487,7 @@ impl Events {
         self.begin(
             entry.version,
             Some(entry.time_ms),
-            Origin::Version(self.version),
+            StepOrigin::Version(self.version),
             changes,
         );
         Ok(())
@@ -500,7 +506,7 @@ impl Events {
         self.begin(
             version,
             self.commit_time(version)?,
-            Origin::Version(self.version),
+            StepOrigin::Version(self.version),
             changes,
         );
         Ok(())
@@ -518,7 +524,7 @@ impl Events {
                 Err(error) => Err(error),
                 Ok(None) => match self.planned.pop_front() {
                     Some(PlannedStep::Selection(requested)) => self.begin_selection(requested),
-                    Some(PlannedStep::Snapshot) => self.restart(Origin::Snapshot),
+                    Some(PlannedStep::Snapshot) => self.restart(StepOrigin::Snapshot),
                     None if self.version >= self.end.version() => return Ok(None),
                     None => self.begin_transaction(self.end.clone()),
                 },
