@@ -214,9 +214,8 @@ impl Dashboard {
     }
 
     fn timeline(&self, request: &Request) -> Result<Value, Failure> {
-        // The last argument is the smallest value that is accepted.
-        let after = integer(request, "after", 0)?;
-        let up_to = integer(request, "up_to", 0)?;
+        let after = integer_at_least(request, "after", 0)?;
+        let up_to = integer_at_least(request, "up_to", 0)?;
         let rows = versions::range(&*self.store(request)?, branch(request), after, up_to)?;
         Ok(rows
             .iter()
@@ -226,7 +225,7 @@ impl Dashboard {
 
     fn changes(&self, request: &Request) -> Result<Value, Failure> {
         // Version 0 is the empty store, which has no changes.
-        let version = integer(request, "version", 1)?;
+        let version = integer_at_least(request, "version", 1)?;
         versions::changes(&*self.store(request)?, branch(request), version)
     }
 
@@ -296,7 +295,7 @@ fn asset(path: &str) -> Response {
 }
 
 /// Returns a required parameter that is an integer of at least `min`.
-fn integer(request: &Request, name: &str, min: i64) -> Result<i64, Failure> {
+fn integer_at_least(request: &Request, name: &str, min: i64) -> Result<i64, Failure> {
     let number = request
         .parameter(name)
         .and_then(|text| text.parse().ok())

@@ -16,7 +16,7 @@ use crate::files::app_file::with_suffix;
 use crate::files::database::DatabaseFile;
 use crate::heartbeat::Heartbeat;
 use crate::location::FileLocation;
-use crate::scheduler::{PeriodicCheck, Scheduled, register};
+use crate::scheduler::{PeriodicCheck, Scheduled, Urgency, register};
 use crate::status_file::{Phase, StatusFile, is_running};
 use crate::worker::Worker;
 
@@ -241,8 +241,7 @@ impl FileCapture {
         on_progress: OnProgress<'_>,
     ) -> Result<(), FollowError> {
         let has_capture = || {
-            // `true` asks for a step at once, because a caller waits.
-            self.worker.wake(true);
+            self.worker.wake(Urgency::Immediate);
             Ok(self.is_alive())
         };
         self.store.check_process()?;

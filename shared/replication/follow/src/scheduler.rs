@@ -12,8 +12,17 @@ use parking_lot::{Mutex, MutexGuard};
 pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Schedules a step. The argument is true if a caller waits for it.
-pub(crate) type Waker = Arc<dyn Fn(bool) + Send + Sync>;
+/// How soon a step is due.
+#[derive(Clone, Copy)]
+pub(crate) enum Urgency {
+    /// At once, as when a caller waits for it.
+    Immediate,
+    /// Once [`MIN_POLL_INTERVAL`] has passed since the last step.
+    Paced,
+}
+
+/// Schedules a step.
+pub(crate) type Waker = Arc<dyn Fn(Urgency) + Send + Sync>;
 
 /// The time of a job's next step, unless it is woken earlier.
 pub(crate) enum Next {
@@ -59,9 +68,9 @@ impl<J: Job> Scheduled<J> {
     pub(crate) fn start(job: impl FnOnce(Waker) -> J) -> io::Result<Arc<Scheduled<J>>> {
         let scheduled = Arc::new_cyclic(|weak: &Weak<Scheduled<J>>| {
             let weak = weak.clone();
-            let job = job(Arc::new(move |is_urgent| {
+            let job = job(Arc::new(move |urgency| {
                 if let Some(scheduled) = weak.upgrade() {
-                    scheduled.wake(is_urgent);
+                    scheduled.wake(urgency);
                 }
             }));
             let timing = Timing {
@@ -77,7 +86,7 @@ impl<J: Job> Scheduled<J> {
             }
         });
         register(Arc::downgrade(&scheduled) as Weak<dyn PeriodicCheck>)?;
-        scheduled.wake(true);
+        scheduled.wake(Urgency::Immediate);
         Ok(scheduled)
     }
 
@@ -85,13 +94,12 @@ impl<J: Job> Scheduled<J> {
         self.timing.lock().is_alive
     }
 
-    /// Schedules a step, and starts a thread if there is none. An urgent step is due at once.
-    pub(crate) fn wake(self: &Arc<Self>, is_urgent: bool) {
+    /// Schedules a step, and starts a thread if there is none.
+    pub(crate) fn wake(self: &Arc<Self>, urgency: Urgency) {
         let mut timing = self.timing.lock();
-        let time = if is_urgent {
-            timing.last_step
-        } else {
-            timing.last_step + MIN_POLL_INTERVAL
+        let time = match urgency {
+            Urgency::Immediate => timing.last_step,
+            Urgency::Paced => timing.last_step + MIN_POLL_INTERVAL,
         };
         if timing.schedule(time) {
             self.rescheduled.notify_all();
@@ -179,7 +187,7 @@ impl<J: Job> PeriodicCheck for Scheduled<J> {
         // A step without a thread is one whose thread could not be started. A job whose check
         // panics is woken too.
         if !has_thread && (next_step.is_some() || threads::catch(has_work).unwrap_or(true)) {
-            self.wake(true);
+            self.wake(Urgency::Immediate);
         }
     }
 }

@@ -29,7 +29,8 @@ use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::ProgressReceiver;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::transport::{
-    ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable,
+    ChangeKind, ChangeRequest, CommitError, Confirmation, MemberState, Peer, Stage, transfer_time,
+    unavailable,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -581,11 +582,9 @@ impl Client {
             return member.leader_head(within);
         }
         let (runtime, peer) = self.connect(store)?;
-        // `true` asks for a version that a quorum has confirmed.
-        let response = wait(
-            &runtime,
-            async move { peer.leader_head(true, within).await },
-        )?;
+        let response = wait(&runtime, async move {
+            peer.leader_head(Confirmation::Quorum, within).await
+        })?;
         response
             .map(|head| Version(head.version))
             .map_err(|status| cluster_error(status.message()))

@@ -39,8 +39,8 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, ChangeRequest, CommitError, Leasing, Listener, Network, Peers, Proposer, Raft,
-    Reachability, Service, replicate_bucket_setting, unavailable,
+    BatchPacer, ChangeRequest, CommitError, Confirmation, Leasing, Listener, Network, Peers,
+    Proposer, Raft, Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -527,7 +527,9 @@ impl Member {
     /// Returns the leader's committed version, confirmed by a quorum.
     pub(crate) fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
         let proposer = self.proposer.clone();
-        let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
+        let ask = async move {
+            tokio::time::timeout(within, proposer.leader_head(Confirmation::Quorum)).await
+        };
         let response =
             wait(&self.admin.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
         response

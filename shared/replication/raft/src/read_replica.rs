@@ -35,7 +35,9 @@ use crate::location::ClusterUrl;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::storage::state_machine::referenced_version;
 use crate::transport::tls::{Tls, tls_hint};
-use crate::transport::{FeedMessage, FollowRequest, Identified, Peer, identify, unavailable};
+use crate::transport::{
+    Confirmation, FeedMessage, FollowRequest, Identified, Peer, identify, unavailable,
+};
 
 /// How long a reader tolerates a replica that makes no progress.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -339,8 +341,11 @@ impl Upstreams {
     async fn leader_head(&self, deadline: Instant) -> Result<Version, Status> {
         loop {
             let failure = match self.connect().await {
-                // `true` asks for a version that a quorum has confirmed.
-                Ok(node) => match node.peer.leader_head(true, REQUEST_TIMEOUT).await {
+                Ok(node) => match node
+                    .peer
+                    .leader_head(Confirmation::Quorum, REQUEST_TIMEOUT)
+                    .await
+                {
                     Ok(head) => return Ok(Version(head.version)),
                     Err(status) => {
                         self.disconnect(&node);
@@ -519,7 +524,10 @@ async fn follow_one(
         let Ok(next) = timeout(IDLE_INTERVAL, feed.try_next()).await else {
             // A partitioned node sends nothing and cannot reach the leader. A removed node can
             // still reach the leader, but its version stops advancing.
-            let head = peer.leader_head(false, REQUEST_TIMEOUT).await?.version;
+            let head = peer
+                .leader_head(Confirmation::LeaderLease, REQUEST_TIMEOUT)
+                .await?
+                .version;
             let members = peer.nodes(REQUEST_TIMEOUT).await?;
             let node_version = members
                 .into_iter()

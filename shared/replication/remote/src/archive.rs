@@ -14,7 +14,7 @@ use maniac_disk::os::process_access;
 use maniac_log::Log;
 use maniac_store::{ArchiveRequest, Archived, Store, StoreError, VersionRef};
 
-use crate::cache::{is_interrupted, origin, restored_disk};
+use crate::cache::{Purpose, is_interrupted, origin, restored_disk};
 use crate::client::bucket::Bucket;
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
@@ -116,9 +116,8 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| {
             should_continue()
         })?;
-        // `false` says that this is no read replica, so its blocks are never evicted.
         let span = Log::open(
-            restored_disk(bucket.clone(), false),
+            restored_disk(bucket.clone(), Purpose::Store),
             path.to_owned(),
             key.as_ref(),
         )?;

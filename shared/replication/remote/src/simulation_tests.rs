@@ -18,7 +18,7 @@ use maniac_store::{
 use tracing::span;
 
 use crate::RemoteError;
-use crate::cache::{fetch_missing, restored_disk};
+use crate::cache::{Purpose, fetch_missing, restored_disk};
 use crate::client::bucket::Bucket;
 use crate::client::location::FetchMode;
 use crate::client::state::BucketState;
@@ -189,7 +189,7 @@ impl Machine {
             Path::new(TARGET),
             at.as_ref(),
             fetch,
-            false,
+            Purpose::Store,
             &|_, _| true,
         )
     }
@@ -390,7 +390,10 @@ fn a_lazy_restore_stays_readable_through_a_crash() {
 
         let is_visible = machine.has_target();
         if is_visible {
-            assert_restored(restored_disk(Arc::new(machine.bucket()), false), LAST);
+            assert_restored(
+                restored_disk(Arc::new(machine.bucket()), Purpose::Store),
+                LAST,
+            );
         }
 
         download(&machine).unwrap();
@@ -636,7 +639,14 @@ fn assert_restores_stay_small(url: &str) {
             let directory = tempfile::tempdir().unwrap();
             let target = directory.path().join("store");
             // A forged object that the restore does not need leaves it successful.
-            let _ = restore_from(&bucket, &target, at.as_ref(), fetch, false, &|_, _| true);
+            let _ = restore_from(
+                &bucket,
+                &target,
+                at.as_ref(),
+                fetch,
+                Purpose::Store,
+                &|_, _| true,
+            );
             assert!(length_of_largest_file(directory.path()) < MAX_BYTES);
         }
     }

@@ -20,6 +20,14 @@ use crate::error::ConnectionError;
 use crate::file_attributes::RecordedAccess;
 use crate::{file_attributes, page_checksum, page_one};
 
+/// How a version was found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VersionKind {
+    Transaction,
+    /// All pages were compared, because some of the source's transactions may have been missed.
+    Resync,
+}
+
 /// Holds the write lock of the main branch, and turns page images into versions.
 ///
 /// After an error, the pending pages are undefined, and the writer must be dropped.
@@ -87,8 +95,7 @@ impl PageWriter {
             .permissions()
             .restrict_to(file, access)?;
         if self.is_committed {
-            // `false` means that the version is no resync.
-            self.commit_marked(false)?;
+            self.commit_as(VersionKind::Transaction)?;
         }
         Ok(())
     }
@@ -151,7 +158,7 @@ impl PageWriter {
     /// Fails as [`Store::commit`] does.
     pub fn commit(&mut self, page_count: u32) -> Result<(), ConnectionError> {
         self.transaction.truncate(page_count);
-        self.commit_marked(false)
+        self.commit_as(VersionKind::Transaction)
     }
 
     /// Commits a comparison of all pages. A writer must begin with one. `is_resync` marks the
@@ -168,7 +175,7 @@ impl PageWriter {
         let base = self.transaction.base();
         let Some(cookie) = page_one::schema_cookie(base).map(u32::from_be_bytes) else {
             // The branch is empty, so it takes the source's cookie as it is.
-            return self.commit_marked(false);
+            return self.commit_as(VersionKind::Transaction);
         };
         // Map the source's cookie to the branch's, plus one if the schema has changed.
         let is_same =
@@ -178,7 +185,11 @@ impl PageWriter {
             .saturating_sub(self.source_cookie);
         // The comparison has read every page, so drop the store's mapped pages from memory.
         base.release();
-        self.commit_marked(is_resync)
+        self.commit_as(if is_resync {
+            VersionKind::Resync
+        } else {
+            VersionKind::Transaction
+        })
     }
 
     /// Returns the pending transaction.
@@ -198,7 +209,7 @@ impl PageWriter {
     }
 
     /// Commits the pending pages unless nothing has changed, and begins the next transaction.
-    fn commit_marked(&mut self, is_resync: bool) -> Result<(), ConnectionError> {
+    fn commit_as(&mut self, kind: VersionKind) -> Result<(), ConnectionError> {
         let transaction = &mut self.transaction;
         let cookie = self.source_cookie.wrapping_add(self.cookie_offset);
         let mut first = page_one::editable(transaction)?;
@@ -224,7 +235,7 @@ impl PageWriter {
         } = self
             .capture
             .decode(transaction, &changed, &mut PageHints::default(), warn)?;
-        payload.is_resync = is_resync;
+        payload.is_resync = kind == VersionKind::Resync;
 
         // Claim the disk space for the commit, which must not fill the application's disk.
         let _claim = transaction

@@ -36,6 +36,17 @@ pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
     tick.saturating_sub(Duration::from_millis(now_ms.abs_diff(changed_ms)))
 }
 
+/// Whether the kernel reports the changes of the files.
+#[derive(Clone, Copy, PartialEq)]
+enum Reporting {
+    /// No file has changed yet.
+    Untested,
+    /// The kernel has reported the newest change.
+    Works,
+    /// It has missed the newest change, or cannot watch the files.
+    Failed,
+}
+
 /// Queues the events of one database's files, from the kernel or from comparing their metadata.
 pub(crate) struct FileEvents {
     paths: ByRole<PathBuf>,
@@ -49,8 +60,7 @@ pub(crate) struct FileEvents {
     verified_ms: i64,
     /// The files that have had an event since `stats` was read.
     touched: ByRole<bool>,
-    /// Whether the kernel has reported the newest change. It is `None` before the first change.
-    is_reported: Option<bool>,
+    reporting: Reporting,
     ends_with_write: bool,
     last_change: Instant,
     /// The time of the last event of the database itself, which is usually a checkpoint.
@@ -68,7 +78,7 @@ impl FileEvents {
             stats: ByRole::default(),
             verified_ms: 0,
             touched: ByRole::default(),
-            is_reported: None,
+            reporting: Reporting::Untested,
             ends_with_write: false,
             last_change: Instant::now(),
             last_database_change: None,
@@ -109,7 +119,7 @@ impl FileEvents {
 
         // Without the kernel's events, only the metadata reveals a write. Wait until the next write
         // is certain to change it.
-        if self.is_reported != Some(true)
+        if self.reporting != Reporting::Works
             && let Some(stat) = self.database_stat()
         {
             Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
@@ -152,14 +162,13 @@ impl FileEvents {
             Ok(subscription) => self.subscription = Some((subscription, identity)),
             Err(error) => {
                 // Warn only when the capture changes to polling, and not on each restart.
-                // `is_reported` is `Some(false)` if the kernel has already failed to report.
-                if self.is_reported != Some(false)
+                if self.reporting != Reporting::Failed
                     && error.kind() != std::io::ErrorKind::Unsupported
                 {
                     tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
                 }
                 self.subscription = None;
-                self.is_reported = Some(false);
+                self.reporting = Reporting::Failed;
             }
         }
     }
@@ -199,7 +208,7 @@ impl FileEvents {
 
     /// Returns true if changes do not wake the capture.
     pub(crate) fn is_polled(&self) -> bool {
-        self.subscription.is_none() || self.is_reported == Some(false)
+        self.subscription.is_none() || self.reporting == Reporting::Failed
     }
 
     /// Returns true if the database has been written after its journal.
@@ -209,7 +218,7 @@ impl FileEvents {
 
     /// Returns false until a file changes for the first time.
     pub(crate) fn has_changed(&self) -> bool {
-        self.is_reported.is_some()
+        self.reporting != Reporting::Untested
     }
 
     pub(crate) fn idle_time(&self) -> Duration {
@@ -226,7 +235,7 @@ impl FileEvents {
 
     /// Queues the events of all changes that have ended.
     pub(crate) fn refresh(&mut self) {
-        if self.is_reported == Some(true) {
+        if self.reporting == Reporting::Works {
             self.receive()
         } else {
             self.verify()
@@ -277,8 +286,7 @@ impl FileEvents {
             let is_changed = database.is_some()
                 || is_silent(self, *role)
                 || old[*role as usize].is_some_and(was_recent);
-            // `is_reported` is `Some(true)` if the kernel has reported the newest change.
-            self.is_reported != Some(true) && new[*role as usize].is_some() && is_changed
+            self.reporting != Reporting::Works && new[*role as usize].is_some() && is_changed
         };
         let logs: Vec<FileRole> = [FileRole::Wal, FileRole::Journal]
             .into_iter()
@@ -292,7 +300,7 @@ impl FileEvents {
                     .copied()
                     .map(Event::Written),
             );
-            self.is_reported = Some(false);
+            self.reporting = Reporting::Failed;
             self.last_change = Instant::now();
         }
     }
@@ -306,7 +314,7 @@ impl FileEvents {
         // This is `None` unless a file has changed since the last call.
         if let Some(ends_with_write) = inbox.ends_with_write {
             self.ends_with_write = ends_with_write;
-            self.is_reported = Some(true);
+            self.reporting = Reporting::Works;
             self.last_change = Instant::now();
         }
         if inbox.touched[FileRole::Database as usize] {

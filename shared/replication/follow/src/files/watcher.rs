@@ -21,7 +21,7 @@ use maniac_disk::{Disk, threads};
 use parking_lot::Mutex;
 
 use crate::files::app_file::{AppFile, FileRole};
-use crate::scheduler::Waker;
+use crate::scheduler::{Urgency, Waker};
 
 /// The time for which writes do not wake the thread again.
 const BURST_INTERVAL: Duration = Duration::from_millis(5);
@@ -124,8 +124,8 @@ struct Routes {
     /// The subscribers of each file name in each watched directory.
     names: BTreeMap<WatchId, BTreeMap<OsString, Vec<(u64, FileRole)>>>,
     unopened: VecDeque<UnopenedFile>,
-    /// The subscribers to wake, and whether a caller waits for them.
-    due: BTreeMap<u64, bool>,
+    /// The subscribers to wake.
+    due: BTreeMap<u64, Urgency>,
 }
 
 impl Routes {
@@ -165,7 +165,7 @@ impl Routes {
                 // A subscriber that reads in batches is not woken for each commit.
                 let is_commit = (role, change) == (FileRole::Wal, Change::Written);
                 if subscriber.batching.is_none() || !is_commit {
-                    due.entry(id).or_default();
+                    due.entry(id).or_insert(Urgency::Paced);
                 }
             }
         });
@@ -175,7 +175,7 @@ impl Routes {
             for (id, subscriber) in subscribers {
                 subscriber.push(Event::Lost);
                 subscriber.inbox.ends_with_write = Some(false);
-                due.entry(*id).or_default();
+                due.entry(*id).or_insert(Urgency::Paced);
             }
         }
     }
@@ -289,7 +289,7 @@ impl Watcher {
                     .take_if(|batching| *batching == watch)
                     .is_some();
                 if is_checkpoint || subscriber.watches.requests == watch {
-                    routes.due.insert(*id, true);
+                    routes.due.insert(*id, Urgency::Immediate);
                 }
             }
         });
@@ -311,12 +311,12 @@ impl Watcher {
         let result = call(&mut routes);
         let due = std::mem::take(&mut routes.due).into_iter();
         let due: Vec<_> = due
-            .map(|(id, is_urgent)| (routes.subscriber(id).waker.clone(), is_urgent))
+            .map(|(id, urgency)| (routes.subscriber(id).waker.clone(), urgency))
             .collect();
         // Wake the subscribers only after the lock is released.
         drop(routes);
-        for (waker, is_urgent) in due {
-            waker(is_urgent);
+        for (waker, urgency) in due {
+            waker(urgency);
         }
         result
     }
@@ -438,8 +438,7 @@ impl Subscription {
         }
         drop(routes);
         if has_events {
-            // `false` says that no caller waits for the step.
-            waker(false);
+            waker(Urgency::Paced);
         }
     }
 

@@ -55,6 +55,13 @@ struct Target {
     free: BTreeSet<u32>,
 }
 
+/// The outcome of reading the target state's header and trunk pages. It fails as a [`Batch`] does.
+enum TargetRead {
+    Done,
+    Locked,
+    Lost,
+}
+
 /// The outcome of reading one batch of pages.
 enum Batch {
     /// The batch was read, and the version needs more pages.
@@ -208,9 +215,9 @@ impl RollbackReader {
         let pending = self.pending.as_mut().expect("a version is pending");
         if pending.target.is_none() {
             match read_target(&mut self.journals, events, pending)? {
-                // `Read` says here that the target's header has been read.
-                Batch::Read => {}
-                failure => return Ok(failure),
+                TargetRead::Done => {}
+                TargetRead::Locked => return Ok(Batch::Locked),
+                TargetRead::Lost => return Ok(Batch::Lost),
             }
         }
         let Target {
@@ -279,11 +286,11 @@ fn read_target(
     journals: &mut Journals,
     events: &mut FileEvents,
     pending: &mut Pending,
-) -> Attempt<Batch> {
+) -> Attempt<TargetRead> {
     let stored_pages = journals.database.stored_pages(journals.format.page_size)?;
     let header = match journals.read(events, &[1])? {
-        None => return Ok(Batch::Locked),
-        Some(first) if !first.lost.is_empty() => return Ok(Batch::Lost),
+        None => return Ok(TargetRead::Locked),
+        Some(first) if !first.lost.is_empty() => return Ok(TargetRead::Lost),
         Some(first) => DatabaseHeader::parse(&first.bytes).map_err(Stop::Gap)?,
     };
     require(header.page_size == journals.format.page_size, CHANGING)?;
@@ -306,7 +313,7 @@ fn read_target(
         && (free.is_empty() || !pending.leaves.is_empty())
     {
         let Some(page) = journals.read(events, &[trunk])? else {
-            return Ok(Batch::Locked);
+            return Ok(TargetRead::Locked);
         };
         // The search only saves work, so a lost or invalid trunk page just ends it.
         if !page.lost.is_empty() {
@@ -333,5 +340,5 @@ fn read_target(
         page_count,
         free,
     });
-    Ok(Batch::Read)
+    Ok(TargetRead::Done)
 }

@@ -44,7 +44,7 @@ pub(crate) use leasing::Leasing;
 pub(crate) use link::Network;
 pub(crate) use listener::Listener;
 pub(crate) use pace::BatchPacer;
-pub(crate) use peer::{Identified, Peer, Peers, identify, unavailable};
+pub(crate) use peer::{Confirmation, Identified, Peer, Peers, identify, unavailable};
 pub(crate) use proposer::Proposer;
 pub(crate) use proto::{Candidate, ChangeRequest, FeedMessage, FollowRequest, Stage};
 pub use proto::{ChangeKind, MemberState};

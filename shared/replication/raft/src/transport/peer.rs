@@ -42,6 +42,33 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 const LOCAL_LEASE_MARGIN: Duration = Duration::from_secs(5);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The proof that a leader needs of its leadership, before it reports its committed version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    /// A quorum confirms it now. The leader also waits for entries that were acknowledged early.
+    Quorum,
+    /// Raft's leader lease suffices.
+    LeaderLease,
+}
+
+impl From<HeadRequest> for Confirmation {
+    fn from(request: HeadRequest) -> Confirmation {
+        if request.confirmed {
+            Confirmation::Quorum
+        } else {
+            Confirmation::LeaderLease
+        }
+    }
+}
+
+impl From<Confirmation> for HeadRequest {
+    fn from(confirmation: Confirmation) -> HeadRequest {
+        HeadRequest {
+            confirmed: confirmation == Confirmation::Quorum,
+        }
+    }
+}
+
 /// The connections from one node to the other members. All of its tasks share them, so that a vote
 /// needs no handshake.
 #[derive(Clone)]
@@ -290,15 +317,15 @@ impl Peer {
         Ok((version > Version(0)).then_some(version))
     }
 
-    /// Returns the leader's committed version, optionally confirmed by a quorum.
+    /// Returns the leader's committed version.
     pub(crate) async fn leader_head(
         &self,
-        confirmed: bool,
+        confirmation: Confirmation,
         within: Duration,
     ) -> Result<HeadResponse, Status> {
         unary(
             within,
-            client(&self.control).leader_head(self.request(HeadRequest { confirmed })),
+            client(&self.control).leader_head(self.request(HeadRequest::from(confirmation))),
         )
         .await
     }
@@ -416,12 +443,12 @@ impl Peer {
     /// Like `leader_head`, but fails unless the node itself is the leader.
     pub(crate) async fn head(
         &self,
-        confirmed: bool,
+        confirmation: Confirmation,
         within: Duration,
     ) -> Result<HeadResponse, Status> {
         unary(
             within,
-            client(&self.control).head(self.request(HeadRequest { confirmed })),
+            client(&self.control).head(self.request(HeadRequest::from(confirmation))),
         )
         .await
     }

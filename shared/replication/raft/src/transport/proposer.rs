@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::Raft;
 use super::commit_error::{CommitError, NO_LEADER, NO_QUORUM, REFUSED, not_a_member};
 use super::election_hold::{ElectionHold, LARGE_ENTRY};
-use super::peer::{Peers, is_unanswered, unavailable};
+use super::peer::{Confirmation, Peers, is_unanswered, unavailable};
 use super::proto::{Empty, HeadResponse, MemberState, WriteLockState};
 use super::reachability::Reachability;
 use crate::health::Health;
@@ -275,17 +275,20 @@ impl Proposer {
         self.raft.metrics().borrow_watched().current_leader == Some(self.id)
     }
 
-    /// Returns the current leader's committed version, optionally confirmed by a quorum.
-    pub(crate) async fn leader_head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
+    /// Returns the current leader's committed version.
+    pub(crate) async fn leader_head(
+        &self,
+        confirmation: Confirmation,
+    ) -> Result<HeadResponse, Status> {
         self.check_member()?;
         let (leader, address) = self
             .leader()
             .ok_or_else(|| Status::unavailable(NO_LEADER))?;
         if leader == self.id {
-            return self.head(confirmed).await;
+            return self.head(confirmation).await;
         }
         let peer = self.peers.at(leader, &address)?;
-        self.while_leads(leader, &address, peer.head(confirmed, REQUEST_TIMEOUT))
+        self.while_leads(leader, &address, peer.head(confirmation, REQUEST_TIMEOUT))
             .await
     }
 
@@ -297,30 +300,32 @@ impl Proposer {
             .ok_or_else(|| Status::unavailable(NO_LEADER))?;
         self.check_member()?;
         let head = if leader == self.id {
-            self.head(true).await?
+            self.head(Confirmation::Quorum).await?
         } else {
             // The leader stops batching after `Head`, because it assumes that a client is waiting.
             // No client waits for this check, so ask with `LeaderHead` instead.
             let peer = self.peers.at(leader, &address)?;
-            self.while_leads(leader, &address, peer.leader_head(true, REQUEST_TIMEOUT))
-                .await?
+            self.while_leads(
+                leader,
+                &address,
+                peer.leader_head(Confirmation::Quorum, REQUEST_TIMEOUT),
+            )
+            .await?
         };
         Ok(Version(head.version))
     }
 
-    /// Returns the committed version if this node is the leader. Unless `confirmed`, it relies on
-    /// the leader lease. A confirmed read also waits for entries that were acknowledged early.
-    pub(crate) async fn head(&self, confirmed: bool) -> Result<HeadResponse, Status> {
-        let policy = if confirmed {
-            ReadPolicy::ReadIndex
-        } else {
-            ReadPolicy::LeaseRead
+    /// Returns the committed version if this node is the leader.
+    pub(crate) async fn head(&self, confirmation: Confirmation) -> Result<HeadResponse, Status> {
+        let policy = match confirmation {
+            Confirmation::Quorum => ReadPolicy::ReadIndex,
+            Confirmation::LeaderLease => ReadPolicy::LeaseRead,
         };
         let acknowledged = self.node.appender.acknowledged();
         let read = self.raft.get_read_linearizer(policy).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         let committed = version(read.read_log_id().index());
-        if confirmed && acknowledged > committed {
+        if confirmation == Confirmation::Quorum && acknowledged > committed {
             let wait = self.raft.wait(Some(REQUEST_TIMEOUT));
             // Raft's index is the version minus one.
             wait.applied_index_at_least(Some(acknowledged.0 - 1), "early acknowledgements")

@@ -340,14 +340,14 @@ impl node_server::Node for Handler {
 
     async fn head(self: Arc<Self>, request: Request<HeadRequest>) -> Reply<HeadResponse> {
         self.proposer
-            .head(request.into_inner().confirmed)
+            .head(request.into_inner().into())
             .await
             .map(Response::new)
     }
 
     async fn leader_head(self: Arc<Self>, request: Request<HeadRequest>) -> Reply<HeadResponse> {
         self.proposer
-            .leader_head(request.into_inner().confirmed)
+            .leader_head(request.into_inner().into())
             .await
             .map(Response::new)
     }

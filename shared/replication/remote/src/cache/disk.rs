@@ -16,7 +16,7 @@ use maniac_log::LogError;
 use maniac_store::{OpenOptions, StoreError};
 
 use super::evict::cache_limit_bytes;
-use super::origin::{self, OriginFile};
+use super::origin::{self, OriginFile, Purpose};
 use super::pack::{data_path, is_pack, table_path};
 use super::reader::{Backing, IS_INTERRUPTED, PartialFile, Reader};
 use crate::client::bucket::Bucket;
@@ -38,19 +38,19 @@ pub fn set_interrupt_check(is_interrupted: fn() -> bool) {
     IS_INTERRUPTED.get_or_init(|| is_interrupted);
 }
 
-/// Returns the disk through which a store that was restored from `bucket` is read. A store that
-/// `follows` the bucket is read-only, and its cached blocks may be evicted.
-pub(crate) fn restored_disk(bucket: Arc<Bucket>, follows: bool) -> Arc<dyn Disk> {
+/// Returns the disk through which a store that was restored from `bucket` is read.
+pub(crate) fn restored_disk(bucket: Arc<Bucket>, purpose: Purpose) -> Arc<dyn Disk> {
+    let is_replica = purpose == Purpose::Replica;
     Arc::new(PartialDisk {
-        backing: Backing::new(bucket, follows.then(cache_limit_bytes)),
-        writable: !follows,
+        backing: Backing::new(bucket, is_replica.then(cache_limit_bytes)),
+        writable: !is_replica,
     })
 }
 
 /// Returns the disk for opening `store`, from the bucket that its file `ORIGIN` names.
 fn disk_of(disk: Arc<dyn Disk>, store: &Path) -> Result<Arc<dyn Disk>, StoreError> {
     match origin::read(&disk, store) {
-        Ok(Some(OriginFile { bucket, follows })) => Ok(restored_disk(bucket, follows)),
+        Ok(Some(OriginFile { bucket, purpose })) => Ok(restored_disk(bucket, purpose)),
         // The download has completed in the meantime.
         Ok(None) => Ok(disk),
         Err(RemoteError::Store(error)) => Err(error),

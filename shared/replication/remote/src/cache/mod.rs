@@ -26,5 +26,6 @@ pub use disk::{open_options, set_interrupt_check};
 pub(crate) use fill::fetch_missing;
 pub use fill::{Progress, fetch_rest};
 pub(crate) use fill::{complete, missing_parts};
+pub(crate) use origin::Purpose;
 pub(crate) use pack::{PartialPack, data_path, table_path};
 pub(crate) use reader::is_interrupted;

@@ -39,24 +39,34 @@ pub(crate) fn remember(bucket: &Arc<Bucket>) {
     });
 }
 
+/// What a store is restored for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A store of its own, which can be written. Its downloaded blocks are never evicted.
+    Store,
+    /// A read replica, which follows the bucket. Only its `ReplicaUpdater` may modify it, and its
+    /// cached blocks may be evicted.
+    Replica,
+}
+
 /// The contents of `ORIGIN`.
 pub(crate) struct OriginFile {
     pub bucket: Arc<Bucket>,
-    /// True for a read replica, which only its `ReplicaUpdater` may modify.
-    pub follows: bool,
+    pub purpose: Purpose,
 }
 
 /// Writes and syncs a store's `ORIGIN`.
-pub(crate) fn write(store: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
-    write_file(&store.join(ORIGIN), bucket, follows)
+pub(crate) fn write(store: &Path, bucket: &Bucket, purpose: Purpose) -> Result<(), RemoteError> {
+    write_file(&store.join(ORIGIN), bucket, purpose)
 }
 
 /// Records the bucket from which a store is restored.
 pub(crate) fn write_source(store: &Path, bucket: &Bucket) -> Result<(), RemoteError> {
-    write_file(&store.join(RESTORED), bucket, false)
+    write_file(&store.join(RESTORED), bucket, Purpose::Store)
 }
 
-fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
+fn write_file(path: &Path, bucket: &Bucket, purpose: Purpose) -> Result<(), RemoteError> {
+    let follows = purpose == Purpose::Replica;
     let text = format!(
         "url {}\noptions {}\nfollows {follows}\n",
         bucket.url(),
@@ -106,8 +116,10 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<OriginFile>, Re
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }
     };
-    Ok(Some(OriginFile {
-        bucket,
-        follows: line("follows") == "true",
-    }))
+    let purpose = if line("follows") == "true" {
+        Purpose::Replica
+    } else {
+        Purpose::Store
+    };
+    Ok(Some(OriginFile { bucket, purpose }))
 }

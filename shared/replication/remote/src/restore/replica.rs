@@ -24,7 +24,7 @@ use maniac_store::{
 use parking_lot::Mutex;
 
 use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
-use crate::cache::{PartialPack, disk_to_follow, open_options};
+use crate::cache::{PartialPack, Purpose, disk_to_follow, open_options};
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::fetch::fetch;
 use crate::client::location::FetchMode;
@@ -127,7 +127,7 @@ pub fn replica(url: &str, key: &KeyChoice) -> Result<Arc<Store>, RemoteError> {
             &path,
             None,
             FetchMode::OnDemand,
-            true,
+            Purpose::Replica,
             &|_, _| true,
         )?;
         record_current(disk, &path, started_ms);

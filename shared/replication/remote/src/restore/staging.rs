@@ -21,7 +21,7 @@ use maniac_store::{
 
 use super::plan::{RestorePlan, check_offsets, plan_restore};
 use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
-use crate::cache::{self, PartialPack, Progress, origin};
+use crate::cache::{self, PartialPack, Progress, Purpose, origin};
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::location::FetchMode;
 use crate::client::salvage::{Salvaged, salvage};
@@ -54,7 +54,7 @@ pub fn restore(
     let bucket = Arc::new(Bucket::open(url, options)?);
     let fetch = bucket.fetch_mode();
     let Some(VersionRef::Tag(name)) = at else {
-        let restored = restore_from(&bucket, target, at, fetch, false, progress);
+        let restored = restore_from(&bucket, target, at, fetch, Purpose::Store, progress);
         return restored.map_err(|error| match error {
             // The bucket has no version at all, so `NotFound` is the right kind.
             RemoteError::Empty { .. }
@@ -76,7 +76,7 @@ pub fn restore(
         target,
         Some(&VersionRef::Version(version)),
         fetch,
-        false,
+        Purpose::Store,
         progress,
     );
     restored.map_err(|error| match error {
@@ -104,8 +104,15 @@ fn version_of_tag(
     // Make sure that the directory may be removed.
     check_staging(disk, &scratch)?;
     remove()?;
-    restore_from(bucket, &scratch, None, FetchMode::OnDemand, false, progress)?;
-    let tags = open_staged(bucket, &scratch, false).and_then(|store| store.refs().tags());
+    restore_from(
+        bucket,
+        &scratch,
+        None,
+        FetchMode::OnDemand,
+        Purpose::Store,
+        progress,
+    )?;
+    let tags = open_staged(bucket, &scratch, Purpose::Store).and_then(|store| store.refs().tags());
     remove()?;
     let tags = tags?;
 
@@ -126,22 +133,22 @@ fn version_of_tag(
     Err(error.into())
 }
 
-/// Like [`restore`], for an open bucket and a version or time. `follows` creates a read replica.
+/// Like [`restore`], for an open bucket and a version or time.
 pub(crate) fn restore_from(
     bucket: &Arc<Bucket>,
     target: &Path,
     at: Option<&VersionRef>,
     fetch: FetchMode,
-    follows: bool,
+    purpose: Purpose,
     progress: Progress<'_>,
 ) -> Result<Version, RemoteError> {
     let disk = bucket.disk();
-    let (mut state, lost_end) = read_or_salvage(bucket, follows, &|| progress(0, 0))?;
+    let (mut state, lost_end) = read_or_salvage(bucket, purpose, &|| progress(0, 0))?;
     let staging = staging_path(disk, target)?;
     // If the bucket lacks the version, fail before the staging directory is created.
     plan_restore(bucket.url(), &state, at)?;
     let access = match disk.stat(target) {
-        _ if follows => process_access().private(),
+        _ if purpose == Purpose::Replica => process_access().private(),
         // The store replaces an empty directory, which may have been prepared for another user, so
         // it gets that directory's owner.
         Ok(prepared) => prepared.access.private(),
@@ -164,7 +171,7 @@ pub(crate) fn restore_from(
             later: &later,
             key: key.as_ref(),
             fetch,
-            follows,
+            purpose,
             // If a checkpoint is lost, only opening the store shows whether the log can replace it.
             needs_key: loss.is_some() && earlier.is_none(),
         };
@@ -269,7 +276,7 @@ pub(crate) fn restore_from(
     }
 
     // Publish the store.
-    if !follows {
+    if purpose == Purpose::Store {
         // Record in the store from which bucket it was restored.
         origin::write_source(&staging, bucket)?;
     }
@@ -341,11 +348,11 @@ fn lock_staging(
     Ok(lock)
 }
 
-/// Reads the bucket's state, or reconstructs it unless a replica `follows` the bucket. If the
+/// Reads the bucket's state, or reconstructs it unless the purpose is a read replica. If the
 /// newest versions may have been lost, the cause is returned too.
 fn read_or_salvage(
     bucket: &Bucket,
-    follows: bool,
+    purpose: Purpose,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(BucketState, Option<RemoteError>), RemoteError> {
     let url = bucket.url().to_owned();
@@ -356,7 +363,7 @@ fn read_or_salvage(
         Err(error) => return Err(error),
     };
 
-    let salvaged = if follows {
+    let salvaged = if purpose == Purpose::Replica {
         Ok(None)
     } else {
         salvage(bucket, should_continue)
@@ -378,7 +385,7 @@ fn read_or_salvage(
         // The root is absent and the reconstruction has failed, so the prefix may not be empty.
         Err(error) if corruption.is_none() => Err(error),
         // There is no root and no log. Distinguish an empty prefix from a wrong one.
-        Ok(None) if corruption.is_none() && !follows => {
+        Ok(None) if corruption.is_none() && purpose == Purpose::Store => {
             // `precedes_root` accepts the objects that may exist before the first root does.
             let other = bucket
                 .list(should_continue)?
@@ -419,7 +426,7 @@ struct Attempt<'a> {
     later: &'a [StoredCheckpoint],
     key: Option<&'a GivenKey>,
     fetch: FetchMode,
-    follows: bool,
+    purpose: Purpose,
     /// A checkpoint is lost. Only opening the store shows whether the log can replace it.
     needs_key: bool,
 }
@@ -444,7 +451,7 @@ pub(crate) fn download_span(
         later: &[],
         key,
         fetch: FetchMode::OnDemand,
-        follows: false,
+        purpose: Purpose::Store,
         needs_key: false,
     };
     assemble(
@@ -471,7 +478,7 @@ fn assemble(
     let Attempt {
         later,
         fetch,
-        follows,
+        purpose,
         ..
     } = attempt;
     let plan = RestorePlan {
@@ -525,10 +532,10 @@ fn assemble(
 
     // Write the files that are not objects of their own.
     // A read replica needs `ORIGIN` even without partial packs, because later checkpoints add some.
-    if !fetches_all && (follows || !packs.is_empty()) {
+    if !fetches_all && (purpose == Purpose::Replica || !packs.is_empty()) {
         // Let the restored store use this connection and its credentials in this process.
         origin::remember(bucket);
-        origin::write(staging, bucket, follows)?;
+        origin::write(staging, bucket, purpose)?;
     }
     if let Some((slice, bytes)) = inline {
         let path = segment_path(staging, slice.segment);
@@ -539,7 +546,7 @@ fn assemble(
     if !state.root.key.is_empty() {
         files::write_synced(disk, &staging.join("KEY"), &state.root.key)?;
     }
-    if follows {
+    if purpose == Purpose::Replica {
         files::write(
             disk,
             &staging.join(GENERATION),
@@ -693,7 +700,7 @@ fn finish(
     plan: &RestorePlan<'_>,
     at: Option<&VersionRef>,
     Attempt {
-        follows,
+        purpose,
         needs_key,
         key,
         ..
@@ -721,7 +728,7 @@ fn finish(
     files::sync_directory(disk, staging)?;
 
     // An encrypted store can be restored without its key, but then it cannot be checked.
-    match open_staged(bucket, staging, follows) {
+    match open_staged(bucket, staging, purpose) {
         Ok(store) => {
             store.refresh()?;
             let start = store.replication_source().log_start()?;
@@ -747,10 +754,14 @@ fn finish(
 }
 
 /// Opens a restored directory with the ambient key, without sharing it with other connections.
-fn open_staged(bucket: &Arc<Bucket>, path: &Path, follows: bool) -> Result<Arc<Store>, StoreError> {
+fn open_staged(
+    bucket: &Arc<Bucket>,
+    path: &Path,
+    purpose: Purpose,
+) -> Result<Arc<Store>, StoreError> {
     let key = ambient_key(path)?;
     Store::open_on_with(
-        cache::restored_disk(bucket.clone(), follows),
+        cache::restored_disk(bucket.clone(), purpose),
         path,
         OpenOptions::default(),
         key.as_ref(),

@@ -318,8 +318,7 @@ impl Ownership {
             (Reply::Root { root, uploaded }, _) => self.on_root_read(root, uploaded.as_ref(), now),
             (Reply::Failed, request) => {
                 self.lease.interrupt();
-                // `is_calm` is false if the next round is needed soon. A root that cannot be read
-                // does not make the next renewal more urgent.
+                // A root that cannot be read does not make the next renewal more urgent.
                 if request != Request::ReadRoot {
                     self.is_calm = false;
                 }

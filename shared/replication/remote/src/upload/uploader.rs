@@ -123,7 +123,7 @@ impl Uploader {
         }
 
         // Put this directory's id into the root that is written next.
-        self.writer.sign(store.is_replica(), &mut state);
+        self.writer.sign(store, &mut state);
         // A restore takes an index without a root for a backup that has lost its root, so an empty
         // prefix gets a root before its first index.
         if state.root.number == 0 {
@@ -477,7 +477,7 @@ impl Uploader {
             );
             store.upload_state().clear_rebase_directory();
         }
-        self.writer.sign(store.is_replica(), &mut state);
+        self.writer.sign(store, &mut state);
 
         // Upload the log, and the checkpoints that it needs.
         let checkpoint_before = state.index.checkpoints.last().map(|at| at.version);
@@ -695,7 +695,6 @@ impl Uploader {
         checkpoint: Option<Version>,
         should_continue: ShouldContinue<'_>,
     ) -> Result<LogVisibility, RemoteError> {
-        // `key` is the content of the store's key file, which is empty without encryption.
         let key = checked_key_file(store)?;
         // Another node's segment may end with the same bytes, yet be encrypted with another salt,
         // so a takeover always counts as other files.

@@ -41,6 +41,12 @@ const VERIFY_RETRY_MS: i64 = 60 * 60 * 1000;
 /// The name of the operation in an `Interrupted` error.
 pub(super) const WAITING: &str = "waiting for an upload";
 
+/// Whether this process writes to the bucket, or only reads another node's progress from it.
+enum Participation {
+    Writer,
+    Observer,
+}
+
 /// The uploads of one store in this process.
 pub(super) struct Upload {
     pub store: Weak<Store>,
@@ -343,13 +349,16 @@ impl Upload {
         } = store.upload_state().progress()?;
         let mut progressed_at = Instant::now();
         let mut failing_since = None;
-        // Returns true if this process writes to the bucket, and false if it only observes.
-        let send_once = || -> Result<bool, RemoteError> {
+        let send_once = || -> Result<Participation, RemoteError> {
             let mut uploader = lock(&self.uploader, WAITING, &is_alive)?;
             // A node that is no longer the leader may still finish if the root is its own.
             let writes = is_uploader(store) || uploader.read_owned(&is_alive).is_ok();
             self.send(store, &mut uploader, writes, &is_alive)?;
-            Ok(writes)
+            Ok(if writes {
+                Participation::Writer
+            } else {
+                Participation::Observer
+            })
         };
         loop {
             let sent = send_once();
@@ -376,14 +385,13 @@ impl Upload {
                 _ if progress.refused || keeps_failing => {
                     return refused(&progress.error.unwrap_or_default());
                 }
-                // The result is that of `send_once`: this process has only observed.
-                Ok(false) => {
+                Ok(Participation::Observer) => {
                     return refused("only the leader uploads, and this node cannot reach one");
                 }
-                Ok(true) if progressed_at.elapsed() > OTHER_PROCESS_TIMEOUT => {
+                Ok(Participation::Writer) if progressed_at.elapsed() > OTHER_PROCESS_TIMEOUT => {
                     return refused("another process is still uploading");
                 }
-                Ok(true) => self.bucket.disk().sleep(MIN_BACKOFF / 10),
+                Ok(Participation::Writer) => self.bucket.disk().sleep(MIN_BACKOFF / 10),
                 Err(error) => {
                     tracing::warn!(%error, "final upload failed; retrying");
                     self.bucket.disk().sleep(MIN_BACKOFF);
@@ -638,8 +646,6 @@ impl Upload {
                         "upload finished"
                     );
                 }
-                // `orphans_ms` is the time since which interrupted uploads may have left
-                // objects behind, or 0 if there are none.
                 let since_ms = before.orphans_ms;
                 let orphans_ms = if writes {
                     collect_orphans(since_ms, store, uploader, should_continue)

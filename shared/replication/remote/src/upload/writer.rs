@@ -1,5 +1,7 @@
 //! Identifies the writer of a bucket, so that a root fences off other copies of the store.
 
+use maniac_store::Store;
+
 use crate::client::state::BucketState;
 use crate::format::FOREIGN;
 
@@ -45,8 +47,8 @@ impl WriterId {
 
     /// Makes this directory the writer of the next root. A node that takes over marks the packs of
     /// the newest checkpoint as foreign.
-    pub(crate) fn sign(self, in_cluster: bool, state: &mut BucketState) {
-        if !in_cluster {
+    pub(crate) fn sign(self, store: &Store, state: &mut BucketState) {
+        if !store.is_replica() {
             // A root of this directory keeps its id, which includes the generation.
             if !self.is_standalone(state.root.writer) {
                 state.root.writer = self.0;

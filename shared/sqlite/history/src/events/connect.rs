@@ -27,6 +27,14 @@ pub(crate) fn field(name: &str, kind: &str, is_optional: bool) -> String {
     format!(r#"{{{kind},"optional":{is_optional},"field":{name}}}"#)
 }
 
+pub(crate) fn required_field(name: &str, kind: &str) -> String {
+    field(name, kind, false)
+}
+
+fn optional_field(name: &str, kind: &str) -> String {
+    field(name, kind, true)
+}
+
 /// Returns the type of a named structure, given the schemas of its fields.
 pub(crate) fn structure(name: &str, fields: &[String]) -> String {
     format!(
@@ -103,12 +111,11 @@ static METADATA: ProcessLocal<String> = ProcessLocal::new(|| {
             ("data_collection_order", INT64),
         ],
     );
-    // The last argument is true for an optional field.
     let fields = [
-        field(r#""source""#, &SOURCE, false),
-        field(r#""op""#, STRING, false),
-        field(r#""ts_ms""#, INT64, true),
-        field(r#""transaction""#, &block, true),
+        required_field(r#""source""#, &SOURCE),
+        required_field(r#""op""#, STRING),
+        optional_field(r#""ts_ms""#, INT64),
+        optional_field(r#""transaction""#, &block),
     ];
     fields.join(",")
 });

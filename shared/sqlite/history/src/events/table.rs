@@ -142,7 +142,7 @@ impl EventTable {
             Some(kind) if is_canonical && key.len() == self.key.len() => connect::wrap(kind, &json),
             Some(_) => {
                 let mut fields = self.fields(rowid.is_some(), key.iter().copied(), &texts);
-                fields.extend(stored.map(|name| connect::field(&name, connect::STRING, false)));
+                fields.extend(stored.map(|name| connect::required_field(&name, connect::STRING)));
                 connect::wrap(&self.kind("Key", &fields), &json)
             }
         }
@@ -217,7 +217,7 @@ impl EventTable {
                 has_rowid || !self.key.contains(&index),
             )
         };
-        let rowid = has_rowid.then(|| connect::field(&self.rowid, connect::INT64, false));
+        let rowid = has_rowid.then(|| connect::required_field(&self.rowid, connect::INT64));
         rowid.into_iter().chain(indexes.map(field)).collect()
     }
 
