@@ -356,7 +356,6 @@ impl Cluster for Client {
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
-            // `waited` is the time that the caller has already spent on earlier requests.
             let time_left = timeout(store)
                 .saturating_sub(waited)
                 .max(busy_timeout)

@@ -40,7 +40,7 @@ impl Node {
     /// Fails if the log or the file `RAFT` cannot be read, written or synced.
     pub fn open(store: Arc<Store>, worker: Arc<dyn Worker>) -> io::Result<Arc<Node>> {
         let log = store.log();
-        // Taking the append lock repairs a torn entry, which Raft must not see.
+        // Taking the append lock repairs a torn tail, which Raft must not see.
         log.with_appends_blocked(|| Ok::<_, LogError>(()))
             .map_err(io::Error::other)?;
         // Raft assumes that existing entries are durable, but a crashed process may not have

@@ -50,16 +50,15 @@ impl ProgressReceiver {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
         let started = Instant::now();
-        // The two events can arrive in either order, so remember both. `effective` is the version
-        // for which `written` has returned true.
-        let mut effective = None;
+        // The two events can arrive in either order, so remember both.
+        let mut accepted_write = None;
         let mut acknowledged = None;
         loop {
             match self
                 .0
                 .recv_timeout(within.saturating_sub(started.elapsed()))
             {
-                Ok(Event::Written(version)) => effective = written(version).then_some(version),
+                Ok(Event::Written(version)) => accepted_write = written(version).then_some(version),
                 Ok(Event::Acknowledged(version)) => acknowledged = Some(version),
                 Ok(Event::Decided(outcome)) => return outcome.map(Acknowledged::Committed),
                 Err(RecvTimeoutError::Timeout) => return Err(CommitError::in_doubt(NO_QUORUM)),
@@ -68,7 +67,7 @@ impl ProgressReceiver {
                 }
             }
             if let Some(version) = acknowledged
-                && effective == Some(version)
+                && accepted_write == Some(version)
             {
                 return Ok(Acknowledged::Pending(version));
             }

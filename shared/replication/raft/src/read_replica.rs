@@ -592,7 +592,7 @@ impl ReplicaWriter {
         };
         let log = store.log();
         // Entries that a crashed process wrote but did not publish are committed too. Take the
-        // append lock to repair a torn entry, and then publish them.
+        // append lock to repair a torn tail, and then publish them.
         log.with_appends_blocked(|| Ok::<_, StoreError>(()))?;
         log.replica().publish_committed(log.head().written());
         let version = store.refresh()?;
@@ -606,7 +606,7 @@ impl ReplicaWriter {
             time_ms,
             with_history,
         };
-        // `saved` is the last position that `save_position` has recorded, as the purge point.
+        // `save_position` records the position as the purge point.
         let saved = log
             .replica()
             .state()?

@@ -96,12 +96,10 @@ impl Snapshots<'_> {
             is_snapshot: true,
             ..self.0.header(&tracking.snapshot, tracking.position, 0)
         };
-        // `data` is the size that a new snapshot would have, and `cost` is what a new clone must
-        // download now.
-        let data = self.0.measure(&tracking.snapshot, header)?;
-        let mut cost = self.cost(&listed, sequence)?;
+        let snapshot_bytes = self.0.measure(&tracking.snapshot, header)?;
+        let mut clone_bytes = self.cost(&listed, sequence)?;
 
-        if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {
+        if 100 * clone_bytes > MAX_COST_PERCENT * snapshot_bytes && sequence < tracking.commits() {
             // Without a base, all pages are uploaded.
             let last = self.0.upload_parts(None, &tracking.snapshot, &mut header)?;
             // A snapshot never replaces a newer one, whose writer may have deleted these parts.
@@ -120,7 +118,7 @@ impl Snapshots<'_> {
                 sequence = current_sequence;
                 version = current_version;
             }
-            cost = data;
+            clone_bytes = snapshot_bytes;
         }
 
         // Delete the parts of older snapshots.
@@ -130,7 +128,7 @@ impl Snapshots<'_> {
         {
             bucket.delete(&part.name, should_continue)?;
         }
-        Ok((2 * data).saturating_sub(cost))
+        Ok((2 * snapshot_bytes).saturating_sub(clone_bytes))
     }
 
     /// Returns the bytes that a clone downloads if it starts from the snapshot of commit `start`.

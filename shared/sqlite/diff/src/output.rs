@@ -11,6 +11,9 @@ type Span = std::ops::Range<usize>;
 /// The bytes before a change's record: its operation and its indirect flag.
 const PREFIX: usize = 2;
 
+/// The indirect flag, which is never set in these changesets.
+const DIRECT: u8 = 0;
+
 /// The initial size of the insert buffer in bytes, enough for a row or two.
 const INITIAL_CAPACITY: usize = 512;
 
@@ -58,8 +61,7 @@ impl<'a> Output<'a> {
             &mut self.inserts
         };
         let start = buffer.len();
-        // The 0 is the indirect flag, which is never set in these changesets.
-        buffer.extend([op as u8, 0]);
+        buffer.extend([op as u8, DIRECT]);
         (buffer, start)
     }
 

@@ -172,14 +172,14 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     let mut columns: Vec<Option<usize>> = new.columns.iter().map(match_by_name).collect();
 
     // Unmatched columns between the same matched neighbours are taken as renamed.
-    // `from` is the old column after the last one that was matched.
-    let mut from = 0;
+    let mut next_old_column = 0;
     for i in 0..columns.len() {
         if let Some(matched) = columns[i] {
-            from = matched + 1;
+            next_old_column = matched + 1;
             continue;
         }
-        let gap = (from..old.columns.len()).take_while(|&old| !columns.contains(&Some(old)));
+        let gap =
+            (next_old_column..old.columns.len()).take_while(|&old| !columns.contains(&Some(old)));
         let has_same_type = |&before: &usize| {
             let before = &old.columns[before];
             let after = &new.columns[i];
@@ -187,7 +187,7 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
         };
         if let Some(renamed) = gap.into_iter().find(has_same_type) {
             columns[i] = Some(renamed);
-            from = renamed + 1;
+            next_old_column = renamed + 1;
         }
     }
     columns

@@ -3,9 +3,7 @@
 //! A restored store keeps its id and reuses version numbers, so a commit is identified by its
 //! version together with its time. Mirrors, replicas and publishers all use these checks.
 //!
-//! The answer is a `Presence`. `Absent` carries `common`, the last version that the two histories
-//! are known to share, which is 0 if there is none. `Unknown` means that the evidence has been
-//! pruned.
+//! The answer is a [`Presence`], whose `common` version is 0 if the two histories share none.
 
 use std::sync::Arc;
 

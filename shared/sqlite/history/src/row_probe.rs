@@ -64,13 +64,14 @@ impl RowProbe {
             return true;
         }
 
-        // `header` is set while the changes are those of the row's table.
-        let mut header = None;
+        let mut own_table = None;
         for item in Reader::new(&entry.changeset) {
             match item {
-                Ok(Item::Table(next)) => header = is_table(Target::of(&next).table).then_some(next),
+                Ok(Item::Table(next)) => {
+                    own_table = is_table(Target::of(&next).table).then_some(next)
+                }
                 Ok(Item::Change(change)) => {
-                    if let Some(header) = &header
+                    if let Some(header) = &own_table
                         && self
                             .key
                             .as_ref()

@@ -148,13 +148,13 @@ pub fn tree_pages(
 ) -> Result<(), FormatError> {
     visit(root, root)?;
     let height = height(db, root)?;
-    // Go level by level. `level` has the interior pages at the current depth.
-    let mut level = if height > 0 { vec![root] } else { Vec::new() };
+    // Go level by level.
+    let mut interior_pages = if height > 0 { vec![root] } else { Vec::new() };
     let mut seen = 1u64;
     let page_count = db.page_count();
     for depth in 1..=height {
         let mut below = Vec::new();
-        for parent in level {
+        for parent in interior_pages {
             let page = db.tree_page(parent, parent, 0)?;
             if page.kind().is_leaf() {
                 return Err(FormatError::malformed(
@@ -186,7 +186,7 @@ pub fn tree_pages(
                 }
             }
         }
-        level = below;
+        interior_pages = below;
     }
     Ok(())
 }

@@ -42,9 +42,7 @@ pub(crate) fn plan_restore<'a>(
         oldest: oldest_checkpoint.map_or(first_segment, |checkpoint| checkpoint.version),
         newest: end.version,
     };
-    // The restore goes up to the version `limit`, and its checkpoint must not be later than
-    // `time_ms`. `asked` is for the error message.
-    let (limit, time_ms, asked) = match at {
+    let (max_version, max_checkpoint_ms, asked_text) = match at {
         None => (Version(u64::MAX), i64::MAX, "any version yet".into()),
         Some(VersionRef::Version(asked)) if *asked > end.version => {
             return Err(out_of_range(format!("version {asked}")));
@@ -56,33 +54,34 @@ pub(crate) fn plan_restore<'a>(
 
     // A checkpoint is usable only if the bucket has the segment that follows it.
     let is_usable = |at: &&StoredCheckpoint| {
-        at.version <= limit && at.time_ms <= time_ms && at.segment <= end.segment
+        at.version <= max_version && at.time_ms <= max_checkpoint_ms && at.segment <= end.segment
     };
     let checkpoint = state.index.checkpoints.iter().rfind(is_usable);
     let from = match checkpoint {
         Some(checkpoint) => checkpoint.segment,
         // A log that begins at version 1 needs no checkpoint.
         None if first_segment == Version(1) => first_segment,
-        None => return Err(out_of_range(asked)),
+        None => return Err(out_of_range(asked_text)),
     };
 
     // A slice is needed if its first entry is, that is, unless the log before it reaches the limit.
     let mut slices = Vec::new();
     let mut reached = from;
     for stored in state.slices().filter(|stored| stored.slice.segment >= from) {
-        if slices.is_empty() || reached < limit {
+        if slices.is_empty() || reached < max_version {
             slices.push(*stored);
         }
         reached = stored.slice.last;
     }
-    let with_inline = inline
-        .is_some_and(|inline| inline.segment >= from && (slices.is_empty() || reached < limit));
+    let with_inline = inline.is_some_and(|inline| {
+        inline.segment >= from && (slices.is_empty() || reached < max_version)
+    });
     let last = if with_inline {
         inline
     } else {
         slices.last().map(|stored| stored.slice)
     };
-    let last = last.ok_or_else(|| out_of_range(asked))?.segment;
+    let last = last.ok_or_else(|| out_of_range(asked_text))?.segment;
     Ok(RestorePlan {
         checkpoint,
         later: &[],

@@ -586,7 +586,6 @@ impl Ownership {
         };
         // Another process of the same directory may have set the bucket again, with a new id, so
         // the id in the directory's record counts as well.
-        // `is_standalone` is true if the root's writer is that directory, outside a cluster.
         let uploaded = uploaded.filter(|record| WriterId(record.writer).is_standalone(root.writer));
         let is_own_writer =
             uploaded.is_some() || WriterId(own_root.writer).is_standalone(root.writer);

@@ -103,12 +103,11 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
             tables, old, new, ..
         } = &commit.step;
         pending.retain_mut(|(row, column)| {
-            // `source` is the same column before this transaction, if it existed then.
-            if let Some(&Some(source)) = tables.columns.get(*column)
+            if let Some(&Some(old_column)) = tables.columns.get(*column)
                 && let (Some(old), Some(new)) = (old, new)
-                && old[source] == new[*column]
+                && old[old_column] == new[*column]
             {
-                *column = source;
+                *column = old_column;
                 return true;
             }
             // This commit has set the value, so fill in the version and the time.
