@@ -101,7 +101,7 @@ def encrypted_small_commits():
 
 @case
 def compressed_objects_are_read_in_ranges_and_repaired():
-    """Packs and log pieces are compressed in the bucket, read in ranges, and repaired."""
+    """Packs and log slices are compressed in the bucket, read in ranges, and repaired."""
     db = open_store()
     fill(db, 18)
     db.executescript(

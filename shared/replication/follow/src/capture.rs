@@ -1,8 +1,6 @@
 //! Starts and stops following a file, and waits for a capture in any process.
 //!
-//! A *capture* reads the commits of an application's plain SQLite file, and records them in a
-//! store. Only one runs for a store, and others *stand by*. Callers reach it through the store's
-//! *status file*, in which they number their requests and it numbers its answers.
+//! Callers reach a capture through the store's [`StatusFile`].
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -18,7 +16,7 @@ use crate::files::app_file::with_suffix;
 use crate::files::database::DatabaseFile;
 use crate::heartbeat::Heartbeat;
 use crate::location::FileLocation;
-use crate::scheduler::{PeriodicCheck, Scheduled, register};
+use crate::scheduler::{PeriodicCheck, Scheduled, Urgency, register};
 use crate::status_file::{Phase, StatusFile, is_running};
 use crate::worker::Worker;
 
@@ -102,8 +100,8 @@ fn check_format(file: &Path) -> Result<(), FollowError> {
     }
 }
 
-/// Follows a file in the background, or stands by while another capture does. Dropping it records
-/// the last transactions and stops.
+/// Follows a file in the background. Only one capture runs for a store, and any other *stands by*
+/// until that one stops. Dropping it records the last transactions and stops.
 pub struct FileCapture {
     store: Arc<Store>,
     path: PathBuf,
@@ -243,8 +241,7 @@ impl FileCapture {
         on_progress: OnProgress<'_>,
     ) -> Result<(), FollowError> {
         let has_capture = || {
-            // `true` asks for a step at once, because a caller waits.
-            self.worker.wake(true);
+            self.worker.wake(Urgency::Immediate);
             Ok(self.is_alive())
         };
         self.store.check_process()?;

@@ -5,11 +5,7 @@
 //!                 └─ else ─> Peer ──Unix socket──> Member there ───> leader
 //! ```
 //!
-//! A commit is *pending* if it was acknowledged to its writer before Raft committed it, and *in
-//! doubt* if it has failed but may still be committed. A *write lease* is the leader's permission
-//! for one node at a time to write a branch. A node is *current* if a leader with a quorum has
-//! recently confirmed its version. The *node file* `NODE` has the settings and the socket of the
-//! running node.
+//! The [`NodeFile`] has the socket of the running node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,7 +29,8 @@ use crate::node_file::{NodeFile, check_in_place};
 use crate::progress::ProgressReceiver;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::transport::{
-    ChangeKind, ChangeRequest, CommitError, MemberState, Peer, Stage, transfer_time, unavailable,
+    ChangeKind, ChangeRequest, CommitError, Confirmation, MemberState, Peer, Stage, transfer_time,
+    unavailable,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -359,7 +356,6 @@ impl Cluster for Client {
             }
             // Wait for a leader. Without leases, writers on several nodes would all start from the
             // same version after an election and conflict.
-            // `waited` is the time that the caller has already spent on earlier requests.
             let time_left = timeout(store)
                 .saturating_sub(waited)
                 .max(busy_timeout)
@@ -585,11 +581,9 @@ impl Client {
             return member.leader_head(within);
         }
         let (runtime, peer) = self.connect(store)?;
-        // `true` asks for a version that a quorum has confirmed.
-        let response = wait(
-            &runtime,
-            async move { peer.leader_head(true, within).await },
-        )?;
+        let response = wait(&runtime, async move {
+            peer.leader_head(Confirmation::Quorum, within).await
+        })?;
         response
             .map(|head| Version(head.version))
             .map_err(|status| cluster_error(status.message()))

@@ -1,8 +1,4 @@
 //! Assembles, restarts and stops the cluster nodes that this process runs.
-//!
-//! The *node lock* admits one process at a time to run a store's node. A *standby* is a process
-//! that waits for it. The *node file* `NODE` has the running node's settings and socket. A *write
-//! lease* is the leader's permission for one node at a time to write a branch.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,8 +39,8 @@ use crate::storage::state_machine::{StateMachine, referenced_version};
 use crate::storage::worker::WorkerThread;
 use crate::transport::socket;
 use crate::transport::{
-    BatchPacer, ChangeRequest, CommitError, Leasing, Listener, Network, Peers, Proposer, Raft,
-    Reachability, Service, replicate_bucket_setting, unavailable,
+    BatchPacer, ChangeRequest, CommitError, Confirmation, Leasing, Listener, Network, Peers,
+    Proposer, Raft, Reachability, Service, replicate_bucket_setting, unavailable,
 };
 
 /// The node's runtime has one thread: a commit passes through a dozen tasks, and waking another
@@ -58,7 +54,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The way in which a node gets its cluster.
-pub(crate) enum Origin {
+pub(crate) enum Startup {
     Existing,
     /// The node has it, and restarts after this failure.
     Failed(Failure),
@@ -208,7 +204,7 @@ fn try_take_over(
         return Ok(false);
     }
     check_in_place(store)?;
-    let origin = failure.map_or(Origin::Existing, Origin::Failed);
+    let origin = failure.map_or(Startup::Existing, Startup::Failed);
     run(store, config, lock, origin)?;
     Ok(true)
 }
@@ -241,7 +237,7 @@ pub(crate) fn run(
     store: &Arc<Store>,
     config: &Config,
     lock: TaskLock,
-    origin: Origin,
+    origin: Startup,
 ) -> Result<(), StoreError> {
     let tls = config.tls()?;
     let runtime = new_runtime(THREADS)?;
@@ -268,10 +264,10 @@ pub(crate) fn run(
     }
     let mut failure = None;
     match &origin {
-        Origin::Existing => (),
-        Origin::Failed(last) => failure = Some(last.clone()),
-        Origin::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
-        Origin::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
+        Startup::Existing => (),
+        Startup::Failed(last) => failure = Some(last.clone()),
+        Startup::Found(voters) => node.bootstrap(voters.clone()).map_err(cluster_error)?,
+        Startup::Join(cluster) => node.join(*cluster).map_err(cluster_error)?,
     }
 
     // Start Raft and the two gRPC servers on the node's runtime.
@@ -323,7 +319,7 @@ pub(crate) fn run(
         let service = Service::new(proposer.clone(), leasing.clone(), pace, apply_change);
 
         // Other nodes join as soon as this one answers, so the cluster must exist by then.
-        if let Origin::Found(voters) = origin
+        if let Startup::Found(voters) = origin
             && !raft.is_initialized().await.map_err(io::Error::other)?
         {
             raft.initialize(voters).await.map_err(io::Error::other)?;
@@ -531,7 +527,9 @@ impl Member {
     /// Returns the leader's committed version, confirmed by a quorum.
     pub(crate) fn leader_head(&self, within: Duration) -> Result<Version, StoreError> {
         let proposer = self.proposer.clone();
-        let ask = async move { tokio::time::timeout(within, proposer.leader_head(true)).await };
+        let ask = async move {
+            tokio::time::timeout(within, proposer.leader_head(Confirmation::Quorum)).await
+        };
         let response =
             wait(&self.admin.handle, ask)?.map_err(|_| cluster_error("the request timed out"))?;
         response

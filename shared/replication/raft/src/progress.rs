@@ -1,8 +1,4 @@
 //! A channel that reports the progress of a proposed entry to the committing thread.
-//!
-//! An entry is *written* once it is in the local log, and *decided* once Raft has committed it or
-//! the attempt has failed. In between, it may be *acknowledged early*, if the writer's
-//! `synchronous` level needs no majority's fsync. It is *in doubt* if it may still be committed.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -54,16 +50,15 @@ impl ProgressReceiver {
         written: OnWritten<'_>,
     ) -> Result<Acknowledged, CommitError> {
         let started = Instant::now();
-        // The two events can arrive in either order, so remember both. `effective` is the version
-        // for which `written` has returned true.
-        let mut effective = None;
+        // The two events can arrive in either order, so remember both.
+        let mut accepted_write = None;
         let mut acknowledged = None;
         loop {
             match self
                 .0
                 .recv_timeout(within.saturating_sub(started.elapsed()))
             {
-                Ok(Event::Written(version)) => effective = written(version).then_some(version),
+                Ok(Event::Written(version)) => accepted_write = written(version).then_some(version),
                 Ok(Event::Acknowledged(version)) => acknowledged = Some(version),
                 Ok(Event::Decided(outcome)) => return outcome.map(Acknowledged::Committed),
                 Err(RecvTimeoutError::Timeout) => return Err(CommitError::in_doubt(NO_QUORUM)),
@@ -72,7 +67,7 @@ impl ProgressReceiver {
                 }
             }
             if let Some(version) = acknowledged
-                && effective == Some(version)
+                && accepted_write == Some(version)
             {
                 return Ok(Acknowledged::Pending(version));
             }

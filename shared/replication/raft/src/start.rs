@@ -1,8 +1,6 @@
 //! Makes a store a node of a cluster, and starts it. No other call makes a process run a node.
 //!
-//! The *node lock* admits one process at a time to run a store's node, and the others *stand by*.
-//! The *node file* `NODE` has the settings of that process. A configuration has either `join`, the
-//! address of any member, or `members`, the names and addresses of all.
+//! If another process has the node lock, this one stands by.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +14,7 @@ use crate::client::attach;
 use crate::config::{Config, cluster_error, misconfigured};
 use crate::copy_check::check_not_a_copy;
 use crate::join::query_cluster;
-use crate::member::{Origin, is_started, run, stand_by};
+use crate::member::{Startup, is_started, run, stand_by};
 use crate::node_file::{NodeFile, check_in_place};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -208,7 +206,7 @@ fn enter(
             ));
         }
         check_not_a_copy(&store, config)?;
-        return run(&store, config, lock, Origin::Existing);
+        return run(&store, config, lock, Startup::Existing);
     }
 
     let decision = match &config.join {
@@ -230,7 +228,7 @@ fn enter(
     let origin = match decision {
         Decision::Found(voters) => {
             prepare_to_found(&store)?;
-            Origin::Found(voters)
+            Startup::Found(voters)
         }
         Decision::Join(member) => {
             // Replace the empty store by one with the cluster's store id and keys.
@@ -240,7 +238,7 @@ fn enter(
                     .take_identity(member.store, member.key_file.as_deref())?;
                 attach(&store);
             }
-            Origin::Join(member.cluster)
+            Startup::Join(member.cluster)
         }
     };
     run(&store, config, lock, origin)

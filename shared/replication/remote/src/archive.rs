@@ -3,8 +3,7 @@
 //!
 //! A *span* is the history between two of the bucket's checkpoints. It is restored lazily into a
 //! scratch directory, and passed to the reader as a log. `request.oldest` is the version and the
-//! commit time of the oldest checkpoint that the store itself has. The *root* is the object that
-//! names the rest of the backup. It is replaced by compare-and-swap.
+//! commit time of the oldest checkpoint that the store itself has.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use maniac_disk::os::process_access;
 use maniac_log::Log;
 use maniac_store::{ArchiveRequest, Archived, Store, StoreError, VersionRef};
 
-use crate::cache::{is_interrupted, origin, restored_disk};
+use crate::cache::{Purpose, is_interrupted, origin, restored_disk};
 use crate::client::bucket::Bucket;
 use crate::client::state::BucketState;
 use crate::error::{RemoteError, io};
@@ -87,7 +86,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
     let has_first_segment = state
         .log()
         .next()
-        .is_some_and(|piece| piece.segment == Version(1));
+        .is_some_and(|slice| slice.segment == Version(1));
     let checkpoints = &mut state.index.checkpoints;
     checkpoints.retain(|checkpoint| checkpoint.version < oldest);
     let is_early_enough = |checkpoint: &StoredCheckpoint| match request.wanted {
@@ -117,9 +116,8 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
         download_span(&bucket, &state, path, end, key.as_ref(), &|_, _| {
             should_continue()
         })?;
-        // `false` says that this is no read replica, so its blocks are never evicted.
         let span = Log::open(
-            restored_disk(bucket.clone(), false),
+            restored_disk(bucket.clone(), Purpose::Store),
             path.to_owned(),
             key.as_ref(),
         )?;

@@ -18,7 +18,7 @@ use maniac_store::{
 use tracing::span;
 
 use crate::RemoteError;
-use crate::cache::{fetch_missing, restored_disk};
+use crate::cache::{Purpose, fetch_missing, restored_disk};
 use crate::client::bucket::Bucket;
 use crate::client::location::FetchMode;
 use crate::client::state::BucketState;
@@ -189,7 +189,7 @@ impl Machine {
             Path::new(TARGET),
             at.as_ref(),
             fetch,
-            false,
+            Purpose::Store,
             &|_, _| true,
         )
     }
@@ -237,7 +237,7 @@ fn fill_bucket(url: &str) -> u64 {
         .unwrap()
         .index;
     assert!(
-        index.checkpoints.len() > 1 && index.pieces.len() > 1,
+        index.checkpoints.len() > 1 && index.slices.len() > 1,
         "the workload must cover both kinds of object"
     );
     calls
@@ -281,7 +281,7 @@ fn a_crashed_upload_leaves_a_prefix_and_resumes() {
     assert_outcomes(&outcomes, 5);
 }
 
-/// Replaces all the pieces that the store has compressed, and returns the number of compressed
+/// Replaces all the slices that the store has compressed, and returns the number of compressed
 /// objects.
 fn compact(machine: &Machine) -> usize {
     let store = machine.source();
@@ -295,7 +295,7 @@ fn compact(machine: &Machine) -> usize {
         .unwrap()
         .unwrap();
     state
-        .pieces()
+        .slices()
         .filter(|stored| stored.compressed_bytes.is_some())
         .count()
 }
@@ -390,7 +390,10 @@ fn a_lazy_restore_stays_readable_through_a_crash() {
 
         let is_visible = machine.has_target();
         if is_visible {
-            assert_restored(restored_disk(Arc::new(machine.bucket()), false), LAST);
+            assert_restored(
+                restored_disk(Arc::new(machine.bucket()), Purpose::Store),
+                LAST,
+            );
         }
 
         download(&machine).unwrap();
@@ -604,8 +607,8 @@ fn sizes_of(state: &mut BucketState) -> Vec<&mut u64> {
         sizes.push(&mut checkpoint.length);
         sizes.extend(checkpoint.packs.iter_mut().map(|pack| &mut pack.length));
     }
-    for stored in state.index.pieces.iter_mut().chain(&mut state.root.pieces) {
-        sizes.push(&mut stored.piece.end);
+    for stored in state.index.slices.iter_mut().chain(&mut state.root.slices) {
+        sizes.push(&mut stored.slice.end);
         sizes.extend(&mut stored.compressed_bytes);
     }
     sizes
@@ -636,7 +639,14 @@ fn assert_restores_stay_small(url: &str) {
             let directory = tempfile::tempdir().unwrap();
             let target = directory.path().join("store");
             // A forged object that the restore does not need leaves it successful.
-            let _ = restore_from(&bucket, &target, at.as_ref(), fetch, false, &|_, _| true);
+            let _ = restore_from(
+                &bucket,
+                &target,
+                at.as_ref(),
+                fetch,
+                Purpose::Store,
+                &|_, _| true,
+            );
             assert!(length_of_largest_file(directory.path()) < MAX_BYTES);
         }
     }
@@ -661,14 +671,14 @@ fn a_false_size_in_the_bucket_makes_no_large_file_or_allocation() {
             assert_restores_stay_small(url);
         }
 
-        // The pieces keep their lengths, and move to a false offset.
+        // The slices keep their lengths, and move to a false offset.
         let mut state = read_original();
-        let tail = state.root.tail.iter_mut().map(|(piece, _)| piece);
-        let stored = state.index.pieces.iter_mut().chain(&mut state.root.pieces);
+        let inline = state.root.inline.iter_mut().map(|(slice, _)| slice);
+        let stored = state.index.slices.iter_mut().chain(&mut state.root.slices);
         let uncompressed = stored.filter(|stored| stored.compressed_bytes.is_none());
-        for piece in uncompressed.map(|stored| &mut stored.piece).chain(tail) {
-            piece.start += size;
-            piece.end += size;
+        for slice in uncompressed.map(|stored| &mut stored.slice).chain(inline) {
+            slice.start += size;
+            slice.end += size;
         }
         forge(&bucket, state);
         assert_restores_stay_small(url);

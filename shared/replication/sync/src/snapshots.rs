@@ -2,11 +2,6 @@
 //!
 //! A snapshot only repeats what the commits say, so losing one in a race or a crash loses no data.
 //! See docs/design/merges.md#clones.
-//!
-//! The *origin* is the bucket through which clones exchange numbered commits, and the *tracking
-//! branch* is the local copy of its pages. A large commit or snapshot has several objects, its
-//! *parts*, and the last one is written conditionally. The *budget* is the number of bytes by which
-//! a new clone's download may still grow before it is twice the size of the data.
 
 use std::collections::HashMap;
 
@@ -101,12 +96,10 @@ impl Snapshots<'_> {
             is_snapshot: true,
             ..self.0.header(&tracking.snapshot, tracking.position, 0)
         };
-        // `data` is the size that a new snapshot would have, and `cost` is what a new clone must
-        // download now.
-        let data = self.0.measure(&tracking.snapshot, header)?;
-        let mut cost = self.cost(&listed, sequence)?;
+        let snapshot_bytes = self.0.measure(&tracking.snapshot, header)?;
+        let mut clone_bytes = self.cost(&listed, sequence)?;
 
-        if 100 * cost > MAX_COST_PERCENT * data && sequence < tracking.commits() {
+        if 100 * clone_bytes > MAX_COST_PERCENT * snapshot_bytes && sequence < tracking.commits() {
             // Without a base, all pages are uploaded.
             let last = self.0.upload_parts(None, &tracking.snapshot, &mut header)?;
             // A snapshot never replaces a newer one, whose writer may have deleted these parts.
@@ -125,7 +118,7 @@ impl Snapshots<'_> {
                 sequence = current_sequence;
                 version = current_version;
             }
-            cost = data;
+            clone_bytes = snapshot_bytes;
         }
 
         // Delete the parts of older snapshots.
@@ -135,7 +128,7 @@ impl Snapshots<'_> {
         {
             bucket.delete(&part.name, should_continue)?;
         }
-        Ok((2 * data).saturating_sub(cost))
+        Ok((2 * snapshot_bytes).saturating_sub(clone_bytes))
     }
 
     /// Returns the bytes that a clone downloads if it starts from the snapshot of commit `start`.

@@ -1,9 +1,5 @@
 //! Compares one row between two snapshots by looking it up in both, so that the cost does not
 //! depend on the size of the transactions in between.
-//!
-//! A table is "tracked" if its rows appear in changesets. A "shadow table" stores the content of a
-//! virtual table. `part_of` reads only the named tables of a schema, and `sound_schema_of` all of
-//! it that can be parsed.
 
 use std::sync::Arc;
 
@@ -68,13 +64,14 @@ impl RowProbe {
             return true;
         }
 
-        // `header` is set while the changes are those of the row's table.
-        let mut header = None;
+        let mut own_table = None;
         for item in Reader::new(&entry.changeset) {
             match item {
-                Ok(Item::Table(next)) => header = is_table(Target::of(&next).table).then_some(next),
+                Ok(Item::Table(next)) => {
+                    own_table = is_table(Target::of(&next).table).then_some(next)
+                }
                 Ok(Item::Change(change)) => {
-                    if let Some(header) = &header
+                    if let Some(header) = &own_table
                         && self
                             .key
                             .as_ref()

@@ -3,9 +3,6 @@
 //! The kernel reports no events on some file systems, for writes through a mapping or a hard link,
 //! and beyond its limits. The files' metadata is therefore compared too, and a change without an
 //! event is replaced by the events that prove least.
-//!
-//! The *capture* is the consumer, which records the database's commits in a store. A `Role` says
-//! which of the database's files is meant, and a *log* is its WAL or its journal.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -14,7 +11,7 @@ use std::time::{Duration, Instant};
 use maniac_disk::os::Os;
 use maniac_disk::{Disk, Stat};
 
-use crate::files::app_file::{AppFile, Role};
+use crate::files::app_file::{AppFile, FileRole};
 use crate::files::watcher::{Event, Subscription};
 use crate::scheduler::Waker;
 
@@ -25,7 +22,7 @@ const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
 const NS_PER_SECOND: i128 = 1_000_000_000;
 const NS_PER_MS: i128 = 1_000_000;
 
-type ByRole<T> = [T; Role::ALL.len()];
+type ByRole<T> = [T; FileRole::ALL.len()];
 
 /// Returns the time after which another write will certainly change the file's change time.
 pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
@@ -37,6 +34,17 @@ pub(crate) fn time_to_next_tick(stat: &Stat, now_ms: i64) -> Duration {
     };
     let changed_ms = (stat.changed_ns / NS_PER_MS) as i64;
     tick.saturating_sub(Duration::from_millis(now_ms.abs_diff(changed_ms)))
+}
+
+/// Whether the kernel reports the changes of the files.
+#[derive(Clone, Copy, PartialEq)]
+enum Reporting {
+    /// No file has changed yet.
+    Untested,
+    /// The kernel has reported the newest change.
+    Works,
+    /// It has missed the newest change, or cannot watch the files.
+    Failed,
 }
 
 /// Queues the events of one database's files, from the kernel or from comparing their metadata.
@@ -52,8 +60,7 @@ pub(crate) struct FileEvents {
     verified_ms: i64,
     /// The files that have had an event since `stats` was read.
     touched: ByRole<bool>,
-    /// Whether the kernel has reported the newest change. It is `None` before the first change.
-    is_reported: Option<bool>,
+    reporting: Reporting,
     ends_with_write: bool,
     last_change: Instant,
     /// The time of the last event of the database itself, which is usually a checkpoint.
@@ -63,7 +70,7 @@ pub(crate) struct FileEvents {
 impl FileEvents {
     pub(crate) fn new(database: &Path, status_file: &Path, waker: Waker) -> FileEvents {
         FileEvents {
-            paths: Role::ALL.map(|role| role.path(database)),
+            paths: FileRole::ALL.map(|role| role.path(database)),
             status_file: status_file.to_owned(),
             waker,
             subscription: None,
@@ -71,7 +78,7 @@ impl FileEvents {
             stats: ByRole::default(),
             verified_ms: 0,
             touched: ByRole::default(),
-            is_reported: None,
+            reporting: Reporting::Untested,
             ends_with_write: false,
             last_change: Instant::now(),
             last_database_change: None,
@@ -79,12 +86,12 @@ impl FileEvents {
     }
 
     pub(crate) fn database(&self) -> &Path {
-        &self.paths[Role::Database as usize]
+        &self.paths[FileRole::Database as usize]
     }
 
     /// Returns the metadata of the database at the last restart or verification.
     pub(crate) fn database_stat(&self) -> Option<Stat> {
-        self.stats[Role::Database as usize]
+        self.stats[FileRole::Database as usize]
     }
 
     /// Like [`FileEvents::database_stat`], but only if each later write changes the metadata.
@@ -112,7 +119,7 @@ impl FileEvents {
 
         // Without the kernel's events, only the metadata reveals a write. Wait until the next write
         // is certain to change it.
-        if self.is_reported != Some(true)
+        if self.reporting != Reporting::Works
             && let Some(stat) = self.database_stat()
         {
             Os.sleep(time_to_next_tick(&stat, Os.now_ms()));
@@ -121,7 +128,7 @@ impl FileEvents {
 
     /// Queues a creation event for each file that exists beside the database.
     fn queue_existing_files(&mut self) {
-        for role in [Role::Wal, Role::Index, Role::Journal] {
+        for role in [FileRole::Wal, FileRole::Index, FileRole::Journal] {
             let Some(stat) = self.stats[role as usize] else {
                 continue;
             };
@@ -155,14 +162,13 @@ impl FileEvents {
             Ok(subscription) => self.subscription = Some((subscription, identity)),
             Err(error) => {
                 // Warn only when the capture changes to polling, and not on each restart.
-                // `is_reported` is `Some(false)` if the kernel has already failed to report.
-                if self.is_reported != Some(false)
+                if self.reporting != Reporting::Failed
                     && error.kind() != std::io::ErrorKind::Unsupported
                 {
                     tracing::warn!(file = %self.database().display(), %error, "cannot watch the file with inotify");
                 }
                 self.subscription = None;
-                self.is_reported = Some(false);
+                self.reporting = Reporting::Failed;
             }
         }
     }
@@ -202,7 +208,7 @@ impl FileEvents {
 
     /// Returns true if changes do not wake the capture.
     pub(crate) fn is_polled(&self) -> bool {
-        self.subscription.is_none() || self.is_reported == Some(false)
+        self.subscription.is_none() || self.reporting == Reporting::Failed
     }
 
     /// Returns true if the database has been written after its journal.
@@ -212,7 +218,7 @@ impl FileEvents {
 
     /// Returns false until a file changes for the first time.
     pub(crate) fn has_changed(&self) -> bool {
-        self.is_reported.is_some()
+        self.reporting != Reporting::Untested
     }
 
     pub(crate) fn idle_time(&self) -> Duration {
@@ -229,7 +235,7 @@ impl FileEvents {
 
     /// Queues the events of all changes that have ended.
     pub(crate) fn refresh(&mut self) {
-        if self.is_reported == Some(true) {
+        if self.reporting == Reporting::Works {
             self.receive()
         } else {
             self.verify()
@@ -244,19 +250,19 @@ impl FileEvents {
         let touched_earlier = std::mem::take(&mut self.touched);
         self.receive();
         // A file is silent if its metadata has changed without any event.
-        let is_silent = |events: &FileEvents, role: Role| {
+        let is_silent = |events: &FileEvents, role: FileRole| {
             let index = role as usize;
             old[index] != new[index] && !touched_earlier[index] && !events.touched[index]
         };
 
         // If a file was replaced, its event may still be on its way. If it does not arrive, or the
         // file is the database itself, the sequence of events is lost.
-        let identity = |stats: &ByRole<Option<Stat>>, role: Role| {
+        let identity = |stats: &ByRole<Option<Stat>>, role: FileRole| {
             stats[role as usize].map(|stat| stat.identity)
         };
         let is_replaced = |events: &FileEvents| {
-            let is_suspect = |role| role == Role::Database || is_silent(events, role);
-            Role::ALL
+            let is_suspect = |role| role == FileRole::Database || is_silent(events, role);
+            FileRole::ALL
                 .into_iter()
                 .any(|role| identity(&old, role) != identity(&new, role) && is_suspect(role))
         };
@@ -271,8 +277,8 @@ impl FileEvents {
         // The files are not examined at one instant, so any log may have been written before and
         // after the database. Queue the events in that order. A log's own change time counts only
         // without events, because opening the log as root changes that too.
-        let database = is_silent(self, Role::Database).then_some(Role::Database);
-        let is_written = |role: &Role| {
+        let database = is_silent(self, FileRole::Database).then_some(FileRole::Database);
+        let is_written = |role: &FileRole| {
             // A log that was changed within the clock tick of the last check may have been written
             // again without a new change time.
             let was_recent =
@@ -280,10 +286,9 @@ impl FileEvents {
             let is_changed = database.is_some()
                 || is_silent(self, *role)
                 || old[*role as usize].is_some_and(was_recent);
-            // `is_reported` is `Some(true)` if the kernel has reported the newest change.
-            self.is_reported != Some(true) && new[*role as usize].is_some() && is_changed
+            self.reporting != Reporting::Works && new[*role as usize].is_some() && is_changed
         };
-        let logs: Vec<Role> = [Role::Wal, Role::Journal]
+        let logs: Vec<FileRole> = [FileRole::Wal, FileRole::Journal]
             .into_iter()
             .filter(is_written)
             .collect();
@@ -295,7 +300,7 @@ impl FileEvents {
                     .copied()
                     .map(Event::Written),
             );
-            self.is_reported = Some(false);
+            self.reporting = Reporting::Failed;
             self.last_change = Instant::now();
         }
     }
@@ -309,10 +314,10 @@ impl FileEvents {
         // This is `None` unless a file has changed since the last call.
         if let Some(ends_with_write) = inbox.ends_with_write {
             self.ends_with_write = ends_with_write;
-            self.is_reported = Some(true);
+            self.reporting = Reporting::Works;
             self.last_change = Instant::now();
         }
-        if inbox.touched[Role::Database as usize] {
+        if inbox.touched[FileRole::Database as usize] {
             self.last_database_change = Some(Instant::now());
         }
         self.touched = std::array::from_fn(|index| self.touched[index] || inbox.touched[index]);

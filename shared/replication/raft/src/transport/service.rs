@@ -1,8 +1,6 @@
 //! The gRPC server of a node. raft.proto documents its methods.
 //!
-//! Only another node sends the header `SENDER`; local processes and read replicas do not. A *write
-//! lease* is the leader's permission for one node at a time to write a branch. A *receipt* is a
-//! follower's report that it has written an entry, before its fsync.
+//! Only another node sends the header `SENDER`; local processes and read replicas do not.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -342,14 +340,14 @@ impl node_server::Node for Handler {
 
     async fn head(self: Arc<Self>, request: Request<HeadRequest>) -> Reply<HeadResponse> {
         self.proposer
-            .head(request.into_inner().confirmed)
+            .head(request.into_inner().into())
             .await
             .map(Response::new)
     }
 
     async fn leader_head(self: Arc<Self>, request: Request<HeadRequest>) -> Reply<HeadResponse> {
         self.proposer
-            .leader_head(request.into_inner().confirmed)
+            .leader_head(request.into_inner().into())
             .await
             .map(Response::new)
     }

@@ -1,8 +1,4 @@
 //! Completes the download of a partial store.
-//!
-//! A *partial store* was restored without all of its packs, the files that hold a checkpoint's
-//! pages. Its file `ORIGIN` names the bucket that has the rest. A *partial pack* is a sparse file
-//! of the blocks downloaded so far, with a table of their checksums.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use maniac_disk::Disk;
 use maniac_store::{ORIGIN, Task};
 
-use super::origin::{self, Origin};
+use super::origin::{self, OriginFile};
 use super::pack::{PartialPack, partial_in};
 use crate::client::bucket::Bucket;
 use crate::client::fetch::{Part, fetch};
@@ -121,7 +117,7 @@ pub(crate) fn fetch_missing(
     store: &Path,
     progress: Progress<'_>,
 ) -> Result<u64, RemoteError> {
-    let Some(Origin { bucket, .. }) = origin::read(disk, store)? else {
+    let Some(OriginFile { bucket, .. }) = origin::read(disk, store)? else {
         // Without `ORIGIN`, the store is already complete.
         return Ok(0);
     };

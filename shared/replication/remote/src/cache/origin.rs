@@ -1,8 +1,7 @@
 //! Reads and writes `ORIGIN`, the text file that names the bucket of a partial store, and
 //! `RESTORED`, which has the same form and names the bucket of any restored store.
 //!
-//! A *partial store* was restored without all pages of its checkpoint, and fetches them when they
-//! are read. The *public options* of a bucket are those without secrets.
+//! Both have only the bucket's public options, which are those without secrets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,24 +39,34 @@ pub(crate) fn remember(bucket: &Arc<Bucket>) {
     });
 }
 
+/// What a store is restored for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A store of its own, which can be written. Its downloaded blocks are never evicted.
+    Store,
+    /// A read replica, which follows the bucket. Only its `ReplicaUpdater` may modify it, and its
+    /// cached blocks may be evicted.
+    Replica,
+}
+
 /// The contents of `ORIGIN`.
-pub(crate) struct Origin {
+pub(crate) struct OriginFile {
     pub bucket: Arc<Bucket>,
-    /// True for a read replica, which only its `ReplicaUpdater` may modify.
-    pub follows: bool,
+    pub purpose: Purpose,
 }
 
 /// Writes and syncs a store's `ORIGIN`.
-pub(crate) fn write(store: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
-    write_file(&store.join(ORIGIN), bucket, follows)
+pub(crate) fn write(store: &Path, bucket: &Bucket, purpose: Purpose) -> Result<(), RemoteError> {
+    write_file(&store.join(ORIGIN), bucket, purpose)
 }
 
 /// Records the bucket from which a store is restored.
 pub(crate) fn write_source(store: &Path, bucket: &Bucket) -> Result<(), RemoteError> {
-    write_file(&store.join(RESTORED), bucket, false)
+    write_file(&store.join(RESTORED), bucket, Purpose::Store)
 }
 
-fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteError> {
+fn write_file(path: &Path, bucket: &Bucket, purpose: Purpose) -> Result<(), RemoteError> {
+    let follows = purpose == Purpose::Replica;
     let text = format!(
         "url {}\noptions {}\nfollows {follows}\n",
         bucket.url(),
@@ -67,7 +76,7 @@ fn write_file(path: &Path, bucket: &Bucket, follows: bool) -> Result<(), RemoteE
 }
 
 /// Reads a store's `ORIGIN`. Returns `None` if the store is fully downloaded.
-pub(crate) fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<Origin>, RemoteError> {
+pub(crate) fn read(disk: &Arc<dyn Disk>, store: &Path) -> Result<Option<OriginFile>, RemoteError> {
     read_file(disk, &store.join(ORIGIN))
 }
 
@@ -83,7 +92,7 @@ pub fn restored_from(store: &Path) -> Option<String> {
 }
 
 /// Parses such a file, and opens its bucket. Returns `None` if the file does not exist.
-fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, RemoteError> {
+fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<OriginFile>, RemoteError> {
     let text = match files::read_text(&**disk, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(io_error(path, "read"))?,
@@ -107,8 +116,10 @@ fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Option<Origin>, Remote
             BUCKETS.lock().entry(key(&bucket)).or_insert(bucket).clone()
         }
     };
-    Ok(Some(Origin {
-        bucket,
-        follows: line("follows") == "true",
-    }))
+    let purpose = if line("follows") == "true" {
+        Purpose::Replica
+    } else {
+        Purpose::Store
+    };
+    Ok(Some(OriginFile { bucket, purpose }))
 }

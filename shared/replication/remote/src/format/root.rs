@@ -1,18 +1,16 @@
 //! The root, a bucket's only mutable object. Replacing it commits an upload.
 //!
-//! The *index* is the object that lists the checkpoints and the older log pieces. A *piece* is a
-//! byte range of a log segment, and a segment is named by its first version. The *tail* is a small
-//! last piece that is stored in the root itself. See docs/format.md for the layout.
+//! See docs/format.md for the layout.
 
 use bytes::BufMut;
 use maniac_base::{Version, with_checksum};
-use maniac_store::{LogPiece, LogPosition};
+use maniac_store::{LogPosition, LogSlice};
 
 use super::codec::{
-    DecodeError, FORMAT, TRUNCATED, open, own_checksum, piece, pieces, put_piece, put_pieces,
+    DecodeError, FORMAT, TRUNCATED, open, own_checksum, put_slice, put_slices, slice, slices,
 };
 use super::fields::Fields;
-use super::objects::StoredPiece;
+use super::objects::StoredSlice;
 use super::seekable::{compress, decompress};
 
 const ROOT: [u8; 4] = *b"MRMT";
@@ -36,12 +34,13 @@ pub(crate) struct Root {
     pub index: Option<(u64, u64)>,
     /// The file `KEY` of an encrypted store.
     pub key: Vec<u8>,
-    /// The log pieces that follow those of the index.
-    pub pieces: Vec<StoredPiece>,
-    /// The last piece of the log with its bytes, if it is small enough to be inlined.
-    pub tail: Option<(LogPiece, Vec<u8>)>,
-    /// The compressed bytes that all uploads of this tail have sent, while it was growing.
-    pub tail_sent: u32,
+    /// The log slices that follow those of the index.
+    pub slices: Vec<StoredSlice>,
+    /// The *inline slice* with its bytes: the last slice of the log, if it is small enough to be
+    /// stored in the root itself instead of an object.
+    pub inline: Option<(LogSlice, Vec<u8>)>,
+    /// The compressed bytes that all uploads of this inline slice have sent, while it was growing.
+    pub inline_sent: u32,
 }
 
 impl Root {
@@ -61,29 +60,29 @@ impl Root {
             last: [0; 8],
             index: None,
             key,
-            pieces: Vec::new(),
-            tail: None,
-            tail_sent: 0,
+            slices: Vec::new(),
+            inline: None,
+            inline_sent: 0,
         }
     }
 
-    /// Returns `tail_sent` if `piece` starts with the tail, and otherwise 0.
-    pub(crate) fn sent_of(&self, piece: &LogPiece) -> u32 {
-        match &self.tail {
-            Some((tail, _)) if (tail.segment, tail.start) == (piece.segment, piece.start) => {
-                self.tail_sent
+    /// Returns `inline_sent` if `slice` starts with the inline slice, and otherwise 0.
+    pub(crate) fn sent_of(&self, slice: &LogSlice) -> u32 {
+        match &self.inline {
+            Some((inline, _)) if (inline.segment, inline.start) == (slice.segment, slice.start) => {
+                self.inline_sent
             }
             _ => 0,
         }
     }
 
-    /// Replaces the tail, and counts its upload.
-    pub(crate) fn set_tail(&mut self, tail: Option<(LogPiece, Vec<u8>)>) {
-        self.tail_sent = match &tail {
-            Some((piece, bytes)) => self.sent_of(piece) + compress(bytes).len() as u32,
+    /// Replaces the inline slice, and counts its upload.
+    pub(crate) fn set_inline(&mut self, inline: Option<(LogSlice, Vec<u8>)>) {
+        self.inline_sent = match &inline {
+            Some((slice, bytes)) => self.sent_of(slice) + compress(bytes).len() as u32,
             None => 0,
         };
-        self.tail = tail;
+        self.inline = inline;
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -103,16 +102,15 @@ impl Root {
         out.put_u64_le(checksum);
         out.put_u32_le(self.key.len() as u32);
         out.extend_from_slice(&self.key);
-        put_pieces(&mut out, &self.pieces);
-        // `tail_sent` counts the compressed bytes that all uploads of this tail have sent.
-        out.put_u32_le(self.tail_sent);
-        match &self.tail {
-            // A length of 0 says that there is no tail.
+        put_slices(&mut out, &self.slices);
+        out.put_u32_le(self.inline_sent);
+        match &self.inline {
+            // A length of 0 says that there is no inline slice.
             None => out.put_u32_le(0),
-            Some((piece, bytes)) => {
+            Some((slice, bytes)) => {
                 let frame = compress(bytes);
                 out.put_u32_le(frame.len() as u32);
-                put_piece(&mut out, piece);
+                put_slice(&mut out, slice);
                 out.extend_from_slice(&frame);
             }
         }
@@ -149,17 +147,17 @@ impl Root {
         // `count(1)` reads a length in bytes, and checks that so many bytes are left.
         let key_length = fields.count(1)?;
         let key = fields.bytes(key_length)?.to_vec();
-        let pieces = pieces(fields)?;
-        let tail_sent = fields.u32()?;
-        let tail = match fields.count(1)? {
+        let slices = slices(fields)?;
+        let inline_sent = fields.u32()?;
+        let inline = match fields.count(1)? {
             0 => None,
             length => {
-                let piece = piece(fields)?;
+                let slice = slice(fields)?;
                 let bytes = decompress(fields.bytes(length)?)?;
-                if piece.end - piece.start != bytes.len() as u64 {
+                if slice.end - slice.start != bytes.len() as u64 {
                     return None;
                 }
-                Some((piece, bytes))
+                Some((slice, bytes))
             }
         };
         Some(Root {
@@ -172,9 +170,9 @@ impl Root {
             last,
             index,
             key,
-            pieces,
-            tail,
-            tail_sent,
+            slices,
+            inline,
+            inline_sent,
         })
     }
 }

@@ -5,14 +5,6 @@
 //! ```
 //!
 //! An interrupted restore leaves its staging directory, so that a retry can resume the download.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! A *piece* is a byte range of a log segment, and a segment is named by its first version. The
-//! *tail* is a small last piece that is stored in the root itself. A checkpoint consists of a
-//! *manifest* and of *packs*, the immutable files that hold its pages. A *bulk transaction* has its
-//! pages only in a checkpoint, and not in the log. A *lazy* restore leaves the packs partly
-//! downloaded, and writes the file `ORIGIN`, which names the bucket that has the rest. The argument
-//! `follows` is true for a read replica, which keeps following the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,13 +15,13 @@ use maniac_disk::os::process_access;
 use maniac_disk::{Access, Disk, Open};
 use maniac_log::{LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
-    GivenKey, KeyChoice, LogPiece, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock,
+    GivenKey, KeyChoice, LogSlice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock,
     TimeSearch, VersionRef, check_staging, time_text,
 };
 
 use super::plan::{RestorePlan, check_offsets, plan_restore};
 use crate::cache::download::{ObjectFile, download, manifest_path, prepare_missing};
-use crate::cache::{self, PartialPack, Progress, origin};
+use crate::cache::{self, PartialPack, Progress, Purpose, origin};
 use crate::client::bucket::{Bucket, ShouldContinue};
 use crate::client::location::FetchMode;
 use crate::client::salvage::{Salvaged, salvage};
@@ -62,7 +54,7 @@ pub fn restore(
     let bucket = Arc::new(Bucket::open(url, options)?);
     let fetch = bucket.fetch_mode();
     let Some(VersionRef::Tag(name)) = at else {
-        let restored = restore_from(&bucket, target, at, fetch, false, progress);
+        let restored = restore_from(&bucket, target, at, fetch, Purpose::Store, progress);
         return restored.map_err(|error| match error {
             // The bucket has no version at all, so `NotFound` is the right kind.
             RemoteError::Empty { .. }
@@ -84,7 +76,7 @@ pub fn restore(
         target,
         Some(&VersionRef::Version(version)),
         fetch,
-        false,
+        Purpose::Store,
         progress,
     );
     restored.map_err(|error| match error {
@@ -112,8 +104,15 @@ fn version_of_tag(
     // Make sure that the directory may be removed.
     check_staging(disk, &scratch)?;
     remove()?;
-    restore_from(bucket, &scratch, None, FetchMode::OnDemand, false, progress)?;
-    let tags = open_staged(bucket, &scratch, false).and_then(|store| store.refs().tags());
+    restore_from(
+        bucket,
+        &scratch,
+        None,
+        FetchMode::OnDemand,
+        Purpose::Store,
+        progress,
+    )?;
+    let tags = open_staged(bucket, &scratch, Purpose::Store).and_then(|store| store.refs().tags());
     remove()?;
     let tags = tags?;
 
@@ -134,22 +133,22 @@ fn version_of_tag(
     Err(error.into())
 }
 
-/// Like [`restore`], for an open bucket and a version or time. `follows` creates a read replica.
+/// Like [`restore`], for an open bucket and a version or time.
 pub(crate) fn restore_from(
     bucket: &Arc<Bucket>,
     target: &Path,
     at: Option<&VersionRef>,
     fetch: FetchMode,
-    follows: bool,
+    purpose: Purpose,
     progress: Progress<'_>,
 ) -> Result<Version, RemoteError> {
     let disk = bucket.disk();
-    let (mut state, lost_end) = read_or_salvage(bucket, follows, &|| progress(0, 0))?;
+    let (mut state, lost_end) = read_or_salvage(bucket, purpose, &|| progress(0, 0))?;
     let staging = staging_path(disk, target)?;
     // If the bucket lacks the version, fail before the staging directory is created.
     plan_restore(bucket.url(), &state, at)?;
     let access = match disk.stat(target) {
-        _ if follows => process_access().private(),
+        _ if purpose == Purpose::Replica => process_access().private(),
         // The store replaces an empty directory, which may have been prepared for another user, so
         // it gets that directory's owner.
         Ok(prepared) => prepared.access.private(),
@@ -157,7 +156,7 @@ pub(crate) fn restore_from(
     };
     let _guard = lock_staging(disk, &staging, target, access)?;
 
-    // If a checkpoint is lost, retry with an older one. If a log piece is lost, retry with the
+    // If a checkpoint is lost, retry with an older one. If a log slice is lost, retry with the
     // version before it, so that the error can name a version that is known to be restorable.
     let key = ambient_key(&staging)?;
     // `earlier` replaces the requested version once that is known to be lost, and `loss` is the
@@ -172,7 +171,7 @@ pub(crate) fn restore_from(
             later: &later,
             key: key.as_ref(),
             fetch,
-            follows,
+            purpose,
             // If a checkpoint is lost, only opening the store shows whether the log can replace it.
             needs_key: loss.is_some() && earlier.is_none(),
         };
@@ -213,7 +212,7 @@ pub(crate) fn restore_from(
             Err(error) => error,
         };
 
-        // Forget the checkpoints that need the lost object, and stop before a lost log piece.
+        // Forget the checkpoints that need the lost object, and stop before a lost log slice.
         let intact_before = intact.len();
         let is_intact = |at: &StoredCheckpoint| {
             !at.packs
@@ -225,7 +224,7 @@ pub(crate) fn restore_from(
         for list in [&mut state.index.checkpoints, &mut intact, &mut later] {
             list.retain(is_intact);
         }
-        let before_loss = version_before_lost_piece(&state, &error).map(VersionRef::Version);
+        let before_loss = version_before_lost_slice(&state, &error).map(VersionRef::Version);
         if before_loss.is_some() && before_loss != earlier {
             earlier = before_loss;
         } else if intact.len() == intact_before {
@@ -277,7 +276,7 @@ pub(crate) fn restore_from(
     }
 
     // Publish the store.
-    if !follows {
+    if purpose == Purpose::Store {
         // Record in the store from which bucket it was restored.
         origin::write_source(&staging, bucket)?;
     }
@@ -292,14 +291,14 @@ pub(crate) fn restore_from(
     Ok(version)
 }
 
-/// If `error` reports a lost log piece, returns the last version of the piece before it.
-fn version_before_lost_piece(state: &BucketState, error: &RemoteError) -> Option<Version> {
+/// If `error` reports a lost log slice, returns the last version of the slice before it.
+fn version_before_lost_slice(state: &BucketState, error: &RemoteError) -> Option<Version> {
     let mut previous = None;
-    for stored in state.pieces() {
+    for stored in state.slices() {
         if error.is_loss_of(&stored.name()) {
             return previous;
         }
-        previous = Some(stored.piece.last);
+        previous = Some(stored.slice.last);
     }
     None
 }
@@ -349,11 +348,11 @@ fn lock_staging(
     Ok(lock)
 }
 
-/// Reads the bucket's state, or reconstructs it unless a replica `follows` the bucket. If the
+/// Reads the bucket's state, or reconstructs it unless the purpose is a read replica. If the
 /// newest versions may have been lost, the cause is returned too.
 fn read_or_salvage(
     bucket: &Bucket,
-    follows: bool,
+    purpose: Purpose,
     should_continue: ShouldContinue<'_>,
 ) -> Result<(BucketState, Option<RemoteError>), RemoteError> {
     let url = bucket.url().to_owned();
@@ -364,7 +363,7 @@ fn read_or_salvage(
         Err(error) => return Err(error),
     };
 
-    let salvaged = if follows {
+    let salvaged = if purpose == Purpose::Replica {
         Ok(None)
     } else {
         salvage(bucket, should_continue)
@@ -386,7 +385,7 @@ fn read_or_salvage(
         // The root is absent and the reconstruction has failed, so the prefix may not be empty.
         Err(error) if corruption.is_none() => Err(error),
         // There is no root and no log. Distinguish an empty prefix from a wrong one.
-        Ok(None) if corruption.is_none() && !follows => {
+        Ok(None) if corruption.is_none() && purpose == Purpose::Store => {
             // `precedes_root` accepts the objects that may exist before the first root does.
             let other = bucket
                 .list(should_continue)?
@@ -427,7 +426,7 @@ struct Attempt<'a> {
     later: &'a [StoredCheckpoint],
     key: Option<&'a GivenKey>,
     fetch: FetchMode,
-    follows: bool,
+    purpose: Purpose,
     /// A checkpoint is lost. Only opening the store shows whether the log can replace it.
     needs_key: bool,
 }
@@ -452,7 +451,7 @@ pub(crate) fn download_span(
         later: &[],
         key,
         fetch: FetchMode::OnDemand,
-        follows: false,
+        purpose: Purpose::Store,
         needs_key: false,
     };
     assemble(
@@ -479,36 +478,39 @@ fn assemble(
     let Attempt {
         later,
         fetch,
-        follows,
+        purpose,
         ..
     } = attempt;
     let plan = RestorePlan {
         later,
         ..plan_restore(bucket.url(), state, at)?
     };
-    let tail = if plan.with_tail {
-        state.root.tail.as_ref()
+    let inline = if plan.with_inline {
+        state.root.inline.as_ref()
     } else {
         None
     };
     // A compressed segment is written with its own length, which a download checks.
-    let written_pieces = plan.pieces.iter().map(|stored| LogPiece {
-        end: stored.piece.start + stored.length(),
-        ..stored.piece
+    let written_slices = plan.slices.iter().map(|stored| LogSlice {
+        end: stored.slice.start + stored.length(),
+        ..stored.slice
     });
-    check_offsets(bucket, written_pieces.chain(tail.map(|(piece, _)| *piece)))?;
+    check_offsets(
+        bucket,
+        written_slices.chain(inline.map(|(slice, _)| *slice)),
+    )?;
 
     for dir in DIRECTORIES.map(|name| staging.join(name)) {
         files::create_directories(disk, &dir)?;
     }
     remove_left_over(disk, staging, &plan)?;
 
-    // Download the log pieces, the manifests and the packs.
+    // Download the log slices, the manifests and the packs.
     let mut objects: Vec<ObjectFile> = Vec::new();
-    for stored in &plan.pieces {
-        objects.push(ObjectFile::piece(
+    for stored in &plan.slices {
+        objects.push(ObjectFile::slice(
             stored,
-            segment_path(staging, stored.piece.segment),
+            segment_path(staging, stored.slice.segment),
         ));
     }
     objects.extend(plan.checkpoints().map(|checkpoint| {
@@ -530,21 +532,21 @@ fn assemble(
 
     // Write the files that are not objects of their own.
     // A read replica needs `ORIGIN` even without partial packs, because later checkpoints add some.
-    if !fetches_all && (follows || !packs.is_empty()) {
+    if !fetches_all && (purpose == Purpose::Replica || !packs.is_empty()) {
         // Let the restored store use this connection and its credentials in this process.
         origin::remember(bucket);
-        origin::write(staging, bucket, follows)?;
+        origin::write(staging, bucket, purpose)?;
     }
-    if let Some((piece, bytes)) = tail {
-        let path = segment_path(staging, piece.segment);
+    if let Some((slice, bytes)) = inline {
+        let path = segment_path(staging, slice.segment);
         let file = disk.open(&path, Open::Create);
-        file.and_then(|file| file.write_all_at(bytes, piece.start))
+        file.and_then(|file| file.write_all_at(bytes, slice.start))
             .map_err(io(&path, "write"))?;
     }
     if !state.root.key.is_empty() {
         files::write_synced(disk, &staging.join("KEY"), &state.root.key)?;
     }
-    if follows {
+    if purpose == Purpose::Replica {
         files::write(
             disk,
             &staging.join(GENERATION),
@@ -581,21 +583,21 @@ fn version_at(
         None => (Version(0), time_ms),
     };
     // The clock may have stepped back at the checkpoint, which only an earlier commit reveals. So
-    // begin the search with the last piece that ends before the checkpoint.
+    // begin the search with the last slice that ends before the checkpoint.
     let earlier = state
         .log()
-        .filter(|piece| (piece.segment..start_version).contains(&piece.last))
+        .filter(|slice| (slice.segment..start_version).contains(&slice.last))
         .last();
     let first_commit = match earlier {
-        Some(piece) => (piece.last, piece.time_ms),
+        Some(slice) => (slice.last, slice.time_ms),
         None => (start_version, start_ms),
     };
     let mut search = TimeSearch::new(time_ms, first_commit);
     search.visit(start_version, start_ms);
 
     let key = ambient_key(staging)?;
-    let segments_of_pieces = plan.pieces.iter().map(|stored| stored.piece.segment);
-    let segments: BTreeSet<Version> = segments_of_pieces.chain([plan.last]).collect();
+    let segments_of_slices = plan.slices.iter().map(|stored| stored.slice.segment);
+    let segments: BTreeSet<Version> = segments_of_slices.chain([plan.last]).collect();
     for segment in segments {
         visit_headers(disk, (staging, key.as_ref()), segment, |header| {
             if header.version > start_version {
@@ -634,12 +636,12 @@ fn remove_left_over(
     for path in ["HEAD", "KEY"].map(|name| staging.join(name)) {
         files::remove(disk, &path)?;
     }
-    // Each segment is cut after its last piece. The root's inline tail is written again later.
+    // Each segment is cut after its last slice. The root's inline slice is written again later.
     let mut ends = BTreeMap::from([(segment_path(staging, plan.last), 0)]);
-    for stored in &plan.pieces {
+    for stored in &plan.slices {
         ends.insert(
-            segment_path(staging, stored.piece.segment),
-            stored.piece.start + stored.length(),
+            segment_path(staging, stored.slice.segment),
+            stored.slice.start + stored.length(),
         );
     }
     let manifest = plan
@@ -698,7 +700,7 @@ fn finish(
     plan: &RestorePlan<'_>,
     at: Option<&VersionRef>,
     Attempt {
-        follows,
+        purpose,
         needs_key,
         key,
         ..
@@ -726,7 +728,7 @@ fn finish(
     files::sync_directory(disk, staging)?;
 
     // An encrypted store can be restored without its key, but then it cannot be checked.
-    match open_staged(bucket, staging, follows) {
+    match open_staged(bucket, staging, purpose) {
         Ok(store) => {
             store.refresh()?;
             let start = store.replication_source().log_start()?;
@@ -752,10 +754,14 @@ fn finish(
 }
 
 /// Opens a restored directory with the ambient key, without sharing it with other connections.
-fn open_staged(bucket: &Arc<Bucket>, path: &Path, follows: bool) -> Result<Arc<Store>, StoreError> {
+fn open_staged(
+    bucket: &Arc<Bucket>,
+    path: &Path,
+    purpose: Purpose,
+) -> Result<Arc<Store>, StoreError> {
     let key = ambient_key(path)?;
     Store::open_on_with(
-        cache::restored_disk(bucket.clone(), follows),
+        cache::restored_disk(bucket.clone(), purpose),
         path,
         OpenOptions::default(),
         key.as_ref(),

@@ -13,11 +13,7 @@
 //! The lease decides who may become the writer. It does not protect the history: the conditional
 //! write of the root does, whatever this machine concludes.
 //!
-//! A *prefix* is the part of a bucket that holds one store's backup. The *lease* is a small object
-//! in it that its holder rewrites with a higher number at each *renewal*. The *root* is the object
-//! that names the rest of the backup, and a *claim* makes a store its writer. In a *handover*, a
-//! successor writes its name into the lease to ask the holder to stop. A bucket *goes back* if it
-//! returns to an earlier state, and so loses writes.
+//! A bucket *goes back* if it returns to an earlier state, and so loses writes.
 
 use std::time::Duration;
 
@@ -191,6 +187,8 @@ pub(crate) struct Ownership {
 }
 
 /// The requests for a handover that this process has received and made.
+///
+/// In a handover, a successor writes its name into the lease to ask the holder to stop.
 #[derive(Default)]
 struct Handover {
     /// The instance whose request the current round has found.
@@ -320,8 +318,7 @@ impl Ownership {
             (Reply::Root { root, uploaded }, _) => self.on_root_read(root, uploaded.as_ref(), now),
             (Reply::Failed, request) => {
                 self.lease.interrupt();
-                // `is_calm` is false if the next round is needed soon. A root that cannot be read
-                // does not make the next renewal more urgent.
+                // A root that cannot be read does not make the next renewal more urgent.
                 if request != Request::ReadRoot {
                     self.is_calm = false;
                 }
@@ -589,7 +586,6 @@ impl Ownership {
         };
         // Another process of the same directory may have set the bucket again, with a new id, so
         // the id in the directory's record counts as well.
-        // `is_standalone` is true if the root's writer is that directory, outside a cluster.
         let uploaded = uploaded.filter(|record| WriterId(record.writer).is_standalone(root.writer));
         let is_own_writer =
             uploaded.is_some() || WriterId(own_root.writer).is_standalone(root.writer);

@@ -1,9 +1,6 @@
 //! Identifies the writer of a bucket, so that a root fences off other copies of the store.
-//!
-//! The *root* is the object that names the rest of the backup. It is replaced by compare-and-swap.
-//! It records the id of the store directory that wrote it. That id is *standalone* outside a
-//! cluster. An *erasure* uploads the store again without its old history, as a new *generation*. A
-//! pack's *mark* is the fingerprint of the writer's local file.
+
+use maniac_store::Store;
 
 use crate::client::state::BucketState;
 use crate::format::FOREIGN;
@@ -31,6 +28,9 @@ pub(crate) fn is_node(writer: u128) -> bool {
 }
 
 /// The random id of a store directory. Copies of the directory have other ids.
+///
+/// A root records the id of its *writer*. Any other directory is *fenced*, and stops uploading. The
+/// id is *standalone* outside a cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct WriterId(pub u128);
 
@@ -47,8 +47,8 @@ impl WriterId {
 
     /// Makes this directory the writer of the next root. A node that takes over marks the packs of
     /// the newest checkpoint as foreign.
-    pub(crate) fn sign(self, in_cluster: bool, state: &mut BucketState) {
-        if !in_cluster {
+    pub(crate) fn sign(self, store: &Store, state: &mut BucketState) {
+        if !store.is_replica() {
             // A root of this directory keeps its id, which includes the generation.
             if !self.is_standalone(state.root.writer) {
                 state.root.writer = self.0;

@@ -1,9 +1,5 @@
 //! Turns the changes of a step into messages. Their members are those that Debezium's manual lists
 //! under "Data change events", "Schema change topic" and "Transaction metadata".
-//!
-//! A "step" is the run of events that takes a consumer to one version: a snapshot or a transaction.
-//! Each event has a "position", a text from which a consumer can resume after it. A "tombstone" is
-//! a message without a value, which lets a compacted topic forget a deleted key.
 
 use std::collections::HashMap;
 
@@ -14,7 +10,7 @@ use super::changes::Changes;
 use super::connect::{self, TopicTypes};
 use super::format::Format;
 use super::json::{push_integer, quoted};
-use super::position::{Origin, StepId, StepProgress};
+use super::position::{StepId, StepOrigin, StepProgress};
 use super::publication::Publication;
 use super::rows::{Change, ChangeKind};
 use super::table::EventTable;
@@ -52,7 +48,7 @@ pub(crate) struct EventStep {
     /// The position after the last event.
     position: String,
     /// The state from which the step starts.
-    origin: Origin,
+    origin: StepOrigin,
     /// True if each message is wrapped with its Kafka Connect schema.
     has_schemas: bool,
     changes: Changes,
@@ -78,7 +74,7 @@ impl EventStep {
         publication: &Publication,
         id: &StepId,
         time_ms: i64,
-        origin: Origin,
+        origin: StepOrigin,
         changes: Changes,
     ) -> EventStep {
         let name = &publication.name;
@@ -121,7 +117,10 @@ impl EventStep {
 
     fn is_snapshot(&self) -> bool {
         // A change of the selected tables is sent like a transaction.
-        !matches!(self.origin, Origin::Version(_) | Origin::Selection { .. })
+        !matches!(
+            self.origin,
+            StepOrigin::Version(_) | StepOrigin::Selection { .. }
+        )
     }
 
     /// Returns the next event, or `None` after the step's last one.

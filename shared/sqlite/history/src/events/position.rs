@@ -1,8 +1,8 @@
 //! The position of an event, from which a consumer resumes. `docs/format.md` specifies its text.
 //!
-//! A position has the form `e2:source-options:version:time`, which names a step: the change events
-//! of one snapshot or transaction. Within a step, `:origin:events:checksum` follows. The options
-//! are the encoding's letters and the hashes of the selected tables.
+//! A position has the form `e2:source-options:version:time`, which names a step. Within a step,
+//! `:origin:events:checksum` follows. The options are the encoding's letters and the hashes of the
+//! selected tables.
 
 use std::str::FromStr;
 
@@ -18,7 +18,7 @@ const PREFIX: &str = "e2:";
 
 /// The state that a step starts from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum StepOrigin {
     /// The consumer has this version, so the step is a transaction.
     Version(Version),
     /// The consumer has nothing, and gets all tables.
@@ -50,13 +50,16 @@ pub(crate) struct StepId {
 /// How much of a step has been delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StepProgress {
-    pub origin: Origin,
+    pub origin: StepOrigin,
     pub events: u64,
     /// The checksum of the changes in these events.
     pub checksum: u64,
 }
 
-/// The position after an event.
+/// The position after an event. Its text comes with the event, and a consumer resumes from it. It
+/// also records the tables and the encoding that the event was sent in.
+///
+/// A position is *lost* if the history cannot continue from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub step: StepId,
@@ -78,16 +81,16 @@ impl Position {
             [] => None,
             [origin, events, checksum] => {
                 let origin = match *origin {
-                    "s" => Origin::Snapshot,
-                    "r" => Origin::Replacement,
-                    "n" => Origin::Schema,
+                    "s" => StepOrigin::Snapshot,
+                    "r" => StepOrigin::Replacement,
+                    "n" => StepOrigin::Schema,
                     // The selection has changed, with the tables' rows (`t`) or with only their
                     // definitions (`d`). The previous selection follows the letter.
-                    _ if origin.starts_with(['t', 'd']) => Origin::Selection {
+                    _ if origin.starts_with(['t', 'd']) => StepOrigin::Selection {
                         previous: TableSelection::parse(&origin[1..])?,
                         has_rows: origin.starts_with('t'),
                     },
-                    version => Origin::Version(Version(version.parse().ok()?)),
+                    version => StepOrigin::Version(Version(version.parse().ok()?)),
                 };
                 Some(StepProgress {
                     origin,
@@ -144,11 +147,11 @@ impl StepProgress {
         let mut text = String::with_capacity(step.len() + 40);
         text.extend([step, ":"]);
         match &self.origin {
-            Origin::Version(version) => push_integer(&mut text, version.0),
-            Origin::Snapshot => text.push('s'),
-            Origin::Replacement => text.push('r'),
-            Origin::Schema => text.push('n'),
-            Origin::Selection { previous, has_rows } => {
+            StepOrigin::Version(version) => push_integer(&mut text, version.0),
+            StepOrigin::Snapshot => text.push('s'),
+            StepOrigin::Replacement => text.push('r'),
+            StepOrigin::Schema => text.push('n'),
+            StepOrigin::Selection { previous, has_rows } => {
                 text.extend([if *has_rows { "t" } else { "d" }, &previous.text()])
             }
         }

@@ -1,8 +1,4 @@
 //! The topic of a table, and the JSON of its keys, rows and definition.
-//!
-//! These are the parts of change events. A value "fits" if its column's declared type can hold it.
-//! Otherwise the option `on_mismatch` stops the events, or makes it text or NULL. A "kind" is a
-//! type in Kafka Connect's schemas.
 
 use std::sync::Arc;
 
@@ -20,7 +16,7 @@ use crate::{HistoryError, sql_literal};
 /// The member that keeps a key distinct from others whose columns are written alike.
 const STORED_KEY: &str = "_stored_";
 
-/// A row as an event has it.
+/// A row's JSON, as an event has it.
 #[derive(PartialEq)]
 pub(crate) struct Image {
     pub json: String,
@@ -146,7 +142,7 @@ impl EventTable {
             Some(kind) if is_canonical && key.len() == self.key.len() => connect::wrap(kind, &json),
             Some(_) => {
                 let mut fields = self.fields(rowid.is_some(), key.iter().copied(), &texts);
-                fields.extend(stored.map(|name| connect::field(&name, connect::STRING, false)));
+                fields.extend(stored.map(|name| connect::required_field(&name, connect::STRING)));
                 connect::wrap(&self.kind("Key", &fields), &json)
             }
         }
@@ -221,7 +217,7 @@ impl EventTable {
                 has_rowid || !self.key.contains(&index),
             )
         };
-        let rowid = has_rowid.then(|| connect::field(&self.rowid, connect::INT64, false));
+        let rowid = has_rowid.then(|| connect::required_field(&self.rowid, connect::INT64));
         rowid.into_iter().chain(indexes.map(field)).collect()
     }
 

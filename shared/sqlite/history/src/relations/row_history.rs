@@ -1,7 +1,6 @@
 //! `maniac_row_history` and `maniac_blame`: the changes of one row, read backwards from a snapshot.
 //!
-//! A `RowProbe` looks the row up in two snapshots, and a `RowStep` is its result: the row before
-//! and after, with the match of the table's columns.
+//! A [`RowProbe`] looks the row up in each pair of snapshots.
 
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};
@@ -104,12 +103,11 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
             tables, old, new, ..
         } = &commit.step;
         pending.retain_mut(|(row, column)| {
-            // `source` is the same column before this transaction, if it existed then.
-            if let Some(&Some(source)) = tables.columns.get(*column)
+            if let Some(&Some(old_column)) = tables.columns.get(*column)
                 && let (Some(old), Some(new)) = (old, new)
-                && old[source] == new[*column]
+                && old[old_column] == new[*column]
             {
-                *column = source;
+                *column = old_column;
                 return true;
             }
             // This commit has set the value, so fill in the version and the time.
