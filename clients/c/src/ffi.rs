@@ -1,7 +1,4 @@
 //! The exported C functions. Each catches panics and stores its error message per thread.
-//!
-//! An `Entry` is one committed transaction in the store's log. Its `unreadable` list names the
-//! tables whose changes could not be decoded when it was recorded.
 
 #![allow(unsafe_code)]
 #![allow(non_camel_case_types)]

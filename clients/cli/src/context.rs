@@ -1,9 +1,4 @@
 //! Opens the store that an argument names, and runs statements on it.
-//!
-//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
-//! A node is a store in a cluster. Its read level is `local` if it answers from its own copy at
-//! once, and `bounded` if it first waits until that copy is recent. `signals::check` fails once
-//! this thread has been asked to stop.
 
 use std::fs;
 use std::io::{BufWriter, Write, stdout};
@@ -282,8 +277,10 @@ impl Session {
         Ok(self)
     }
 
-    /// Sets the read level to `new` if it is `old`. The replica of a URL has neither level, so it
-    /// keeps its own.
+    /// Sets the read level to `new` if it is `old`.
+    ///
+    /// At the level `local`, a node answers from its own copy at once. At `bounded`, it first waits
+    /// until that copy is recent. The replica of a URL has neither level, so it keeps its own.
     fn replace_read_level(&self, old: &str, new: &str) -> rusqlite::Result<()> {
         let level: String = self
             .connection

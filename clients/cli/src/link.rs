@@ -1,7 +1,6 @@
 //! Carries calls in both directions between `maniac run` and its worker, as lines of JSON.
 //!
-//! The worker is the child process that opens the stores. The parent runs the application, and
-//! holds the leases of the buckets. Each call has a number, which its reply repeats.
+//! Each call has a number, which its reply repeats. [`mod@crate::run`] describes the two processes.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};

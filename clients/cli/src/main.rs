@@ -5,6 +5,18 @@
 //! in [`serve`], [`mod@run`] and [`publish`], and [`mirror`] runs DuckDB as a child process.
 //!
 //! Storage, merges and replication are left to the extension and the crates behind it.
+//!
+//! # Terms
+//!
+//! docs/concepts.md defines the manual's terms, such as followed file, capture, bucket, node and
+//! lake. docs/guides/clones.md introduces clones and their origin. These types define the others:
+//!
+//! - [`Ownership`](database::ownership::Ownership): a prefix, its root, its owner, and a standby.
+//! - [`Lease`](database::lease::Lease): a prefix's lease, and a handover.
+//! - [`History`](database::histories::History): a current, a replaced and a diverged history.
+//! - [`Staging`](database::staging::Staging): to stage a file or a store.
+//! - [`Mirror`](mirror::Mirror): a served and a kept mirror.
+//! - [`Stop`](stop::Stop): the cancellation token of a thread.
 
 mod args;
 mod commands;

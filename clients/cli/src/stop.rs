@@ -26,7 +26,11 @@ fn connections() -> MutexGuard<'static, Connections> {
     CONNECTIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A cancellation token. A default one is independent of signals.
+/// The cancellation token of a thread, which a signal or the supervisor requests. A default one is
+/// independent of signals.
+///
+/// Inside [`Stop::enter`], [`check`](crate::signals::check) and [`sleep`](crate::signals::sleep)
+/// fail once the token is requested.
 #[derive(Clone, Default)]
 pub(crate) struct Stop {
     is_requested: Arc<AtomicBool>,

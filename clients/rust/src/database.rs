@@ -1,6 +1,4 @@
 //! Directories of stores, stores, and connections to their branches.
-//!
-//! A followed file is a plain SQLite database whose commits are recorded in a store beside it.
 
 use std::ffi::OsStr;
 use std::ops::{Deref, DerefMut};

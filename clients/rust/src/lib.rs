@@ -5,6 +5,9 @@
 //! `DucklakeReplica` mirrors a store. These types only wrap the extensions' SQL functions, and the
 //! other functions are available through the connections.
 //!
+//! A [`Database`] can also name a *followed file*: a plain SQLite database whose commits are
+//! recorded in a store beside it.
+//!
 //! The crate loads the extensions at run time. It finds them in the directory that
 //! `MANIAC_LIB_DIR` names, or else beside the program, in `../lib`, or in `..`.
 //!

@@ -1,6 +1,4 @@
 //! Finds and loads the extensions.
-//!
-//! A followed file is a plain SQLite database whose commits are recorded in a store beside it.
 
 use std::env;
 use std::ffi::OsString;

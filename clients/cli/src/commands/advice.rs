@@ -2,10 +2,6 @@
 //!
 //! People run the command that we suggest. It therefore only declares rules, and a policy, which
 //! picks a side, is left to the user.
-//!
-//! A `Policy` has the value of `--on-conflict`, and rules that each say how to merge one table or
-//! column. A resolved conflict is `replaced` if our
-//! value has lost, and `omitted` if theirs has. It is `aborted` if it has refused the command.
 
 use std::collections::BTreeSet;
 use std::io::{Write, stdout};

@@ -1,7 +1,4 @@
 //! `maniac erase`: calls `maniac_erase`, and removes the caches that only the command knows.
-//!
-//! A kept mirror is the cache that `maniac query` leaves beside a store. A kept store or file is
-//! one that was moved aside instead of being deleted.
 
 use std::path::{Path, PathBuf};
 

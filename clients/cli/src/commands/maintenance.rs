@@ -1,7 +1,4 @@
 //! The subcommands that examine and clean a store: `status`, `fsck` and `gc`.
-//!
-//! A capture records the commits of a plain SQLite file in a store. The remote is the bucket to
-//! which the store is uploaded.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
 //! The subcommands `merge`, `revert` and `reset`.
 //!
-//! A followed file is a plain SQLite database whose commits are recorded in a store beside it. It
-//! can only be changed by SQL statements on the file itself, which `maniac_undo` runs for a merge
-//! as well as for a revert. A `Policy` says how conflicts are resolved.
+//! A followed file can only be changed by SQL statements on the file itself, which `maniac_undo`
+//! runs for a merge as well as for a revert.
 
 use std::path::{Path, PathBuf};
 

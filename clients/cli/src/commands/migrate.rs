@@ -1,7 +1,6 @@
 //! The subcommand `migrate`.
 //!
-//! A migration runs its script on a branch, and replays the application's later commits there. Its
-//! cutover then makes the result the content of the original branch.
+//! docs/design/migrations.md describes the steps of a migration, up to its cutover.
 
 use std::path::Path;
 

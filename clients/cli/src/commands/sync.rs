@@ -1,6 +1,4 @@
 //! The subcommands for clones: `clone`, `pull`, `push` and `sync`.
-//!
-//! An origin is the bucket or folder through which several stores, its clones, exchange commits.
 
 use std::path::Path;
 use std::time::Duration;

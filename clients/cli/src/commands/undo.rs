@@ -1,7 +1,6 @@
 //! Shows, prints or applies a revert or a merge for a followed file.
 //!
-//! A followed file is a plain SQLite database whose commits are recorded in the branch `main` of a
-//! store beside it. An undo changes the file through SQL statements, like any other client.
+//! An undo changes the file through SQL statements, like any other client.
 
 use std::path::Path;
 use std::time::Duration;

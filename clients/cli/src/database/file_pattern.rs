@@ -11,6 +11,7 @@ use crate::failure::{Failure, Result, at_path};
 /// The endings of SQLite's other files.
 const SIBLINGS: [&str; 3] = ["-wal", "-shm", "-journal"];
 
+/// A `file` with wildcards, which stands for one database for each match.
 #[derive(Clone, Debug)]
 pub(crate) struct FilePattern {
     /// The directory before the first wildcard.

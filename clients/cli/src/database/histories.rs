@@ -1,8 +1,4 @@
 //! Reads the result of `_maniac_remote_histories`.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the object that
-//! names all others through an index. Besides its `current` history, a prefix keeps those that were
-//! `replaced` by another store's, and those that have `diverged` from it.
 
 use maniac_base::Kind;
 use serde::Deserialize;
@@ -11,6 +7,10 @@ use crate::context::Session;
 use crate::failure::{Failure, Result};
 
 /// One history of a prefix.
+///
+/// Besides its `current` history, a prefix keeps those that were `replaced` by another store's, and
+/// those that have `diverged`. A diverged history is a separate backup of commits that the prefix
+/// cannot accept.
 #[derive(Deserialize)]
 pub(crate) struct History {
     pub url: String,

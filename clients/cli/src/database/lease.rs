@@ -1,9 +1,4 @@
 //! The actions and the result of `_maniac_remote_lease`.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept.
 
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +55,10 @@ pub(crate) struct LeaseStatus {
     pub unfinished_ms: Option<(i64, i64)>,
 }
 
-/// Who has the lease.
+/// Who has a prefix's lease, which says which running instance may upload there.
+///
+/// In a handover, the holder stops its application and releases the lease, because another instance
+/// has asked for it.
 #[derive(Deserialize, PartialEq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub(crate) enum Lease {

@@ -1,12 +1,6 @@
 //! Decides whether a store may write to its prefix, and what becomes of its commits if it may not.
 //!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept. A store is `Equal` to its prefix, `Ahead` if it has further commits, `Behind` if it
-//! lacks some, `Diverged` if each may have commits that the other lacks, and `Unrelated` if the
-//! prefix belongs to another store. An instance that does not own the prefix stands by. See
-//! docs/design/buckets.md#the-lease.
+//! See docs/design/buckets.md#the-lease.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,14 +24,18 @@ use crate::stop::Stop;
 /// The interval at which an instance that waits reads the lease.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The result of `_maniac_remote_compare`.
+/// How a store relates to its prefix. This is the result of `_maniac_remote_compare`.
 #[derive(Clone, Copy, Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Comparison {
     Equal,
+    /// The store has further commits.
     Ahead,
+    /// The store lacks some commits.
     Behind,
+    /// Each may have commits that the other lacks.
     Diverged,
+    /// The prefix belongs to another store.
     Unrelated,
 }
 
@@ -95,8 +93,14 @@ pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<
     )))
 }
 
-/// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
-/// In a worker of `maniac run`, the parent holds the lease instead.
+/// A store's claim to a prefix, which is the location in a bucket that holds one store's backup.
+///
+/// The prefix's root is the one object that names all others, through an index. An instance becomes
+/// the owner by replacing the root, which fences the previous writer. An instance that does not own
+/// the prefix stands by.
+///
+/// Dropping this value releases the [`Lease`], so the store must be closed first. In a worker of
+/// `maniac run`, the parent holds the lease instead.
 pub(crate) struct Ownership {
     pub url: String,
     pub options: Option<String>,

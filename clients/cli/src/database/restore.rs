@@ -1,8 +1,4 @@
 //! Makes a store or a plain file from a bucket or a backup, for `maniac restore` and the services.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. A capture records the
-//! commits of a plain SQLite file in the store beside it. To stage a file or a store is to prepare
-//! it in a hidden directory beside its target, and to publish it is to give it its final name.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

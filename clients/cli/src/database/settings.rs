@@ -1,8 +1,4 @@
 //! Holds the settings of one database, and applies them to its store.
-//!
-//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
-//! A node is a store that belongs to a cluster. A pattern is a `file` with wildcards, which stands
-//! for one database for each match.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -20,6 +20,8 @@ const LOCK: &str = "restore.lock";
 const MODE: u32 = 0o711;
 
 /// Holds `.NAME.restoring` beside a target. Dropping it keeps only what a retry can use.
+///
+/// To stage a file or a store is to prepare it in this directory, before it gets its final name.
 pub(crate) struct Staging {
     directory: PathBuf,
     _lock: File,

@@ -2,7 +2,7 @@
 //!
 //! The command's own cache has none of a served mirror's mappings, so it must not answer in that
 //! mirror's place. While the mirror's process restarts, no socket shows that there is one. The
-//! service therefore holds a shared lock on a file beside the store, which is its *claim*.
+//! service therefore holds a [`Claim`].
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::files::{create_private, database_name, directory_of};
 
-/// Says that this user's service mirrors a branch of a local store, until it is dropped.
+/// A shared lock on a file beside a local store. It says that this user's service mirrors a branch
+/// of that store, until it is dropped.
 pub(crate) struct Claim {
     _lock: File,
 }

@@ -1,7 +1,4 @@
 //! Finds the running mirrors of a store, and queries them.
-//!
-//! Each mirror runs in a DuckDB process, which answers on a local socket. A served mirror is one
-//! that `maniac serve` runs.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -30,7 +27,10 @@ pub(crate) struct Label {
     pub is_ready: bool,
 }
 
-/// A running mirror.
+/// A running mirror. It runs in a DuckDB process, which answers on a local socket.
+///
+/// A *served* mirror is one that `maniac serve` runs. A *kept* mirror is one that `maniac query`
+/// starts itself, and whose database it leaves beside the store as a [`Cache`].
 pub(crate) struct Mirror {
     pub(super) label: Label,
     pub(super) socket: Socket,

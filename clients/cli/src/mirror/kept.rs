@@ -1,7 +1,4 @@
 //! Opens the mirror that `maniac query` keeps beside a store. It is a cache, and can be deleted.
-//!
-//! The cache is a DuckDB file. It is trusted if its fingerprint shows that no other client has
-//! changed it since a command closed it.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,6 @@
-//! Serves a native mirror to read-only clients of DuckDB's Quack protocol.
+//! Serves a native mirror to read-only clients of Quack, DuckDB's protocol for remote clients.
 //!
-//! A native mirror keeps its tables in DuckDB's own database, and not in a lake. See
-//! docs/design/services.md#quack.
+//! See docs/design/services.md#quack.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;

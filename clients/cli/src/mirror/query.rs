@@ -1,7 +1,6 @@
 //! `maniac query`.
 //!
-//! A served mirror is one that a running `maniac serve` keeps up to date. Without one, the command
-//! starts its own, whose database it keeps beside the store as a cache.
+//! The command asks a served [`Mirror`] if there is one, and otherwise starts a kept one.
 
 use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};

@@ -1,8 +1,5 @@
 //! Checks the `[[mirror]]` sections of a configuration. `docs/reference/options.md` describes the
 //! settings.
-//!
-//! A mirror has tenants if it follows many stores or branches at once, each in a mirror of its own.
-//! A lake is a DuckLake, and Quack is DuckDB's protocol for remote clients.
 
 use std::collections::HashSet;
 use std::fs;
@@ -94,6 +91,8 @@ pub(crate) struct MirrorSettings {
     /// The directory of the configuration file.
     #[serde(skip)]
     pub directory: PathBuf,
+    /// True if the mirror follows many stores or branches at once: its tenants. Each of them has a
+    /// mirror of its own.
     #[serde(skip)]
     pub has_tenants: bool,
 }

@@ -4,9 +4,6 @@
 //! ticket.updated_at changed again by version 3
 //!   ticket id=2  updated_at: ours "2026-05-03", theirs "2026-05-01"
 //! ```
-//!
-//! In a row, `current` has our values and `new` has theirs. Its `resolution` is `aborted` if the
-//! conflict has refused the merge, `replaced` if our value has lost, and `omitted` if theirs has.
 
 use serde_json::Value;
 

@@ -5,9 +5,6 @@
 //! - id=2  customer="grace"  amount=35.5
 //! ~ id=1  amount: 20.0 -> 0.0
 //! ```
-//!
-//! A shadow table holds the storage of a virtual table, such as an FTS5 index. A span is a piece of
-//! text in one style.
 
 use std::io::{IsTerminal, stdout};
 
@@ -84,6 +81,7 @@ struct RowChange {
     key: Option<String>,
     old: Option<String>,
     new: Option<String>,
+    /// The virtual table, such as an FTS5 index, if this is a shadow table that holds its storage.
     shadow_of: Option<String>,
 }
 

@@ -1,6 +1,4 @@
 //! Selects a sink by its URL.
-//!
-//! A sink is the place to which change events are sent: standard output, a file or a broker.
 
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
 //! Writes each event as a line of JSON, to standard output or to the end of a file.
 //!
-//! Each line ends with its event's position, from which a publisher resumes. The file may be
-//! rotated: renamed or deleted by another program. A hidden file beside it, the record, therefore
-//! keeps the last position too.
+//! Each line ends with its event's position. The file may be rotated, so a [`PositionFile`] keeps
+//! the last position too.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

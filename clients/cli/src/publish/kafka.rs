@@ -2,8 +2,6 @@
 //!
 //! Each transaction also writes its last position to the compacted topic `NAME.offsets`. Opening
 //! the producer fences an earlier one with the same name, and aborts its open transaction.
-//!
-//! A position is the text from which a publisher resumes after an event.
 
 use std::collections::HashSet;
 use std::fmt::{self, Display};

@@ -1,6 +1,10 @@
 //! `maniac publish`: sends the rows of `maniac_events` to a sink. See `docs/guides/events.md`.
 //!
 //! The sink stores the position together with the events, so the publisher has no state of its own.
+//!
+//! A publisher is *fenced* when another one takes over its sink. A *snapshot* is a series of events
+//! with all current rows. Its mode says when one is sent: `initial` to a new sink, `when_needed`
+//! also if the position is lost, `always` at each start, and `no_data` never.
 
 #![cfg_attr(
     not(any(feature = "kafka", feature = "nats")),

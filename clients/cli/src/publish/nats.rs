@@ -4,8 +4,7 @@
 //! expects a sequence number, and each other one expects the id of its predecessor. A lost message
 //! or a second publisher can therefore cause neither a gap nor a repetition.
 //!
-//! Each message has its position in a header: the text from which a publisher resumes after that
-//! event.
+//! Each message has its position in a header.
 
 use std::error::Error;
 use std::fmt::{self, Display};

@@ -1,7 +1,4 @@
 //! The hidden file that keeps a file sink's lock and position while the sink is rotated.
-//!
-//! A sink is rotated when another program renames or deletes its file. A position is the text from
-//! which a publisher resumes after an event.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -13,6 +10,9 @@ use maniac_base::Kind;
 
 use crate::failure::{Failure, Result, at_path};
 
+/// The record of a file sink. It outlasts a rotation, in which another program renames or deletes
+/// the sink's file.
+///
 /// Its first line has the publisher's name, a space and the position. The line is overwritten in
 /// place, so that a full disk does not prevent that.
 pub(crate) struct PositionFile {

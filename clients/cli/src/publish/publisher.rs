@@ -1,9 +1,4 @@
 //! Reads the events of one branch, and sends them to a sink in batches.
-//!
-//! A sink is a file or a broker. A position is the text that identifies an event, and from which
-//! `maniac_events` resumes. A snapshot is a series of events with all current rows. Its mode says
-//! when one is sent: `initial` to a new sink, `when_needed` also if the position is lost, `always`
-//! at each start, and `no_data` never.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -19,10 +19,13 @@ pub(crate) struct Event {
     pub key: String,
     /// `None` for a tombstone.
     pub value: Option<String>,
+    /// The text that identifies the event, and from which `maniac_events` resumes after it.
     pub position: String,
 }
 
-/// Stores events in order, together with the position of the last one.
+/// The place to which change events are sent: standard output, a file or a broker.
+///
+/// It stores events in order, together with the position of the last one.
 pub(crate) trait Sink {
     /// Returns when the sink has all the events. After an error it has some prefix of them, and
     /// must be opened again.

@@ -1,7 +1,4 @@
 //! The state that the parent passes to each new worker.
-//!
-//! The parent of `maniac run` runs the application. The worker is its child process that opens the
-//! stores, and is restarted if it dies.
 
 use std::fs;
 

@@ -1,8 +1,4 @@
 //! Holds the leases in the parent, so that they outlast each worker.
-//!
-//! The parent of `maniac run` runs the application, and the worker is its child process that opens
-//! the stores. A prefix is the location in a bucket that holds one store's backup. Its lease says
-//! which running instance may upload there.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

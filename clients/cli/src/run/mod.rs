@@ -5,11 +5,12 @@
 //!                                                    +--> worker (all stores and services)
 //! ```
 //!
+//! The *parent* runs the application and holds the leases. The *worker* is its child process that
+//! opens the stores and uploads them, and is restarted if it dies. The two call each other over a
+//! [`Link`](crate::link::Link).
+//!
 //! The parent opens no store, so no failure of a store can end it. See
 //! docs/design/services.md#running-an-application.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. Its lease says which running
-//! instance may upload there.
 
 pub(crate) mod application;
 mod assignment;

@@ -1,8 +1,6 @@
 //! Supervises the application, and keeps a worker running beside it.
 //!
-//! The worker is the child process that opens the stores and uploads them. The parent holds the
-//! leases, which say that this instance may upload to the buckets. In a handover, it stops its
-//! application so that another instance can take the leases.
+//! The parent holds the leases, and stops its application for a handover.
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;

@@ -1,7 +1,4 @@
 //! Opens the dashboard's port in the parent, and checks that the other ports are free.
-//!
-//! The parent of `maniac run` runs the application, and the worker is its child process that opens
-//! the stores. Quack is DuckDB's protocol for remote clients.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;

@@ -3,17 +3,6 @@
 //! ```text
 //!   probe --> check the key --> lease --> keep or replace the store --> fence --> write the file
 //! ```
-//!
-//! The file is the application's plain SQLite database, whose commits the store records. To stage a
-//! store is to download it beside the local one. In a handover, the running instance stops its
-//! application and releases the lease on request.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept. A store is `Equal` to its prefix, `Ahead` if it has further commits, `Behind` if it
-//! lacks some, `Diverged` if each may have commits that the other lacks, and `Unrelated` if the
-//! prefix belongs to another store.
 
 use std::cell::{Cell, RefCell};
 use std::os::unix::fs::MetadataExt;
@@ -46,7 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A bucket that has not answered for this long has an outage.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The steps by which this instance becomes the owner of one database's prefix.
+/// The steps by which this instance becomes the owner of one database's prefix, and restores the
+/// database if necessary.
 pub(crate) struct Takeover {
     pub ownership: Ownership,
     context: Context,

@@ -1,8 +1,7 @@
 //! The child process that prepares the databases, and then runs their services.
 //!
-//! Its parent, `maniac run`, runs the application and holds the leases of the buckets. A `Takeover`
-//! makes this instance the writer of one database's bucket, and restores the database if necessary.
-//! A database starts offline if its bucket does not answer.
+//! A [`Takeover`] prepares each database that has a bucket. A database starts offline if its bucket
+//! does not answer.
 
 use std::io;
 use std::os::fd::AsFd;

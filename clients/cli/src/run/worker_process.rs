@@ -1,7 +1,4 @@
 //! Starts one worker, answers its calls, and reports its end.
-//!
-//! The worker is the child process of `maniac run` that opens the stores. The link is the socket
-//! over which the two call each other.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

@@ -1,12 +1,7 @@
 //! Keeps one store open: follows its file, runs its node, and uploads it.
 //!
-//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept. An instance that does not own the prefix stands by. The rebuilder replaces a corrupt or
-//! lost store by one from the bucket. The bucket note is a file that tells other processes why the
-//! store is not connected yet.
+//! A [`Rebuilder`] replaces a corrupt or lost store by one from the bucket. Until the store is
+//! connected, a [`bucket_note`] tells other processes why it is not.
 
 use std::path::Path;
 use std::sync::Arc;

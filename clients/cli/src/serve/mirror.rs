@@ -1,8 +1,6 @@
 //! Runs one `[[mirror]]` of `maniac serve`, and reports its state to the dashboard.
 //!
-//! The mirror runs in a child process of DuckDB, which takes commands on a local socket. It has
-//! tenants if it follows many stores or branches at once. A lake is a DuckLake, and Quack is
-//! DuckDB's protocol for remote clients.
+//! The mirror runs in a child process of DuckDB, which takes commands on a local socket.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

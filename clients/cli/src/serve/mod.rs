@@ -1,9 +1,6 @@
 //! `maniac follow` and `maniac serve`: runs the services of a configuration, and reloads it.
 //!
-//! A pattern is a `file` with wildcards, and each of its matches gets a service. An observer
-//! reports one service's state to the dashboard. A stop is the cancellation token of a thread,
-//! which a signal or the supervisor requests. `signals::check` and `signals::sleep` fail once it is
-//! requested.
+//! Each match of a pattern gets a service of its own.
 
 pub(crate) mod database;
 pub(crate) mod mirror;

@@ -1,7 +1,4 @@
 //! A `[[publish]]` of `maniac serve`.
-//!
-//! A publisher sends a branch's change events to a sink: a file or a broker. It is fenced when
-//! another publisher takes over that sink.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -7,8 +7,7 @@
 //! A service has a thread only while it starts or finishes, because those steps may wait for a
 //! bucket or a cluster. The calling thread checks the running ones in rotation.
 //!
-//! A `Stop` is a cancellation token. Each service has one, which is a child of the supervisor's.
-//! Inside `Stop::enter`, `signals::check` and `signals::sleep` fail once that token is requested.
+//! Each service has a [`Stop`], which is a child of the supervisor's.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! Runs the verification of a configuration at its interval.
 //!
-//! A verification, or drill, restores each backup, and compares it, the followed file and the
-//! mirrors with the store.
+//! Each run is a [`Drill`].
 
 use std::fs;
 use std::path::PathBuf;

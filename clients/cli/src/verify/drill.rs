@@ -1,8 +1,4 @@
 //! Compares stores with their files, their buckets and their mirrors.
-//!
-//! A drill is one verification. A store's file is the plain SQLite database whose commits it
-//! records. A served mirror is one that `maniac serve` runs, and a kept one is the cache of `maniac
-//! query`. A mirror with tenants follows many stores or branches, each in a mirror of its own.
 
 use std::path::Path;
 
@@ -20,7 +16,9 @@ use crate::monitoring::describe;
 use crate::output::text;
 use crate::signals;
 
-/// The results of one verification. A failed check does not prevent the others.
+/// One verification, with its results. A failed check does not prevent the others.
+///
+/// It restores each backup, and compares it, the followed file and the mirrors with the store.
 pub(crate) struct Drill<'a> {
     /// Where to restore, if not inside each store.
     directory: Option<&'a Path>,

@@ -1,11 +1,7 @@
 //! Decides whether a store must be rebuilt and may be, and replaces it.
 //!
-//! The store records the commits of a followed file: a plain SQLite database, which is the truth as
-//! long as no other instance has uploaded newer commits. A prefix is the location in a bucket that
-//! holds one store's backup. Its root is the one object that names all others, and replacing it
-//! fences the previous writer. Its lease says which running instance may upload. A diverged history
-//! is a separate backup of commits that the prefix cannot accept. To stage a store is to prepare it
-//! in a directory beside the old one. See docs/design/services.md#running-an-application.
+//! The followed file is the truth as long as no other instance has uploaded newer commits. See
+//! docs/design/services.md#running-an-application.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

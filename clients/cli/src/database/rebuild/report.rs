@@ -1,6 +1,4 @@
 //! The file `REBUILT`, from which `maniac status` lists what the last rebuild has lost.
-//!
-//! A rebuild replaces the store of a followed file by a new one, usually from its bucket.
 
 use std::fmt::{self, Display};
 use std::fs::{self, File};
