@@ -15,7 +15,7 @@
 //! - [`Lease`](database::lease::Lease): a prefix's lease, and a handover.
 //! - [`History`](database::histories::History): a current, a replaced and a diverged history.
 //! - [`Staging`](database::staging::Staging): to stage a file or a store.
-//! - [`Mirror`](mirror::Mirror): a served and a kept mirror.
+//! - [`Mirror`](mirror::Mirror): a served and a cached mirror.
 //! - [`Stop`](stop::Stop): the cancellation token of a thread.
 
 mod args;

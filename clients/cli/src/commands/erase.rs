@@ -66,7 +66,7 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
 }
 
 /// Lists the copies of old data that only the command knows, each with its remedy. With
-/// `is_confirmed`, it first deletes the kept mirrors and the unfinished restores that it can.
+/// `is_confirmed`, it first deletes the cached mirrors and the unfinished restores that it can.
 fn remaining_copies(
     session: &Session,
     store: &Path,
@@ -81,7 +81,7 @@ fn remaining_copies(
         remaining.push(item("unreached bucket", store, remedy));
     }
     // The second argument asks for a dry run. The result lists the mirrors that stay.
-    for path in mirror::discard_kept(store, !is_confirmed)? {
+    for path in mirror::discard_cached(store, !is_confirmed)? {
         let remedy = "stop the process that uses it, and delete it";
         remaining.push(item("mirror", &path, remedy));
     }

@@ -66,13 +66,13 @@ fn copy_backup(context: &Context, args: &Restore) -> Result<Value> {
 
 /// Writes one version of a backup directory to a new plain file, and returns that version.
 fn export_backup(context: &Context, args: &Restore) -> Result<Value> {
-    // The file is written under a temporary name, and `publish` gives it the final one.
+    // The file is written under a temporary name, and `install` gives it the final one.
     let file = StagedFile::begin(context, &args.target)?;
     let version = file.export(
         context.locate(args.source.as_ref())?.path(),
         args.at.clone(),
         &args.source,
     )?;
-    file.publish()?;
+    file.install()?;
     Ok(version)
 }

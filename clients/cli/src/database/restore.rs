@@ -91,7 +91,7 @@ pub(crate) fn restore_file(context: &Context, args: &Restore, store: &Path) -> R
 pub(crate) fn restore_from_store(context: &Context, store: &Path, target: &Path) -> Result<Value> {
     let file = StagedFile::begin(context, target)?;
     let version = file.export(store, None, utf8(store)?)?;
-    file.publish()?;
+    file.install()?;
     // The store's capture is to continue with the new file. One that runs is left alone.
     if capture_state(context, store)?.is_some_and(|state| state == "stopped") {
         assign(context, store, target)?;
@@ -110,7 +110,7 @@ pub(crate) fn restore_and_follow(context: &Context, store: &Path, target: &Path)
     // The store is marked as following before the file gets its name, and is then pointed to that
     // name.
     assign(context, store, &file.path)?;
-    file.publish()?;
+    file.install()?;
     assign(context, store, target)
 }
 
@@ -213,7 +213,7 @@ impl Bucket<'_> {
         let file = StagedFile::begin(self.context, &self.args.target)?;
         let staging = self.stage_newest(store)?;
         let version = file.export(&staging.path(STORE), None, &self.args.source)?;
-        file.publish_with(&staging, store)?;
+        file.install_with(&staging, store)?;
         Ok(version)
     }
 
@@ -231,12 +231,12 @@ impl Bucket<'_> {
         let version = version?;
 
         let Some(store) = new_store else {
-            file.publish()?;
+            file.install()?;
             return Ok(version);
         };
         match self.stage_newest(store) {
-            Ok(staging) => file.publish_with(&staging, store)?,
-            // Beside an older store, the file would pass for a stale copy, so do not publish it.
+            Ok(staging) => file.install_with(&staging, store)?,
+            // Beside an older store, the file would pass for a stale copy, so do not install it.
             Err(failure) if failure.is(Kind::Interrupted) || store.join("log").exists() => {
                 return Err(failure);
             }
@@ -250,7 +250,7 @@ impl Bucket<'_> {
                     &store.display().to_string(),
                     &message,
                 );
-                file.publish()?;
+                file.install()?;
             }
         }
         Ok(version)
@@ -322,16 +322,16 @@ impl<'a> StagedFile<'a> {
     }
 
     /// Gives the file its final name.
-    pub(crate) fn publish(&self) -> Result {
+    pub(crate) fn install(&self) -> Result {
         let to_failure = |error| not_empty(at_path(self.target)(error));
         // Unlike a rename, a link does not replace a file that an application has just created.
         fs::hard_link(&self.path, self.target).map_err(to_failure)?;
         sync_parent(self.target).map_err(to_failure)
     }
 
-    /// Publishes the file together with the staged store. The store is first marked as following,
+    /// Installs the file together with the staged store. The store is first marked as following,
     /// then it gets its name, and the file gets its name last.
-    fn publish_with(&self, staging: &Staging, store: &Path) -> Result {
+    fn install_with(&self, staging: &Staging, store: &Path) -> Result {
         let staged = staging.path(STORE);
         assign(self.context, &staged, &self.path)?;
         // If this process is root, the store is given to the file's owner.
@@ -344,7 +344,7 @@ impl<'a> StagedFile<'a> {
             rename(store, &staging.path("replaced"))?;
         }
         rename(&staged, store)?;
-        self.publish()?;
+        self.install()?;
         assign(self.context, store, self.target)
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Label {
 
 /// A running mirror. It runs in a DuckDB process, which answers on a local socket.
 ///
-/// A *served* mirror is one that `maniac serve` runs. A *kept* mirror is one that `maniac query`
+/// A *served* mirror is one that `maniac serve` runs. A *cached* mirror is one that `maniac query`
 /// starts itself, and whose database it leaves beside the store as a [`Cache`].
 pub(crate) struct Mirror {
     pub(super) label: Label,

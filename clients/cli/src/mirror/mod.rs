@@ -8,12 +8,12 @@
 //! A child only reads a store, so following and uploading never depend on it.
 
 mod cache;
+mod cached;
 pub(crate) mod claim;
 pub(crate) mod client;
 pub(crate) mod duckdb;
 pub(crate) mod files;
 mod fingerprint;
-mod kept;
 mod progress;
 mod quack;
 mod query;
@@ -21,7 +21,7 @@ pub(crate) mod settings;
 pub(crate) mod socket;
 pub(crate) mod sql;
 
-pub(crate) use kept::discard as discard_kept;
+pub(crate) use cached::discard as discard_cached;
 pub(crate) use query::run as query;
 pub(crate) use settings::{MirrorSettings, resolve};
-pub(crate) use {client::Mirror, client::served, kept::existing as kept, sql::literal};
+pub(crate) use {cached::existing as cached, client::Mirror, client::served, sql::literal};

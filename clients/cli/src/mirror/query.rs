@@ -1,6 +1,6 @@
 //! `maniac query`.
 //!
-//! The command asks a served [`Mirror`] if there is one, and otherwise starts a kept one.
+//! The command asks a served [`Mirror`] if there is one, and otherwise starts a cached one.
 
 use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
@@ -13,10 +13,10 @@ use maniac_route::protocol::Format;
 use rustix::fs::{Access, access};
 use sqlite_maniac::{default_store, store_of};
 
+use super::cached;
 use super::claim::Claim;
 use super::client::{Mirror, served};
 use super::duckdb::find_program;
-use super::kept;
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use crate::args::Query;
@@ -176,7 +176,7 @@ fn open_own(context: &Context, args: &Query, branch: &str) -> Result<Mirror> {
     } else {
         None
     };
-    let mirror = kept::open(context, &store, branch)?;
+    let mirror = cached::open(context, &store, branch)?;
     mirror.wait_for(None, args.allow_stale)?;
     Ok(mirror)
 }

@@ -187,9 +187,9 @@ impl Lines {
         let length = self.file.metadata()?.len();
         let complete = self.end_of_last_line(length)?;
         let torn = self.read(complete, length.min(complete + LINE_START.len() as u64))?;
-        let tail = self.read(complete.saturating_sub(BLOCK), complete)?;
-        let tail = String::from_utf8_lossy(&tail);
-        let position = tail
+        let last_block = self.read(complete.saturating_sub(BLOCK), complete)?;
+        let last_block = String::from_utf8_lossy(&last_block);
+        let position = last_block
             .strip_suffix(LINE_END)
             .and_then(|line| line.rsplit_once(BEFORE_POSITION));
         // An incomplete line is removed only if it begins as an event does.

@@ -54,7 +54,7 @@ pub(crate) fn run(context: &Context, args: &Verify) -> Result {
         drill.attempt(|drill| drill.store(context, store.path()));
         for mirrors in [
             mirror::served(store.path()),
-            mirror::kept(context, store.path()),
+            mirror::cached(context, store.path()),
         ] {
             drill.attempt(|drill| {
                 for mirror in &mirrors? {

@@ -51,8 +51,9 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let branches =
         Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
     let names = branches.iter().filter_map(|branch| branch["name"].as_str());
-    let kept = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
-    kept.map(|name| start(context, store.path(), name, IfChanged::Keep))
+    let cached = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
+    cached
+        .map(|name| start(context, store.path(), name, IfChanged::Keep))
         .collect()
 }
 
