@@ -8,6 +8,7 @@ use std::sync::Arc;
 use maniac_base::{Kind, SourceName, scheme_of};
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, access_for_copy};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sqlite_maniac::rusqlite::types::ValueRef;
 use sqlite_maniac::rusqlite::{
@@ -18,6 +19,7 @@ use sqlite_maniac::{Branch, Database, store_of};
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
 use crate::output::{Output, object};
+use crate::results::parse;
 use crate::signals;
 use crate::stop::Stop;
 
@@ -416,9 +418,13 @@ impl Session {
         self.value("SELECT maniac_follow(?)", [utf8(file)?])
     }
 
-    /// Returns the result of a function that returns JSON text.
-    pub(crate) fn json(&self, sql: &str, parameters: impl Params) -> Result<Value> {
-        self.value(sql, parameters).map(parsed)
+    /// Parses the result of a function that returns JSON text.
+    pub(crate) fn json<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<T> {
+        parse(parsed(self.value(sql, parameters)?))
     }
 
     /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep
@@ -466,7 +472,31 @@ impl Session {
         }
     }
 
-    /// Returns all rows of a query.
+    /// Parses all rows of a query. The fields of `T` have the names of the columns.
+    pub(crate) fn rows<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<Vec<T>> {
+        let records = self.records(sql, parameters)?;
+        records.into_iter().map(|row| parse(row.into())).collect()
+    }
+
+    /// Parses the values of a query that has one column.
+    pub(crate) fn column<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<Vec<T>> {
+        let records = self.records(sql, parameters)?;
+        records
+            .into_iter()
+            .flat_map(JsonObject::into_values)
+            .map(parse)
+            .collect()
+    }
+
+    /// Returns all rows of a query, for a caller that only counts them or passes them on.
     pub(crate) fn records(&self, sql: &str, parameters: impl Params) -> Result<Vec<JsonObject>> {
         let mut statement = self
             .connection

@@ -31,6 +31,7 @@ mod mirror;
 mod monitoring;
 mod output;
 mod publish;
+mod results;
 mod run;
 mod serve;
 mod signals;

@@ -9,7 +9,7 @@ use std::io::{Write, stdout};
 use crate::args::Policy;
 use crate::context::Session;
 use crate::failure::Result;
-use crate::output::conflicts::{ConflictState, Conflicts, MAX_LISTED};
+use crate::output::conflicts::{ConflictState, Conflicts, MAX_LISTED, Resolution};
 use crate::output::terminal::{Style, Terminal, width_of};
 
 /// The search for rules ends after this many previews.
@@ -144,8 +144,8 @@ pub(crate) fn print(session: &Session, given: &Policy, preview: Preview<'_>) -> 
         let choice = Attempt::with_rules(session, attempt.policy_with(on_conflict), preview)?;
         if choice.succeeds {
             let rules = added_options(given, &choice.policy);
-            let our_losses = choice.conflicts.count("replaced");
-            let their_losses = choice.conflicts.count("omitted");
+            let our_losses = choice.conflicts.count(Resolution::Replaced);
+            let their_losses = choice.conflicts.count(Resolution::Omitted);
             let text = format!(
                 "- Add {rules}--on-conflict {on_conflict}, which discards {our_losses} of our changes and \
                  {their_losses} of theirs. --dry-run lists them."

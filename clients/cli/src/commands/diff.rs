@@ -1,6 +1,7 @@
 //! The subcommands `diff`, `show` and `blame`.
 
 use maniac_base::Kind;
+use serde::Deserialize;
 use sqlite_maniac::rusqlite::types::Value;
 
 use super::log;
@@ -8,8 +9,8 @@ use crate::args::{Blame, Diff, DiffOptions, RowFilter, Selection, Show};
 use crate::context::{Context, Session};
 use crate::failure::{Failure, Result};
 use crate::output::diff_view;
+use crate::output::escaped;
 use crate::output::terminal::{Terminal, width_of};
-use crate::output::text;
 use crate::times;
 
 pub(crate) fn diff(context: &Context, args: &Diff) -> Result {
@@ -96,34 +97,47 @@ fn print(
     }
 }
 
+/// A row of `maniac_blame`.
+#[derive(Deserialize)]
+struct BlamedColumn {
+    column_name: String,
+    /// The version that last changed the column, if it is retained.
+    version: Option<u64>,
+    time: Option<String>,
+    /// The value as JSON text.
+    value: String,
+}
+
 pub(crate) fn blame(context: &Context, args: &Blame) -> Result {
     /// The width of the version and the time, with the gaps between all columns.
     const FIXED_WIDTH: usize = 40;
     let session = context.open(&args.store, &args.selection)?;
-    let rows = session.records("SELECT * FROM maniac_blame(?, ?)", [&args.table, &args.key])?;
+    let rows: Vec<BlamedColumn> =
+        session.rows("SELECT * FROM maniac_blame(?, ?)", [&args.table, &args.key])?;
 
     // The values get the width that the other columns leave.
     let columns = ["column_name", "version", "time", "value"].map(str::to_owned);
     let name_width = rows
         .iter()
-        .map(|row| width_of(&text(&row["column_name"])))
+        .map(|row| width_of(&escaped(&row.column_name)))
         .fold(columns[0].len(), usize::max);
     let width = Terminal::new()
         .width
         .saturating_sub(name_width + FIXED_WIDTH);
-    let rows = rows.into_iter().map(|mut row| {
-        // `maniac_blame` returns each value as JSON text.
-        let value = row["value"]
-            .as_str()
-            .and_then(|json| serde_json::from_str(json).ok())
-            .unwrap_or_default();
-        row["value"] = if context.output.json {
+    let rows = rows.into_iter().map(|row| {
+        let value = serde_json::from_str(&row.value).unwrap_or_default();
+        let value = if context.output.json {
             value
         } else {
             // The excerpt of a long value starts at byte 0.
             diff_view::abbreviate(&value, 0, width).into()
         };
-        Ok(row.into_values().collect())
+        Ok(vec![
+            row.column_name.into(),
+            row.version.into(),
+            row.time.into(),
+            value,
+        ])
     });
     context.output.rows(&columns, rows)
 }

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::args::Erase;
 use crate::context::{Context, Session};
@@ -11,7 +12,36 @@ use crate::database::kept::{self, KeptReason};
 use crate::database::staging::{self, Staging};
 use crate::failure::Result;
 use crate::mirror;
-use crate::output::text;
+use crate::output::escaped;
+use crate::results::Verbatim;
+
+/// The result of `maniac_erase`.
+#[derive(Deserialize)]
+struct Erasure {
+    /// The oldest version that is kept.
+    before: u64,
+    bucket: Option<String>,
+    remaining: Vec<Verbatim<RemainingCopy>>,
+}
+
+/// A place that may still hold erased data.
+#[derive(Deserialize, Serialize)]
+struct RemainingCopy {
+    kind: String,
+    name: String,
+    remedy: String,
+}
+
+impl RemainingCopy {
+    fn line(&self) -> String {
+        format!(
+            "\n  {} ({})\n      {}",
+            escaped(&self.kind),
+            escaped(&self.name),
+            escaped(&self.remedy)
+        )
+    }
+}
 
 pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     // The store of a followed file first records the file's newest commits.
@@ -23,25 +53,21 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     } else {
         "SELECT maniac_erase(?, 'dry run')"
     };
-    let mut report = session.json(sql, [args.before.as_deref().unwrap_or("all history")])?;
+    let report: Verbatim<Erasure> =
+        session.json(sql, [args.before.as_deref().unwrap_or("all history")])?;
 
-    let mut remaining = remaining_copies(&session, store, &report, args.yes)?;
-    remaining.extend(
-        report["remaining"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .cloned(),
-    );
+    let local_copies = remaining_copies(&session, store, &report, args.yes)?;
+    let mut lines = String::new();
+    let mut remaining = Vec::new();
+    for copy in &local_copies {
+        lines += &copy.line();
+        remaining.push(json!(copy));
+    }
+    for copy in &report.remaining {
+        lines += &copy.line();
+        remaining.push(json!(copy));
+    }
 
-    let line = |item: &Value| {
-        format!(
-            "\n  {} ({})\n      {}",
-            text(&item["kind"]),
-            text(&item["name"]),
-            text(&item["remedy"])
-        )
-    };
     let (verb, advice) = if args.yes {
         ("Erased", "")
     } else {
@@ -50,19 +76,20 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
             "\nThis cannot be undone. Add --yes to do it.",
         )
     };
-    let bucket = match report["bucket"].as_str() {
+    let bucket = match &report.bucket {
         Some(url) => format!(" and {url}"),
         None => String::new(),
     };
     let message = format!(
         "{verb} the history before version {} from {}{}.\nOld data may remain in:{}{advice}",
-        report["before"],
+        report.before,
         store.display(),
         bucket,
-        remaining.iter().map(line).collect::<String>()
+        lines
     );
-    report["remaining"] = remaining.into();
-    context.output.done(&message, &report)
+    let mut json = report.json;
+    json["remaining"] = remaining.into();
+    context.output.done(&message, &json)
 }
 
 /// Lists the copies of old data that only the command knows, each with its remedy. With
@@ -70,13 +97,17 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
 fn remaining_copies(
     session: &Session,
     store: &Path,
-    report: &Value,
+    report: &Erasure,
     is_confirmed: bool,
-) -> Result<Vec<Value>> {
-    let item = |kind, path: &Path, remedy| json!({"kind": kind, "name": path.to_string_lossy(), "remedy": remedy});
+) -> Result<Vec<RemainingCopy>> {
+    let item = |kind: &str, path: &Path, remedy: &str| RemainingCopy {
+        kind: kind.into(),
+        name: path.to_string_lossy().into(),
+        remedy: remedy.into(),
+    };
     let mut remaining = Vec::new();
     // The note says that the store is meant to have a bucket, which it has not reached yet.
-    if report["bucket"].is_null() && bucket_note::read(store).is_some() {
+    if report.bucket.is_none() && bucket_note::read(store).is_some() {
         let remedy = "erase again when the service has connected";
         remaining.push(item("unreached bucket", store, remedy));
     }
@@ -94,11 +125,8 @@ fn remaining_copies(
         };
         remaining.push(item(kind, &kept.path, "delete it"));
     }
-    let captures = session.records("SELECT file FROM maniac_capture", [])?;
-    let files: Vec<PathBuf> = captures
-        .iter()
-        .map(|row| text(&row["file"]).into())
-        .collect();
+    let captures: Vec<String> = session.column("SELECT file FROM maniac_capture", [])?;
+    let files: Vec<PathBuf> = captures.iter().map(|file| escaped(file).into()).collect();
     for kept in files.iter().flat_map(|file| kept::list(file)) {
         let remedy = "delete it, with its -wal, -shm and -journal";
         remaining.push(item("replaced file", &kept.path, remedy));

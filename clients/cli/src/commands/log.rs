@@ -2,27 +2,59 @@
 
 use std::io::{Write, stdout};
 
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::args::{JsonObject, Log};
 use crate::context::{Context, Session};
 use crate::failure::Result;
+use crate::output::escaped;
 use crate::output::terminal::{Span, Style, Terminal};
-use crate::output::text;
+use crate::results::{Members, Verbatim, parse};
 use crate::signals;
 
-/// The name, the sign and the colour of each count.
-const OPERATIONS: [(&str, char, Style); 3] = [
-    ("insert", '+', Style::Green),
-    ("update", '~', Style::Yellow),
-    ("delete", '-', Style::Red),
-];
 /// A version lists this many tables, and this many schema changes.
 const MAX_LISTED: usize = 8;
 /// The longest range of versions in one query, which a signal cannot interrupt between two matches.
 const MAX_SPAN: i64 = 1 << 16;
 /// The argument of LIMIT for all rows.
 const NO_LIMIT: i64 = -1;
+
+/// A row of `maniac_log`.
+#[derive(Deserialize)]
+pub(crate) struct LogEntry {
+    version: i64,
+    time: String,
+    kind: String,
+    /// It is 1 for a very large transaction, whose counts are estimates.
+    estimated: i64,
+    operations: Members<TableOperations>,
+}
+
+/// What a version has done to one table. An operation that it has not used has no count.
+#[derive(Deserialize)]
+struct TableOperations {
+    insert: Option<u64>,
+    update: Option<u64>,
+    delete: Option<u64>,
+    /// The summaries of the schema changes.
+    #[serde(default)]
+    schema: Vec<String>,
+}
+
+impl TableOperations {
+    /// Returns each count with its sign and its colour.
+    fn counts(&self) -> impl Iterator<Item = Span> {
+        let operations = [
+            (self.insert, '+', Style::Green),
+            (self.update, '~', Style::Yellow),
+            (self.delete, '-', Style::Red),
+        ];
+        operations
+            .into_iter()
+            .filter_map(|(count, sign, style)| Some((style, format!(" {sign}{}", count?))))
+    }
+}
 
 pub(crate) fn run(context: &Context, args: &Log) -> Result {
     // NULL selects the session's branch. The parameters filter by table, key, operation, start and
@@ -43,9 +75,10 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             up_to,
             limit,
         );
-        session
-            .records(SQL, parameters)
-            .map(|rows| rows.into_iter().map(nested))
+        let rows = session.records(SQL, parameters)?;
+        rows.into_iter()
+            .map(parse_entry)
+            .collect::<Result<Vec<_>>>()
     };
 
     // The log can only be read forwards, so ever longer ranges are read, from the head backwards.
@@ -66,7 +99,7 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
     let mut terminal = Terminal::new();
     if !args.follow {
         if context.output.json || versions.is_empty() {
-            return context.output.done("No version matches.", &versions.into());
+            return context.output.done("No version matches.", &json!(versions));
         }
         for version in versions.iter() {
             print(&mut terminal, version, head)?;
@@ -78,7 +111,7 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
     loop {
         for version in versions.iter().rev() {
             if context.output.json {
-                writeln!(stdout(), "{version}")?
+                writeln!(stdout(), "{}", version.json)?
             } else {
                 print(&mut terminal, version, head)?
             }
@@ -94,44 +127,43 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             .as_i64()
             .unwrap_or(head);
         // `--since` has only chosen where to start, so it does not apply to new versions.
-        versions = read(&None, head, newest, NO_LIMIT)?.collect();
+        versions = read(&None, head, newest, NO_LIMIT)?;
         head = newest.max(head);
     }
 }
 
 /// Returns the row of `maniac_log` for one version, if the branch has it.
-pub(crate) fn entry(session: &Session, version: i64) -> Result<Option<Value>> {
+pub(crate) fn entry(session: &Session, version: i64) -> Result<Option<Verbatim<LogEntry>>> {
     let mut rows = session.records("SELECT * FROM maniac_log WHERE version = ?", [version])?;
-    Ok(rows.pop().map(nested))
+    rows.pop().map(parse_entry).transpose()
 }
 
-/// Parses the columns of `maniac_log` that hold JSON as text.
-fn nested(mut row: JsonObject) -> Value {
+/// Parses a row of `maniac_log`. The columns that hold JSON as text are nested, also in `--json`.
+fn parse_entry(mut row: JsonObject) -> Result<Verbatim<LogEntry>> {
     for column in ["tables", "operations"] {
         row[column] = row[column]
             .as_str()
             .and_then(|json| serde_json::from_str(json).ok())
             .unwrap_or_default();
     }
-    row.into()
+    parse(row.into())
 }
 
 /// Prints one version, with its number aligned to that of `head`.
-pub(crate) fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
+pub(crate) fn print(terminal: &mut Terminal, row: &LogEntry, head: i64) -> Result {
     let digits = head.to_string().len();
-    let time = text(&row["time"]);
+    let time = &row.time;
     let mut spans = vec![
-        (Style::Bold, format!("{:>digits$}", text(&row["version"]))),
+        (Style::Bold, format!("{:>digits$}", row.version)),
         (Style::Plain, format!("  {time}")),
     ];
     let changes = changes(row);
     // The kind is shown if the changes would not reveal it, or if there are none.
-    if changes.is_empty() || (row["kind"] != "transaction" && row["kind"] != "schema") {
-        spans.push((Style::Bold, format!("  ({})", text(&row["kind"]))));
+    if changes.is_empty() || (row.kind != "transaction" && row.kind != "schema") {
+        spans.push((Style::Bold, format!("  ({})", row.kind)));
     }
     spans.extend(changes);
-    // The counts of a very large transaction are estimates.
-    if row["estimated"] == 1 {
+    if row.estimated == 1 {
         spans.push((Style::Plain, "  (estimated)".to_owned()));
     }
     // Continuation lines start after the version, the time and their two gaps.
@@ -139,22 +171,16 @@ pub(crate) fn print(terminal: &mut Terminal, row: &Value, head: i64) -> Result {
 }
 
 /// Describes what a version has changed. Deletes and drops come first, so they are omitted last.
-fn changes(row: &Value) -> Vec<Span> {
-    // `operations` maps each table to its counts, and to the summaries of its `schema` changes.
-    let mut tables: Vec<_> = row["operations"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .collect();
+fn changes(row: &LogEntry) -> Vec<Span> {
+    let mut tables = Vec::from_iter(&row.operations.0);
     let mut objects: Vec<_> = tables
         .iter()
-        .filter_map(|(_, counts)| counts["schema"].as_array())
-        .flatten()
-        .map(text)
+        .flat_map(|(_, operations)| &operations.schema)
+        .map(|summary| escaped(summary))
         .collect();
     objects.sort_by_key(|summary| !summary.starts_with("drop table"));
-    tables.retain(|(_, counts)| OPERATIONS.iter().any(|(name, ..)| counts[name].is_number()));
-    tables.sort_by_key(|(_, counts)| std::cmp::Reverse(counts["delete"].as_u64()));
+    tables.retain(|(_, operations)| operations.counts().next().is_some());
+    tables.sort_by_key(|(_, operations)| std::cmp::Reverse(operations.delete));
 
     let omitted = |total: usize, noun: &str| {
         (
@@ -163,13 +189,9 @@ fn changes(row: &Value) -> Vec<Span> {
         )
     };
     let mut spans = Vec::new();
-    for (table, counts) in tables.iter().take(MAX_LISTED) {
+    for (table, operations) in tables.iter().take(MAX_LISTED) {
         spans.push((Style::Plain, format!("  {table}")));
-        for (name, sign, style) in OPERATIONS {
-            if let Some(count) = counts.get(name) {
-                spans.push((style, format!(" {sign}{count}")));
-            }
-        }
+        spans.extend(operations.counts());
     }
     if tables.len() > MAX_LISTED {
         spans.push(omitted(tables.len(), "tables"));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use maniac_base::Kind;
 use maniac_status::WriteLockRow;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::args::{Fsck, Gc, Store};
@@ -14,7 +14,8 @@ use crate::database::{bucket_note, kept};
 use crate::failure::{Failure, FailureKind, Result};
 use crate::monitoring::is_node;
 use crate::monitoring::{describe, problems};
-use crate::output::text;
+use crate::output::{escaped, text};
+use crate::results::Verbatim;
 
 pub(crate) fn status(context: &Context, args: &Store) -> Result {
     let database = context.locate(&args.store)?;
@@ -201,6 +202,14 @@ pub(crate) fn fsck(context: &Context, args: &Fsck) -> Result {
     ))
 }
 
+/// The result of `maniac_gc` or of `maniac_gc_remote`.
+#[derive(Deserialize)]
+struct Garbage {
+    #[serde(rename = "files", alias = "objects")]
+    names: Vec<String>,
+    bytes: u64,
+}
+
 pub(crate) fn gc(context: &Context, args: &Gc) -> Result {
     let (function, list) = if args.remote {
         ("maniac_gc_remote", "objects")
@@ -212,19 +221,18 @@ pub(crate) fn gc(context: &Context, args: &Gc) -> Result {
     } else {
         ("", "Deleted")
     };
-    let garbage = Session::new(context.locate(&args.store)?.branch("main")?)
+    let garbage: Verbatim<Garbage> = Session::new(context.locate(&args.store)?.branch("main")?)
         .json(&format!("SELECT {function}({argument})"), [])?;
-    let names: Vec<String> = garbage[list]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|name| text(name) + "\n")
+    let names: Vec<String> = garbage
+        .names
+        .iter()
+        .map(|name| escaped(name) + "\n")
         .collect();
     let message = format!(
         "{}{verb} {} {list}, {} bytes.",
         names.concat(),
         names.len(),
-        garbage["bytes"]
+        garbage.bytes
     );
-    context.output.done(&message, &garbage)
+    context.output.done(&message, &garbage.json)
 }

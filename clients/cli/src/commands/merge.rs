@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::advice;
@@ -17,11 +18,41 @@ use crate::extensions;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::conflicts::{ConflictState, Conflicts, list_conflicts};
 use crate::output::diff_view;
+use crate::results::{Members, Verbatim};
 use crate::times;
 
 /// For a table with more new ids, only their number is printed. The JSON summary has all of them.
 const MAX_LISTED_IDS: usize = 100;
 const REFUSAL: &str = "nothing changed, because of these conflicts";
+
+/// The result of `maniac_merge`, `maniac_pull` or `maniac_undo`.
+#[derive(Deserialize)]
+pub(crate) struct MergeSummary {
+    #[serde(flatten)]
+    target: MergeTarget,
+    /// It is `None` after a fast-forward.
+    rows: Option<u64>,
+    conflicts: u64,
+    #[serde(default)]
+    renumbered: NewIds,
+    #[serde(default)]
+    renumbered_source: NewIds,
+    /// The foreign keys that are invalid, and were not checked.
+    #[serde(default)]
+    unchecked: Vec<String>,
+}
+
+/// Where a merge has put its result.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum MergeTarget {
+    Version(u64),
+    /// A followed file, whose change gets a version only when the capture reads it.
+    File(String),
+}
+
+/// The new ids of the rows that had to be renumbered, by table and by old id.
+type NewIds = Members<Members<i64>>;
 
 /// Opens the branch to change. The store of a followed file stands for the file beside it.
 fn open(
@@ -102,7 +133,7 @@ fn refuse_merge<T>(
     session: &Session,
     failure: Failure,
     policy: &Policy,
-    merge: &dyn Fn(&Policy, bool) -> Result<Value>,
+    merge: &dyn Fn(&Policy, bool) -> Result<Verbatim<MergeSummary>>,
 ) -> Result<T> {
     let preview = |policy: &Policy| -> Result {
         merge(policy, true)?;
@@ -121,7 +152,7 @@ pub(crate) fn run(
     done: &str,
     policy: &Policy,
     is_dry_run: bool,
-    merge: &dyn Fn(&Policy, bool) -> Result<Value>,
+    merge: &dyn Fn(&Policy, bool) -> Result<Verbatim<MergeSummary>>,
 ) -> Result {
     let summary = match merge(policy, is_dry_run) {
         Ok(summary) => summary,
@@ -325,43 +356,88 @@ fn print_resolved(context: &Context, session: &Session) -> Result {
 }
 
 /// Prints the summary of a merge, and the conflicts that it has resolved.
-fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> Result {
-    let version = &summary["version"];
-    let rows = &summary["rows"];
-    let conflicts = &summary["conflicts"];
-    let mut text = if let Some(file) = summary["file"].as_str() {
-        format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved.")
-    } else if rows.is_null() {
-        format!("{done}: version {version}, fast-forward.")
-    } else {
-        format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved.")
+fn report(
+    context: &Context,
+    session: &Session,
+    done: &str,
+    summary: &Verbatim<MergeSummary>,
+) -> Result {
+    context
+        .output
+        .done(&describe(done, summary), &summary.json)?;
+    print_resolved(context, session)
+}
+
+fn describe(done: &str, summary: &MergeSummary) -> String {
+    let conflicts = summary.conflicts;
+    let mut text = match (&summary.target, summary.rows) {
+        (MergeTarget::File(file), rows) => {
+            format!(
+                "{done} in {file}: {} rows, {conflicts} conflicts resolved.",
+                json!(rows)
+            )
+        }
+        (MergeTarget::Version(version), None) => {
+            format!("{done}: version {version}, fast-forward.")
+        }
+        (MergeTarget::Version(version), Some(rows)) => {
+            format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved.")
+        }
     };
 
-    // These fields map each table to the old and new ids of the rows that had to be renumbered.
-    for (field, whose) in [("renumbered", ""), ("renumbered_source", "their ")] {
-        for (table, ids) in summary[field].as_object().into_iter().flatten() {
-            match ids.as_object() {
-                Some(ids) if ids.len() <= MAX_LISTED_IDS => {
-                    for (old, new) in ids {
-                        text += &format!("\n{table}: {whose}id {old} is now {new}.");
-                    }
-                }
-                ids => {
-                    let count = ids.map_or(0, |ids| ids.len());
-                    text += &format!("\n{table}: {count} rows have new ids.");
-                }
+    for (Members(tables), whose) in [
+        (&summary.renumbered, ""),
+        (&summary.renumbered_source, "their "),
+    ] {
+        for (table, Members(ids)) in tables {
+            if ids.len() > MAX_LISTED_IDS {
+                text += &format!("\n{table}: {} rows have new ids.", ids.len());
+                continue;
+            }
+            for (old, new) in ids {
+                text += &format!("\n{table}: {whose}id {old} is now {new}.");
             }
         }
     }
-    for key in summary["unchecked"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-    {
+    for key in &summary.unchecked {
         text += &format!("\nThe foreign key {key} is invalid, and was not checked.");
     }
+    text
+}
 
-    context.output.done(&text, summary)?;
-    print_resolved(context, session)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::results::parse;
+
+    #[test]
+    fn a_summary_is_described_and_keeps_its_json() {
+        let cases = [
+            (
+                r#"{"version":4,"ancestor":2,"source":4,"rows":null,"conflicts":0}"#,
+                "Merged: version 4, fast-forward.",
+            ),
+            (
+                r#"{"file":"app.db","ancestor":2,"rows":3,"conflicts":1,"locked_ms":0.25}"#,
+                "Merged in app.db: 3 rows, 1 conflicts resolved.",
+            ),
+            (
+                r#"{"version":5,"rows":2,"conflicts":0,"renumbered_source":{"t":{"9":12,"10":11}},"unchecked":["k"]}"#,
+                "Merged: version 5, 2 rows, 0 conflicts resolved.\n\
+                 t: their id 9 is now 12.\n\
+                 t: their id 10 is now 11.\n\
+                 The foreign key k is invalid, and was not checked.",
+            ),
+        ];
+        for (json, expected) in cases {
+            let summary: Verbatim<MergeSummary> = parse(json.parse().unwrap()).unwrap();
+            assert_eq!(describe("Merged", &summary), expected);
+            assert_eq!(summary.json.to_string(), json);
+        }
+    }
+
+    #[test]
+    fn a_summary_without_a_count_is_an_error() {
+        assert!(parse::<MergeSummary>(json!({"version": 4, "rows": 1})).is_err());
+    }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::merge;
@@ -10,10 +11,28 @@ use crate::args::{CloneArgs, Policy, Pull, Push, SyncArgs};
 use crate::context::options_text;
 use crate::context::{Context, Session, utf8};
 use crate::failure::Result;
-use crate::output::text;
+use crate::output::escaped;
+use crate::results::Verbatim;
 use crate::signals;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The result of `maniac_push`.
+#[derive(Deserialize)]
+struct PushSummary {
+    pushed: bool,
+    bytes: u64,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+/// A row of `maniac_sync_check`.
+#[derive(Deserialize)]
+struct SyncWarning {
+    target: String,
+    problem: String,
+    remedy: String,
+}
 
 /// Opens `main` with foreign keys enforced, because a pull must not leave rows without parents.
 fn open(context: &Context, store: &Path) -> Result<Session> {
@@ -60,29 +79,30 @@ pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
 }
 
 pub(crate) fn push(context: &Context, args: Push) -> Result {
-    let summary = open(context, &args.store)?.json(
+    let summary: Verbatim<PushSummary> = open(context, &args.store)?.json(
         "SELECT maniac_push(?, ?)",
         (&args.url, options_text(args.options.as_ref())),
     )?;
-    for warning in summary["warnings"].as_array().into_iter().flatten() {
-        eprintln!("maniac: warning: {}", text(warning));
+    for warning in &summary.warnings {
+        eprintln!("maniac: warning: {}", escaped(warning));
     }
-    let text = if summary["pushed"] == true {
-        format!("Pushed {} bytes.", summary["bytes"])
+    let text = if summary.pushed {
+        format!("Pushed {} bytes.", summary.bytes)
     } else {
         "There is nothing to push.".into()
     };
-    context.output.done(&text, &summary)
+    context.output.done(&text, &summary.json)
 }
 
 /// Lists the parts of the schema that will cause conflicts between clones.
 fn check(context: &Context, session: &Session) -> Result {
-    let warnings = session.records("SELECT * FROM maniac_sync_check", [])?;
+    let warnings: Vec<Verbatim<SyncWarning>> =
+        session.rows("SELECT * FROM maniac_sync_check", [])?;
     let mut lines = Vec::new();
     for warning in &warnings {
-        let target = text(&warning["target"]);
-        let problem = text(&warning["problem"]);
-        let remedy = text(&warning["remedy"]);
+        let target = escaped(&warning.target);
+        let problem = escaped(&warning.problem);
+        let remedy = escaped(&warning.remedy);
         lines.push(format!("{target}: {problem}\n  {remedy}"));
     }
     if warnings.is_empty() {

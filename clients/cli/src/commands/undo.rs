@@ -12,7 +12,7 @@ use sqlite_maniac::rusqlite::{Connection, OpenFlags};
 use crate::args::Undo;
 use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
-use crate::output::conflicts::Conflicts;
+use crate::output::conflicts::{Conflicts, Resolution};
 use crate::signals;
 
 /// The pause between two attempts to lock the file. SQLite's own pauses grow, and would seldom find
@@ -100,20 +100,17 @@ pub(crate) fn print_sql(context: &Context, session: &Session, request: &str) -> 
         [request],
     );
     // The conflicts are read even after a failure, because an `aborted` one is its cause.
-    let Conflicts(conflicts) = Conflicts::read(session)?;
-    if conflicts
-        .iter()
-        .any(|conflict| conflict["resolution"] == "aborted")
-    {
+    let conflicts = Conflicts::read(session)?;
+    if conflicts.count(Resolution::Aborted) > 0 {
         return Err(Failure::new(
             FailureKind::Conflict,
             "there are conflicts: omit --sql to list them",
         ));
     }
-    if !conflicts.is_empty() && !context.output.json {
+    if !conflicts.0.is_empty() && !context.output.json {
         eprintln!(
             "maniac: warning: the script resolves {} conflicts: omit --sql to list them",
-            conflicts.len()
+            conflicts.0.len()
         );
     }
     outcome

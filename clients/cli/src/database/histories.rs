@@ -1,10 +1,9 @@
 //! Reads the result of `_maniac_remote_histories`.
 
-use maniac_base::Kind;
 use serde::Deserialize;
 
 use crate::context::Session;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 
 /// One history of a prefix.
 ///
@@ -47,6 +46,5 @@ pub(crate) fn replaced_histories(
 }
 
 fn list(session: &Session, url: &str, options: Option<&str>) -> Result<Vec<History>> {
-    let rows = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
-    serde_json::from_value(rows).map_err(|error| Failure::new(Kind::Internal, error))
+    session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))
 }

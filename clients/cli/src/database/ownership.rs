@@ -8,8 +8,7 @@ use std::time::Duration;
 use maniac_base::Kind;
 use maniac_status::RemoteRow;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::histories::{History, current_history, replaced_histories};
 use super::lease::{Lease, LeaseAction, LeaseStatus, RootState};
@@ -18,6 +17,7 @@ use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result};
 use crate::link::{PARENT, ToParent};
 use crate::output::service_log::{ProblemLog, log};
+use crate::results::parse;
 use crate::signals;
 use crate::stop::Stop;
 
@@ -71,8 +71,11 @@ struct CachedComparison {
     result: Comparison,
 }
 
-fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
-    serde_json::from_value(value).map_err(|error| Failure::new(Kind::Internal, error))
+/// The result of `maniac_remote_verify`.
+#[derive(Deserialize)]
+struct BucketVerification {
+    /// The objects that were uploaded again.
+    repaired: Vec<String>,
 }
 
 /// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless
@@ -83,13 +86,13 @@ pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<
     } else {
         "SELECT maniac_remote_verify()"
     };
-    // The result lists the objects that were uploaded again.
-    let repaired = &session.json(sql, [])?["repaired"];
-    if repaired.get(0).is_none() {
+    let BucketVerification { repaired } = session.json(sql, [])?;
+    if repaired.is_empty() {
         return Ok(None);
     }
     Ok(Some(format!(
-        "the lost or corrupt objects {repaired} were uploaded again"
+        "the lost or corrupt objects {} were uploaded again",
+        json!(repaired)
     )))
 }
 
@@ -139,7 +142,7 @@ impl Ownership {
             return parent.call(call, Duration::MAX);
         }
         let parameters = (&self.url, utf8(&self.store)?, action.word(), &self.options);
-        parse(session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)?)
+        session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)
     }
 
     /// Returns true if this instance holds the lease, and no other has written to the prefix since
@@ -259,10 +262,10 @@ impl Ownership {
 
     /// Uploads the store beside the prefix's own history, as a diverged one.
     pub(crate) fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
-        parse(session.json(
+        session.json(
             "SELECT _maniac_remote_upload_diverged(?, ?)",
             (&self.url, &self.options),
-        )?)
+        )
     }
 
     /// Makes the store the prefix's writer, which fences the previous one.

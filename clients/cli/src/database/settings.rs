@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use maniac_base::Kind;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use sqlite_maniac::default_store;
 
 use super::file_pattern::FilePattern;
@@ -25,6 +25,14 @@ const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'-')
     .remove(b'_');
+
+/// The result of `_maniac_remote_of`.
+#[derive(Deserialize)]
+struct RememberedBucket {
+    url: String,
+    /// The text of a JSON object. It is empty if the bucket has no options.
+    options: String,
+}
 
 /// One `[[database]]` of the configuration file. `docs/reference/options.md` describes the
 /// settings.
@@ -91,13 +99,12 @@ impl DatabaseSettings {
         if self.remote.is_some() || is_node(&store) || !store.join("REMOTE").exists() {
             return Ok(self);
         }
-        let read = || Session::without_key()?.value("SELECT _maniac_remote_of(?)", [utf8(&store)?]);
+        let read = || Session::without_key()?.json("SELECT _maniac_remote_of(?)", [utf8(&store)?]);
         // The last upload after a signal needs the bucket too.
-        let remembered = Stop::default().enter(read)?;
-        let parse = |json: &Value| serde_json::from_str::<JsonObject>(json.as_str()?).ok();
-        if let Some(bucket) = parse(&remembered) {
-            self.remote = bucket["url"].as_str().map(str::to_owned);
-            self.remote_options = parse(&bucket["options"]);
+        let remembered: Option<RememberedBucket> = Stop::default().enter(read)?;
+        if let Some(bucket) = remembered {
+            self.remote = Some(bucket.url);
+            self.remote_options = serde_json::from_str(&bucket.options).ok();
         }
         Ok(self)
     }

@@ -48,11 +48,11 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let Ok(directory) = directory_of(store.path()) else {
         return Ok(Vec::new());
     };
-    let branches =
-        Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
-    let names = branches.iter().filter_map(|branch| branch["name"].as_str());
-    let cached = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
-    cached
+    let mut branches: Vec<String> =
+        Session::new(store.read(None, None)?).column("SELECT name FROM maniac_branches", [])?;
+    branches.retain(|name| directory.join(database_name(PREFIX, name)).exists());
+    branches
+        .iter()
         .map(|name| start(context, store.path(), name, IfChanged::Keep))
         .collect()
 }

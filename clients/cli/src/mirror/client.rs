@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use maniac_base::Kind;
 use maniac_route::protocol::{Command, Format};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cache::Cache;
 use super::duckdb::DuckDb;
 use super::progress::with_progress;
 use super::socket::{POLL_INTERVAL, Socket};
-use crate::args::JsonObject;
 use crate::failure::{Failure, Result};
 use crate::signals;
 
@@ -79,8 +79,8 @@ impl Mirror {
         &self.label.branch
     }
 
-    /// Returns the rows of one SELECT.
-    pub(crate) fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
+    /// Parses the rows of one SELECT. The fields of `T` have the names of the columns.
+    pub(crate) fn rows<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>> {
         let mut json = Vec::new();
         self.query(sql, Format::Json, &mut json)?;
         serde_json::from_slice(&json).map_err(|error| Failure::new(Kind::Internal, error))

@@ -5,6 +5,7 @@
 //!   ticket id=2  updated_at: ours "2026-05-03", theirs "2026-05-01"
 //! ```
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::diff_view::abbreviate;
@@ -12,6 +13,7 @@ use super::terminal::{Span, Style, Terminal};
 use crate::args::JsonObject;
 use crate::context::{Context, Session};
 use crate::failure::{Failure, FailureKind, Result};
+use crate::results::{Verbatim, json_text};
 
 /// A refusal prints this many conflicts. Resolved ones are all printed, because they lose values.
 pub(crate) const MAX_LISTED: usize = 12;
@@ -24,23 +26,51 @@ pub(crate) enum ConflictState {
     Resolved,
 }
 
+/// What has become of a conflict.
+#[derive(Clone, Copy, Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Resolution {
+    /// It has refused the command.
+    Aborted,
+    /// Our value has lost.
+    Replaced,
+    /// Their value has lost.
+    Omitted,
+}
+
+/// A row of `maniac_conflicts`. The key and the values of a row are JSON objects, as text.
+#[derive(Deserialize)]
+pub(crate) struct Conflict {
+    table_name: String,
+    op: Option<String>,
+    kind: String,
+    key: String,
+    #[serde(rename = "current")]
+    ours: Option<String>,
+    #[serde(rename = "new")]
+    theirs: Option<String>,
+    resolution: Resolution,
+    reason: Option<String>,
+    /// The advised rules, each of the form `TARGET=RULE`.
+    #[serde(deserialize_with = "json_text")]
+    rules: Vec<String>,
+    remedy: Option<String>,
+}
+
 /// The conflicts of a connection's last merge.
-pub(crate) struct Conflicts(pub Vec<JsonObject>);
+pub(crate) struct Conflicts(pub Vec<Verbatim<Conflict>>);
 
 impl Conflicts {
     pub(crate) fn read(session: &Session) -> Result<Conflicts> {
         session
-            .records("SELECT * FROM maniac_conflicts", [])
+            .rows("SELECT * FROM maniac_conflicts", [])
             .map(Conflicts)
     }
 
     /// Returns the advised rules with their targets.
     pub(crate) fn rules(&self) -> impl Iterator<Item = (String, String)> {
-        // The column `rules` is a JSON array of texts of the form `TARGET=RULE`.
-        let lists = self.0.iter().filter_map(|conflict| {
-            serde_json::from_str::<Vec<String>>(conflict["rules"].as_str()?).ok()
-        });
-        lists.flatten().filter_map(|assignment| {
+        let assignments = self.0.iter().flat_map(|conflict| &conflict.rules);
+        assignments.filter_map(|assignment| {
             let (target, rule) = assignment.split_once('=')?;
             Some((target.into(), rule.into()))
         })
@@ -50,31 +80,30 @@ impl Conflicts {
     pub(crate) fn remedy(&self) -> Option<&str> {
         self.0
             .iter()
-            .find_map(|conflict| conflict["remedy"].as_str())
+            .find_map(|conflict| conflict.remedy.as_deref())
     }
 
     /// Returns true if all conflicts concern the whole database, as a repeated undo does. The
     /// reason then names the only way out.
     pub(crate) fn concern_database(&self) -> bool {
-        let is_database =
-            |conflict: &JsonObject| conflict["key"] == r#"{"type":"database","name":"main"}"#;
-        self.0.iter().all(is_database)
+        const DATABASE_KEY: &str = r#"{"type":"database","name":"main"}"#;
+        self.0.iter().all(|conflict| conflict.key == DATABASE_KEY)
     }
 
     /// Returns true if both sides have updated a value, so that a rule for its column could decide.
     pub(crate) fn has_two_values(&self) -> bool {
         self.0.iter().any(|conflict| {
-            conflict["kind"] == "both changed"
-                && conflict["op"] == "UPDATE"
-                && !conflict["current"].is_null()
+            conflict.kind == "both changed"
+                && conflict.op.as_deref() == Some("UPDATE")
+                && conflict.ours.is_some()
         })
     }
 
     /// Returns the number of conflicts that have this resolution.
-    pub(crate) fn count(&self, resolution: &str) -> usize {
+    pub(crate) fn count(&self, resolution: Resolution) -> usize {
         self.0
             .iter()
-            .filter(|conflict| conflict["resolution"] == resolution)
+            .filter(|conflict| conflict.resolution == resolution)
             .count()
     }
 
@@ -95,13 +124,13 @@ impl Conflicts {
         // Adjacent conflicts with the same reason share one heading.
         let mut last_reason = None;
         for conflict in self.0.iter().take(max) {
-            let reason = conflict["reason"].as_str().or(conflict["kind"].as_str());
-            if reason != last_reason {
-                terminal.paragraph(0, Style::Bold, reason.unwrap_or_default())?;
-                last_reason = reason;
+            let reason = conflict.reason.as_ref().unwrap_or(&conflict.kind);
+            if Some(reason) != last_reason {
+                terminal.paragraph(0, Style::Bold, reason)?;
+                last_reason = Some(reason);
             }
             // The reason of a schema conflict names its object, so that needs no further line.
-            if conflict["table_name"] != "sqlite_schema" {
+            if conflict.table_name != "sqlite_schema" {
                 terminal.line(4, describe(conflict, state))?;
             }
         }
@@ -117,18 +146,15 @@ impl Conflicts {
 }
 
 /// Returns the table, the key and the columns that differ.
-fn describe(conflict: &JsonObject, state: ConflictState) -> Vec<Span> {
-    let parse = |column: &str| serde_json::from_str::<JsonObject>(conflict[column].as_str()?).ok();
-    let key = parse("key").unwrap_or_default();
-    let ours = parse("current");
-    let theirs = parse("new");
+fn describe(conflict: &Conflict, state: ConflictState) -> Vec<Span> {
+    let parse = |json: &str| serde_json::from_str::<JsonObject>(json).ok();
+    let key = parse(&conflict.key).unwrap_or_default();
+    let ours = conflict.ours.as_deref().and_then(parse);
+    let theirs = conflict.theirs.as_deref().and_then(parse);
     // The excerpt of a long value starts at byte 0.
     let show = |value: &Value| abbreviate(value, 0, VALUE_WIDTH);
 
-    let mut spans = vec![format!(
-        "  {}",
-        conflict["table_name"].as_str().unwrap_or_default()
-    )];
+    let mut spans = vec![format!("  {}", conflict.table_name)];
     spans.extend(
         key.iter()
             .map(|(name, value)| format!(" {name}={}", show(value))),
@@ -165,7 +191,7 @@ fn describe(conflict: &JsonObject, state: ConflictState) -> Vec<Span> {
     }
 
     if state == ConflictState::Resolved {
-        let outcome = if conflict["resolution"] == "omitted" {
+        let outcome = if conflict.resolution == Resolution::Omitted {
             "  (theirs omitted)"
         } else {
             "  (ours replaced)"
@@ -184,11 +210,7 @@ pub(crate) fn list_conflicts<T>(
 ) -> Result<T> {
     let conflicts = Conflicts::read(session)?;
     // Without a conflict that has refused the command, the failure has another cause.
-    if !conflicts
-        .0
-        .iter()
-        .any(|conflict| conflict["resolution"] == "aborted")
-    {
+    if conflicts.count(Resolution::Aborted) == 0 {
         return Err(failure);
     }
     if context.output.json {

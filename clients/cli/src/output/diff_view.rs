@@ -8,6 +8,7 @@
 
 use std::io::{IsTerminal, stdout};
 
+use serde::Deserialize;
 use serde_json::Value;
 use sqlite_maniac::rusqlite::{self, Params, Row};
 
@@ -282,15 +283,24 @@ fn common_bytes(old: &Value, new: &Value) -> usize {
     old.zip(new).take_while(|(old, new)| old == new).count()
 }
 
+/// The object that stands for a text which a plain JSON string cannot represent.
+#[derive(Default, Deserialize)]
+struct WrappedText<'v> {
+    /// A text that could be taken for a blob.
+    text: Option<&'v str>,
+    /// The bytes of a text that is not UTF-8, in the form of a blob.
+    text_bytes: Option<&'v str>,
+}
+
 /// Formats a value of a row. If it is wider than `width`, the result is an excerpt from byte
 /// `start` of its JSON string, followed by its size.
 pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
-    // A text that could be taken for a blob, or that is not UTF-8, is wrapped in an object.
-    let Some(string) = value
-        .as_str()
-        .or(value["text"].as_str())
-        .or(value["text_bytes"].as_str())
-    else {
+    let wrapped = match value {
+        // Any other object is printed as it is.
+        Value::Object(_) => WrappedText::deserialize(value).unwrap_or_default(),
+        _ => WrappedText::default(),
+    };
+    let Some(string) = value.as_str().or(wrapped.text).or(wrapped.text_bytes) else {
         return if value.is_null() {
             "NULL".to_owned()
         } else {
@@ -303,7 +313,7 @@ pub(crate) fn abbreviate(value: &Value, start: usize, width: usize) -> String {
         .strip_prefix("x'")
         .and_then(|rest| rest.strip_suffix('\''));
     let digits = digits.filter(|digits| {
-        value["text"].is_null() && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        wrapped.text.is_none() && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
     });
     let quoted = |part: &str| match digits {
         Some(_) => format!("x'{}'", &part[..part.len() & !1]),

@@ -120,6 +120,18 @@ pub(crate) fn object(columns: &[String], row: Vec<Value>) -> JsonObject {
 
 /// Formats a value for a person. Control characters are escaped, and NULL is empty.
 pub(crate) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => escaped(text),
+        other => other.to_string(),
+    }
+}
+
+/// Escapes the control characters of a text.
+pub(crate) fn escaped(text: &str) -> String {
+    if !text.contains(char::is_control) {
+        return text.to_owned();
+    }
     let escape = |letter: char| {
         if letter.is_control() {
             letter.escape_default().collect()
@@ -127,10 +139,5 @@ pub(crate) fn text(value: &Value) -> String {
             letter.to_string()
         }
     };
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) if !text.contains(char::is_control) => text.clone(),
-        Value::String(text) => text.chars().map(escape).collect(),
-        other => other.to_string(),
-    }
+    text.chars().map(escape).collect()
 }

@@ -12,7 +12,7 @@ use std::{env, fs, io};
 
 use maniac_base::Kind;
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
+use serde::Deserialize;
 
 use crate::args::Restore;
 use crate::context::{Context, Session, read_key, utf8};
@@ -34,6 +34,12 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A bucket that has not answered for this long has an outage.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of `maniac_remote_probe`.
+#[derive(Deserialize)]
+struct Probe {
+    warnings: Vec<String>,
+}
 
 /// The steps by which this instance becomes the owner of one database's prefix, and restores the
 /// database if necessary.
@@ -92,7 +98,7 @@ impl Takeover {
 
         let Ownership { url, options, .. } = &self.ownership;
         let probe = |session: &Session| {
-            let result = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
+            let result: Probe = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
             // The probe makes no request to a folder, so read from one to see whether it answers.
             if url.starts_with("file://")
                 && let Err(failure) = self.current_history(session)
@@ -131,8 +137,7 @@ impl Takeover {
             result => result?,
         };
 
-        let warnings = result["warnings"].as_array().into_iter().flatten();
-        for warning in warnings.filter_map(Value::as_str) {
+        for warning in &result.warnings {
             self.log("warning", warning);
         }
         Ok(true)

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use maniac_base::Kind;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::args::Verify;
@@ -13,7 +14,7 @@ use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::mirror::{self, Mirror, MirrorSettings, literal};
 use crate::monitoring::describe;
-use crate::output::text;
+use crate::output::escaped;
 use crate::signals;
 
 /// One verification, with its results. A failed check does not prevent the others.
@@ -25,6 +26,30 @@ pub(crate) struct Drill<'a> {
     /// The kind, name, version and result of each subject.
     rows: Vec<Vec<Value>>,
     failures: Vec<Failure>,
+}
+
+/// The result of `maniac_verify` in SQLite.
+#[derive(Deserialize)]
+struct VerifiedStore {
+    version: u64,
+    /// The followed file, if the store has one.
+    file: Option<String>,
+    /// The bucket, if the store has one.
+    url: Option<String>,
+}
+
+/// A row of `maniac_verify` in DuckDB.
+#[derive(Deserialize)]
+struct VerifiedTable {
+    table_name: String,
+    version: u64,
+    result: String,
+}
+
+/// A row of `maniac_tenants` that has a mirror.
+#[derive(Deserialize)]
+struct Tenant {
+    mirror: String,
 }
 
 pub(crate) fn run(context: &Context, args: &Verify) -> Result {
@@ -165,7 +190,7 @@ impl<'a> Drill<'a> {
 
         let directory = self.directory.map(utf8).transpose()?;
         // This restores the backup into `directory`, and compares it and the file with the store.
-        let result = match session.json("SELECT maniac_verify(?)", [directory]) {
+        let verified: VerifiedStore = match session.json("SELECT maniac_verify(?)", [directory]) {
             // Find out whether the bucket is at fault, and repair it if so.
             Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
                 // This time, all objects are downloaded and checked.
@@ -182,12 +207,12 @@ impl<'a> Drill<'a> {
             }
             result => result?,
         };
-        for (kind, name) in [("file", &result["file"]), ("bucket", &result["url"])] {
-            if name.is_string() {
+        for (kind, name) in [("file", verified.file), ("bucket", verified.url)] {
+            if let Some(name) = name {
                 self.rows.push(vec![
                     json!(kind),
-                    name.clone(),
-                    result["version"].clone(),
+                    json!(name),
+                    json!(verified.version),
                     json!("equal"),
                 ]);
             }
@@ -217,10 +242,10 @@ impl<'a> Drill<'a> {
             return self.mirror(&mirror, name);
         }
         mirror.wait()?;
-        let tenants =
-            mirror.records("SELECT mirror FROM maniac_tenants() WHERE mirror IS NOT NULL")?;
-        for tenant in tenants.iter().filter_map(|row| row["mirror"].as_str()) {
-            self.mirror(&mirror, tenant)?;
+        let tenants: Vec<Tenant> =
+            mirror.rows("SELECT mirror FROM maniac_tenants() WHERE mirror IS NOT NULL")?;
+        for tenant in tenants {
+            self.mirror(&mirror, &tenant.mirror)?;
         }
         Ok(())
     }
@@ -231,11 +256,12 @@ impl<'a> Drill<'a> {
         if name == process.name() {
             process.wait()?;
         }
-        let tables = process.records(&format!("FROM maniac_verify({})", literal(name)))?;
-        let differing = Vec::from_iter(tables.iter().filter(|table| table["result"] != "equal"));
+        let tables: Vec<VerifiedTable> =
+            process.rows(&format!("FROM maniac_verify({})", literal(name)))?;
+        let differing = Vec::from_iter(tables.iter().filter(|table| table.result != "equal"));
         let listed = differing
             .iter()
-            .map(|table| format!("{} {}", text(&table["table_name"]), text(&table["result"])));
+            .map(|table| format!("{} {}", escaped(&table.table_name), escaped(&table.result)));
         let result = if differing.is_empty() {
             "equal".to_owned()
         } else {
@@ -244,19 +270,13 @@ impl<'a> Drill<'a> {
 
         // A correct view may differ from its query if rows tie at a limit, so a view that was
         // recomputed is no failure.
-        if differing
-            .iter()
-            .any(|table| table["result"] != "recomputed")
-        {
+        if differing.iter().any(|table| table.result != "recomputed") {
             self.failures.push(Failure::new(
                 FailureKind::Problem,
                 format!("mirror {name} differed from its source: {result}"),
             ));
         }
-        let version = tables
-            .iter()
-            .filter_map(|table| table["version"].as_u64())
-            .max();
+        let version = tables.iter().map(|table| table.version).max();
         self.rows.push(vec![
             json!("mirror"),
             json!(name),

@@ -9,13 +9,12 @@ use std::time::Duration;
 use maniac_base::Kind;
 use maniac_disk::threads;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::args::JsonObject;
 use crate::context::{Context, Session, utf8};
 use crate::executable::own_command;
 use crate::failure::{Failure, Result};
-use crate::output::text;
+use crate::output::escaped;
 use crate::signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -30,6 +29,14 @@ pub(crate) struct Inventory {
     pub retention: Option<String>,
     pub branches: Vec<(String, u64)>,
     pub tags: Vec<(String, u64)>,
+}
+
+/// A row of `maniac_fsck`.
+#[derive(Deserialize)]
+struct FsckIssue {
+    file: String,
+    problem: String,
+    kind: String,
 }
 
 /// The findings about one store.
@@ -94,20 +101,23 @@ pub(crate) fn inspect(context: &Context, store: &Path) -> Result {
         'page_size', page_size, 'retention', retention, \
         'branches', json((SELECT json_group_array(json_array(name, head_version)) FROM maniac_branches WHERE name != 'main')), \
         'tags', json((SELECT json_group_array(json_array(name, version)) FROM maniac_tags))) FROM maniac_store";
-    let inventory = || Session::new(context.database(store).read(None, None)?).json(INVENTORY, []);
+    let inventory =
+        || Session::new(context.database(store).read(None, None)?).json::<Value>(INVENTORY, []);
     // A store that cannot be opened has the inventory null, and is still checked below.
     writeln!(io::stdout(), "{}", inventory().unwrap_or_default())?;
 
-    let check =
-        || Session::without_store(context)?.records("SELECT * FROM maniac_fsck(?)", [utf8(store)?]);
+    let check = || {
+        Session::without_store(context)?
+            .rows::<FsckIssue>("SELECT * FROM maniac_fsck(?)", [utf8(store)?])
+    };
     let corruption = match check() {
         Ok(issues) => {
-            let describe = |issue: &JsonObject| {
-                format!("{}: {}", text(&issue["file"]), text(&issue["problem"]))
+            let describe = |issue: &FsckIssue| {
+                format!("{}: {}", escaped(&issue.file), escaped(&issue.problem))
             };
             // A new store would not correct a limit, a permission or a newer format, so report
             // corruption only if there is no other kind of issue.
-            let is_corrupt = |issue: &JsonObject| issue["kind"] == Kind::Corrupt.codes().name;
+            let is_corrupt = |issue: &FsckIssue| issue.kind == Kind::Corrupt.codes().name;
             if issues.iter().all(is_corrupt) {
                 issues.first().map(describe)
             } else {
