@@ -92,7 +92,7 @@ pub(crate) struct Consumer {
     inner: Inner,
     entry: Option<Entry>,
     /// The number of the entry's unreadable tables that have been reported.
-    reported: usize,
+    reported_unreadable: usize,
     // The fields below own what the caller has pointers to, until a later call replaces them.
     transaction: Option<maniac_transaction>,
     unreadable: Option<CString>,
@@ -111,8 +111,8 @@ impl Consumer {
             .unreadable
             .iter()
             .filter(|unreadable| unreadable.table.is_some());
-        let unreadable = named.nth(self.reported)?;
-        self.reported += 1;
+        let unreadable = named.nth(self.reported_unreadable)?;
+        self.reported_unreadable += 1;
         Some((unreadable.table.clone()?, unreadable_reason(unreadable)))
     }
 }
@@ -244,7 +244,7 @@ pub(crate) unsafe extern "C" fn maniac_open(
         let opened = Box::new(Consumer {
             inner,
             entry: None,
-            reported: 0,
+            reported_unreadable: 0,
             transaction: None,
             unreadable: None,
             texts: ChangeTexts::default(),
@@ -291,8 +291,7 @@ pub(crate) unsafe extern "C" fn maniac_next_transaction(
         };
         // The consumer keeps the entry, because the pointers below refer to its buffers.
         let entry = consumer.entry.insert(entry);
-        // `reported` counts the unreadable tables that `maniac_next_change` has returned.
-        consumer.reported = 0;
+        consumer.reported_unreadable = 0;
         let reasons: Vec<&str> = entry
             .unreadable
             .iter()

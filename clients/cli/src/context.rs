@@ -33,6 +33,24 @@ pub(crate) struct Context {
     pub keyfile: Option<PathBuf>,
 }
 
+/// Says whether an operation makes its changes, or only reports them.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum RunMode {
+    Apply,
+    DryRun,
+}
+
+impl RunMode {
+    /// Returns the mode that the option `--dry-run` selects.
+    pub(crate) fn from_dry_run(dry_run: bool) -> RunMode {
+        if dry_run {
+            RunMode::DryRun
+        } else {
+            RunMode::Apply
+        }
+    }
+}
+
 pub(crate) fn is_url(text: &str) -> bool {
     scheme_of(text).is_some()
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::args::Erase;
-use crate::context::{Context, Session};
+use crate::context::{Context, RunMode, Session};
 use crate::database::bucket_note;
 use crate::database::kept::{self, KeptReason};
 use crate::database::staging::{self, Staging};
@@ -48,15 +48,19 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     let database = context.locate_current(&args.store)?;
     let session = Session::new(database.branch("main")?);
     let store = database.path();
-    let sql = if args.yes {
-        "SELECT maniac_erase(?)"
+    let mode = if args.yes {
+        RunMode::Apply
     } else {
-        "SELECT maniac_erase(?, 'dry run')"
+        RunMode::DryRun
+    };
+    let sql = match mode {
+        RunMode::Apply => "SELECT maniac_erase(?)",
+        RunMode::DryRun => "SELECT maniac_erase(?, 'dry run')",
     };
     let report: Verbatim<Erasure> =
         session.json(sql, [args.before.as_deref().unwrap_or("all history")])?;
 
-    let local_copies = remaining_copies(&session, store, &report, args.yes)?;
+    let local_copies = remaining_copies(&session, store, &report, mode)?;
     let mut lines = String::new();
     let mut remaining = Vec::new();
     for copy in &local_copies {
@@ -92,13 +96,13 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     context.output.done(&message, &json)
 }
 
-/// Lists the copies of old data that only the command knows, each with its remedy. With
-/// `is_confirmed`, it first deletes the cached mirrors and the unfinished restores that it can.
+/// Lists the copies of old data that only the command knows, each with its remedy. Except in a
+/// dry run, it first deletes the cached mirrors and the unfinished restores that it can.
 fn remaining_copies(
     session: &Session,
     store: &Path,
     report: &Erasure,
-    is_confirmed: bool,
+    mode: RunMode,
 ) -> Result<Vec<RemainingCopy>> {
     let item = |kind: &str, path: &Path, remedy: &str| RemainingCopy {
         kind: kind.into(),
@@ -111,8 +115,8 @@ fn remaining_copies(
         let remedy = "erase again when the service has connected";
         remaining.push(item("unreached bucket", store, remedy));
     }
-    // The second argument asks for a dry run. The result lists the mirrors that stay.
-    for path in mirror::discard_cached(store, !is_confirmed)? {
+    let undeleted_mirrors = mirror::discard_cached(store, mode)?;
+    for path in undeleted_mirrors {
         let remedy = "stop the process that uses it, and delete it";
         remaining.push(item("mirror", &path, remedy));
     }
@@ -132,7 +136,7 @@ fn remaining_copies(
         remaining.push(item("replaced file", &kept.path, remedy));
     }
 
-    if is_confirmed {
+    if mode == RunMode::Apply {
         for target in files.into_iter().chain([store.to_owned()]) {
             // This removes what an interrupted restore has left, unless another restore is using
             // it.

@@ -13,7 +13,7 @@ use super::advice;
 use super::undo;
 use crate::args::Selection;
 use crate::args::{Merge, Policy, Reset, Revert, Undo};
-use crate::context::{Context, Session};
+use crate::context::{Context, RunMode, Session};
 use crate::extensions;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::conflicts::{ConflictState, Conflicts, list_conflicts};
@@ -53,6 +53,9 @@ enum MergeTarget {
 
 /// The new ids of the rows that had to be renumbered, by table and by old id.
 type NewIds = Members<Members<i64>>;
+
+/// Calls the SQL function of a merge or a pull.
+type MergeCall<'m> = &'m dyn Fn(&Policy, RunMode) -> Result<Verbatim<MergeSummary>>;
 
 /// Opens the branch to change. The store of a followed file stands for the file beside it.
 fn open(
@@ -105,8 +108,11 @@ pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
     }
 
     let renames = flags.renames.to_json().to_string();
-    let merge = |policy: &Policy, is_dry_run| {
-        let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
+    let merge = |policy: &Policy, mode: RunMode| {
+        let options = policy.with(&[
+            (flags.renumber, "renumber"),
+            (mode == RunMode::DryRun, "dry run"),
+        ]);
         session.json(
             "SELECT maniac_merge(?, ?, ?)",
             [&args.source, &options, &renames],
@@ -124,7 +130,8 @@ pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
             return print_resolved(context, session);
         }
     }
-    run(context, session, done, &args.policy, flags.dry_run, &merge)
+    let mode = RunMode::from_dry_run(flags.dry_run);
+    run(context, session, done, &args.policy, mode, &merge)
 }
 
 /// Fails, after printing the conflicts of a merge or a pull, and the ways to resolve them.
@@ -133,10 +140,10 @@ fn refuse_merge<T>(
     session: &Session,
     failure: Failure,
     policy: &Policy,
-    merge: &dyn Fn(&Policy, bool) -> Result<Verbatim<MergeSummary>>,
+    merge: MergeCall<'_>,
 ) -> Result<T> {
     let preview = |policy: &Policy| -> Result {
-        merge(policy, true)?;
+        merge(policy, RunMode::DryRun)?;
         Ok(())
     };
     refuse(context, session, failure, &|| {
@@ -144,24 +151,22 @@ fn refuse_merge<T>(
     })
 }
 
-/// Runs a merge of branches or a pull, and prints its summary or its conflicts. The second argument
-/// of `merge` is true for a dry run.
+/// Runs a merge of branches or a pull, and prints its summary or its conflicts.
 pub(crate) fn run(
     context: &Context,
     session: &Session,
     done: &str,
     policy: &Policy,
-    is_dry_run: bool,
-    merge: &dyn Fn(&Policy, bool) -> Result<Verbatim<MergeSummary>>,
+    mode: RunMode,
+    merge: MergeCall<'_>,
 ) -> Result {
-    let summary = match merge(policy, is_dry_run) {
+    let summary = match merge(policy, mode) {
         Ok(summary) => summary,
         Err(failure) => return refuse_merge(context, session, failure, policy, merge),
     };
-    let prefix = if is_dry_run {
-        "Dry run, nothing changed. "
-    } else {
-        ""
+    let prefix = match mode {
+        RunMode::DryRun => "Dry run, nothing changed. ",
+        RunMode::Apply => "",
     };
     report(context, session, &format!("{prefix}{done}"), &summary)
 }

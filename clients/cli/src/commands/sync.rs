@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::merge;
 use crate::args::{CloneArgs, Policy, Pull, Push, SyncArgs};
 use crate::context::options_text;
-use crate::context::{Context, Session, utf8};
+use crate::context::{Context, RunMode, Session, utf8};
 use crate::failure::Result;
 use crate::output::escaped;
 use crate::results::Verbatim;
@@ -59,11 +59,11 @@ pub(crate) fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
-    let pull = |policy: &Policy, is_dry_run: bool| {
+    let pull = |policy: &Policy, mode: RunMode| {
         let options = policy.with(&[
             (args.renumber, "renumber"),
             (args.merge_schemas, "merge schemas"),
-            (is_dry_run, "dry run"),
+            (mode == RunMode::DryRun, "dry run"),
         ]);
         let renames = args.renames.to_json().to_string();
         session.json("SELECT maniac_pull(?, ?)", [options, renames])
@@ -73,7 +73,7 @@ pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
         &session,
         "Pulled",
         &args.policy,
-        args.dry_run,
+        RunMode::from_dry_run(args.dry_run),
         &pull,
     )
 }

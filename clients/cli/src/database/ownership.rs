@@ -78,13 +78,20 @@ struct BucketVerification {
     repaired: Vec<String>,
 }
 
-/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless
-/// `is_quick` is set, it downloads all objects.
-pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
-    let sql = if is_quick {
-        "SELECT maniac_remote_verify('quick')"
-    } else {
-        "SELECT maniac_remote_verify()"
+/// How thoroughly [`verify_bucket`] checks the objects.
+#[derive(Clone, Copy)]
+pub(crate) enum Depth {
+    /// Lists them.
+    Quick,
+    /// Downloads all of them.
+    Full,
+}
+
+/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed.
+pub(crate) fn verify_bucket(session: &Session, depth: Depth) -> Result<Option<String>> {
+    let sql = match depth {
+        Depth::Quick => "SELECT maniac_remote_verify('quick')",
+        Depth::Full => "SELECT maniac_remote_verify()",
     };
     let BucketVerification { repaired } = session.json(sql, [])?;
     if repaired.is_empty() {
@@ -426,8 +433,7 @@ impl Ownership {
         let sql = "SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')";
         let uploads_here = session.value(sql, [&self.url])? == 1;
         if uploads_here {
-            // The quick verification lists the objects without downloading them.
-            let warning = match verify_bucket(session, true) {
+            let warning = match verify_bucket(session, Depth::Quick) {
                 Ok(repair) => repair,
                 Err(failure) => Some(format!(
                     "the bucket's verification has failed: {}",

@@ -68,7 +68,7 @@ pub(crate) struct DatabaseSettings {
     pub pattern: Option<FilePattern>,
     /// True if a pattern has matched the file, so that its deletion is not an error.
     #[serde(skip)]
-    pub is_match: bool,
+    pub is_from_pattern: bool,
     // True if the capture may replace other content of `main`, as with `--replace`.
     #[serde(skip)]
     pub replaces: bool,
@@ -127,7 +127,7 @@ impl DatabaseSettings {
                 .as_ref()
                 .map(|url| format!("{}/{name}", url.trim_end_matches('/'))),
             pattern: None,
-            is_match: true,
+            is_from_pattern: true,
             ..self.clone()
         }
     }
@@ -179,7 +179,7 @@ impl DatabaseSettings {
     pub(crate) fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory()?);
         // The store of a match may lie in a subdirectory that does not exist yet.
-        if self.is_match
+        if self.is_from_pattern
             && let Some(parent) = database.path().parent()
         {
             fs::create_dir_all(parent).map_err(at_path(parent))?;

@@ -14,7 +14,7 @@ use super::files::{
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
-use crate::context::{Context, Session, is_url, utf8};
+use crate::context::{Context, RunMode, Session, is_url, utf8};
 use crate::failure::{Result, at_path};
 use crate::signals;
 
@@ -57,9 +57,9 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
         .collect()
 }
 
-/// Deletes this user's idle mirrors of `maniac query`, unless `dry_run` is set. Returns the other
+/// Deletes this user's idle mirrors of `maniac query`, except in a dry run. Returns the other
 /// mirrors beside the store.
-pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
+pub(crate) fn discard(store: &Path, mode: RunMode) -> Result<Vec<PathBuf>> {
     let user_directory = directory_of(store).map_err(at_path(store))?;
     let prefix = format!("{}-mirrors", resolved(store).display());
     let mut remaining = list_directory(user_directory.parent().unwrap_or(store))?;
@@ -89,7 +89,7 @@ pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
             remaining.push(path);
             continue;
         }
-        if dry_run {
+        if mode == RunMode::DryRun {
             continue;
         }
         if path.is_dir() {

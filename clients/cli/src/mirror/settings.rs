@@ -185,7 +185,7 @@ impl MirrorSettings {
         let source = databases
             .iter()
             .filter_map(|database| self.source_in(database))
-            .min_by_key(|source| source.is_match);
+            .min_by_key(|source| source.is_from_pattern);
         match source {
             Some(source) => {
                 self.store = resolved(&source.directory().map_err(|failure| failure.message)?);

@@ -58,7 +58,7 @@ impl Leases {
     }
 
     /// Returns a prefix and the instance that asks for its handover. Fails if a prefix is lost.
-    pub(crate) fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
+    pub(crate) fn requested_handover(&self, session: &Session) -> Result<Option<(String, String)>> {
         let mut request = None;
         for ownership in self.all().iter() {
             // `Status` returns what the last renewal has seen, and makes no request.

@@ -12,7 +12,7 @@ use super::application::{Application, check_program};
 use super::assignment::Assignment;
 use super::leases::Leases;
 use super::ports::{DashboardProxy, check_ports};
-use super::worker_process::{WorkerEvent, WorkerProcess};
+use super::worker_process::{Suspicion, WorkerEvent, WorkerProcess};
 use crate::args::Run;
 use crate::config::Config;
 use crate::context::{Context, Session};
@@ -151,13 +151,12 @@ impl Parent<'_> {
                     outcome?;
                     return Ok(None);
                 }
-                // `is_fault` is false if the worker was killed.
-                Some(WorkerEvent::Died { failure, is_fault }) => {
+                Some(WorkerEvent::Died { failure, suspicion }) => {
                     deaths += 1;
                     if deaths == MAX_DEATHS {
                         return Err(failure);
                     }
-                    self.discard_worker(&failure, is_fault);
+                    self.discard_worker(&failure, suspicion);
                     is_stopping = false;
                 }
                 None => {}
@@ -180,8 +179,7 @@ impl Parent<'_> {
                 start_at = Instant::now() + backoff.next_delay();
             }
 
-            // `None` means that no other instance asks for a handover.
-            let Some((url, by)) = self.leases.request(session)? else {
+            let Some((url, by)) = self.leases.requested_handover(session)? else {
                 continue;
             };
             // Only a worker can confirm that the uploads work, so the handover waits for one.
@@ -208,11 +206,11 @@ impl Parent<'_> {
     fn poll_worker(&mut self) -> bool {
         match self.worker().map(|worker| worker.event(Duration::ZERO)) {
             Ok(None | Some(WorkerEvent::Prepared { .. })) => {}
-            Ok(Some(WorkerEvent::Died { failure, is_fault })) => {
-                self.discard_worker(&failure, is_fault)
+            Ok(Some(WorkerEvent::Died { failure, suspicion })) => {
+                self.discard_worker(&failure, suspicion)
             }
             Ok(Some(WorkerEvent::Finished(Err(failure)))) | Err(failure) => {
-                self.discard_worker(&failure, false)
+                self.discard_worker(&failure, Suspicion::None)
             }
             Ok(Some(WorkerEvent::Finished(Ok(())))) => self.worker = None,
         }
@@ -232,13 +230,12 @@ impl Parent<'_> {
         Ok(self.worker.insert(worker))
     }
 
-    /// Logs a worker's failure, and drops it. With `is_fault`, the next one first checks the
-    /// stores.
-    fn discard_worker(&mut self, failure: &Failure, is_fault: bool) {
+    /// Logs a worker's failure, and drops it.
+    fn discard_worker(&mut self, failure: &Failure, suspicion: Suspicion) {
         let message = format!("{}; restarting the worker", failure.message);
         log(self.context, "error", "process", &message);
         self.worker = None;
-        self.assignment.checks_stores = is_fault;
+        self.assignment.checks_stores = suspicion == Suspicion::CorruptStore;
     }
 }
 

@@ -353,13 +353,17 @@ impl Takeover {
         }
     }
 
-    /// Waits for the lease. If it `asks`, an owner that is `maniac run` hands it over.
-    pub(crate) fn acquire(&self, session: &Session, asks: bool) -> Result {
-        let (action, interval) = if asks {
-            (LeaseAction::Request, HANDOVER_INTERVAL)
-        } else {
-            (LeaseAction::Acquire, POLL_INTERVAL)
-        };
+    /// Waits until the lease is free, and takes it.
+    pub(crate) fn acquire(&self, session: &Session) -> Result {
+        self.wait_for_lease(session, LeaseAction::Acquire, POLL_INTERVAL)
+    }
+
+    /// Like `acquire`, but asks for the lease. An owner that is `maniac run` hands it over.
+    pub(crate) fn acquire_by_handover(&self, session: &Session) -> Result {
+        self.wait_for_lease(session, LeaseAction::Request, HANDOVER_INTERVAL)
+    }
+
+    fn wait_for_lease(&self, session: &Session, action: LeaseAction, interval: Duration) -> Result {
         let mut logged = String::new();
         loop {
             let holder = match self.retry(|| self.ownership.lease(session, action))?.lease {
@@ -393,7 +397,7 @@ impl Takeover {
     /// Takes the lease and claims the prefix. A defective store is rebuilt first.
     fn claim_or_rebuild(&self, session: &Session) -> Result {
         // This waits for the lease without asking for a handover.
-        self.acquire(session, false)?;
+        self.acquire(session)?;
         if let Some(rebuilder) = &self.rebuilder {
             for _ in 0..MAX_REBUILDS {
                 let claimed = self.unless_defective(false, || self.claim(session))?;
@@ -416,7 +420,7 @@ impl Takeover {
             return Ok(());
         }
         // This saves the lease's token in a new store.
-        self.acquire(session, false)?;
+        self.acquire(session)?;
         let store = self.open()?;
         let Err(failure) = self.ownership.claim(&store) else {
             return Ok(());

@@ -70,8 +70,6 @@ impl Worker {
     fn work(&self, parent: &Link, args: &Run) -> Result {
         let mut assignment: Assignment = parent.call(ToParent::Assignment, Duration::MAX)?;
         let mut config = assignment.config(args)?;
-        // `trusts_file` is the operator's declaration that the file is current, `checks_store` asks
-        // for an inspection of the store, and `is_owner` says that this instance writes the bucket.
         let mut options = RebuildOptions {
             trusts_file: args.rebuild_store,
             checks_store: assignment.checks_stores,
@@ -153,7 +151,11 @@ impl Worker {
             takeover.check(&session, args.handover)?;
         }
         for takeover in online.iter() {
-            takeover.acquire(&session, args.handover)?;
+            if args.handover {
+                takeover.acquire_by_handover(&session)?;
+            } else {
+                takeover.acquire(&session)?;
+            }
         }
         for takeover in online.iter() {
             takeover.restore(&session)?;

@@ -23,6 +23,15 @@ use crate::stop::Stop;
 /// A worker that reads nothing for this long is replaced, so that it cannot block the parent.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What the end of a worker says about the stores.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Suspicion {
+    /// The worker was killed, or has reported its own failure.
+    None,
+    /// A store may have crashed the worker, so the next one first checks the stores.
+    CorruptStore,
+}
+
 /// A change in the worker's state.
 pub(crate) enum WorkerEvent {
     /// The databases are ready. The worker waits until `started` reports the application's start.
@@ -31,10 +40,10 @@ pub(crate) enum WorkerEvent {
         started: Sender<()>,
     },
     Finished(Result),
-    /// The worker has ended without an outcome. `is_fault` is false if it was killed.
+    /// The worker has ended without an outcome.
     Died {
         failure: Failure,
-        is_fault: bool,
+        suspicion: Suspicion,
     },
 }
 
@@ -118,15 +127,16 @@ impl WorkerProcess {
         }
 
         // The link has ended without an outcome.
-        let (cause, is_fault) = match self.kill() {
-            Ok(status) => (status.to_string(), status.signal() != Some(SIGKILL)),
-            Err(error) => (error.to_string(), true),
+        let (cause, suspicion) = match self.kill() {
+            Ok(status) if status.signal() == Some(SIGKILL) => (status.to_string(), Suspicion::None),
+            Ok(status) => (status.to_string(), Suspicion::CorruptStore),
+            Err(error) => (error.to_string(), Suspicion::CorruptStore),
         };
         let failure = Failure::new(
             Kind::Unavailable,
             format!("the worker has ended with {cause}"),
         );
-        Some(WorkerEvent::Died { failure, is_fault })
+        Some(WorkerEvent::Died { failure, suspicion })
     }
 
     /// Kills the process unless it has ended, and returns its exit status.

@@ -425,9 +425,8 @@ impl DatabaseService {
         let missing = self.service.missing_file();
         let has_file = service.file.is_some() && missing.is_none();
         let has_store = service.directory()?.exists();
-        // There is nothing to record or upload. `is_match` says that a pattern has matched the
-        // file, whose deletion is then no error.
-        if !has_file && !has_store && (self.session.is_none() || service.is_match) {
+        // There is nothing to record or upload. The deletion of a pattern's file is no error.
+        if !has_file && !has_store && (self.session.is_none() || service.is_from_pattern) {
             return Ok(());
         }
 
@@ -446,7 +445,7 @@ impl DatabaseService {
         let recorded = match missing {
             // A missing file is no failure if a pattern had matched it, or if it never had a
             // commit.
-            Some(_) if service.is_match || session.head()? == 0 => Ok(()),
+            Some(_) if service.is_from_pattern || session.head()? == 0 => Ok(()),
             Some(failure) => Err(failure),
             None => match service.record(&session) {
                 Ok(()) if is_first => service.configure(&session),

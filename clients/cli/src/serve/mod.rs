@@ -168,8 +168,9 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
         .flat_map(|(service, listing)| listing.files.iter().map(|file| service.for_match(file)));
     for service in named.chain(matched) {
         let is_new_file = files.insert(service.file.as_deref().map(location));
-        // `is_match` is true if the service comes from a pattern.
-        if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
+        if (is_new_file || !service.is_from_pattern)
+            && stores.insert(location(&service.directory()?))
+        {
             services.push(Box::new(DatabaseService::new(context, service)?));
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::args::Verify;
 use crate::config::Config;
 use crate::context::{Context, Session, source_name, utf8};
-use crate::database::ownership::verify_bucket;
+use crate::database::ownership::{Depth, verify_bucket};
 use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::mirror::{self, Mirror, MirrorSettings, literal};
@@ -180,7 +180,7 @@ impl<'a> Drill<'a> {
         // node's bucket is therefore not repaired here.
         if has_bucket
             && status.cluster.is_empty()
-            && let Some(repair) = verify_bucket(&session, true)?
+            && let Some(repair) = verify_bucket(&session, Depth::Quick)?
         {
             return Err(Failure::new(FailureKind::Problem, repair));
         }
@@ -193,8 +193,7 @@ impl<'a> Drill<'a> {
         let verified: VerifiedStore = match session.json("SELECT maniac_verify(?)", [directory]) {
             // Find out whether the bucket is at fault, and repair it if so.
             Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
-                // This time, all objects are downloaded and checked.
-                let outcome = match verify_bucket(&session, false) {
+                let outcome = match verify_bucket(&session, Depth::Full) {
                     Ok(repair) => {
                         repair.unwrap_or_else(|| "the bucket's objects are intact".to_owned())
                     }

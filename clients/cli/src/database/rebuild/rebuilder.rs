@@ -198,7 +198,6 @@ impl Rebuilder {
             }
         }
 
-        // `checks_store` asks for one inspection before the store is opened.
         if self.options.checks_store && has_file && store.is_some() && self.defect.is_none() {
             self.inspect()?;
         }
