@@ -10,8 +10,8 @@ from typing import Any
 from alembic.runtime.migration import MigrationContext, log
 
 from .connection import StepConnection, replacing
-from .draft import query
 from .engine import Engine
+from .pending import query
 from .step import Step
 
 

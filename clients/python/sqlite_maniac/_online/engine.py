@@ -10,7 +10,7 @@ import re
 import sqlite3
 from collections.abc import Callable, Iterator
 
-from .draft import Draft, NeedsDatabase, query
+from .pending import NeedsDatabase, PendingScript, query
 
 #: An error with one of these texts means that the script needs the application's connection.
 _MISSING_DEFINITIONS = ("unknown function", "no such function", "no such collation")
@@ -57,16 +57,16 @@ class Engine:
                 )
             yield
 
-    def run(self, draft: Draft, check: Callable[[str], None]) -> None:
-        """Applies a draft. Before the cutover, `check` receives the branch that has the result.
+    def run(self, pending: PendingScript, check: Callable[[str], None]) -> None:
+        """Applies a script. Before the cutover, `check` receives the branch that has the result.
 
         Raises `NeedsDatabase` if the script is refused. No error leaves the migration behind.
         """
         self.drop()
         try:
-            self._start(draft)
+            self._start(pending)
             check(self._work_branch())
-            draft.check_origin()
+            pending.check_origin()
             self.drop_others()
             query(self._db, "SELECT maniac_migration_cutover(?)", self.name)
         except sqlite3.Error as error:
@@ -97,10 +97,10 @@ class Engine:
         for name in self._errors().keys() - {self.name}:
             query(self._db, "SELECT maniac_migration_drop(?)", name)
 
-    def _start(self, draft: Draft) -> None:
+    def _start(self, pending: PendingScript) -> None:
         """Starts the migration. Raises `NeedsDatabase` if the script cannot run online."""
         try:
-            query(self._db, "SELECT maniac_migration_start(?, ?)", self.name, draft.script())
+            query(self._db, "SELECT maniac_migration_start(?, ?)", self.name, pending.script())
         except sqlite3.Error as error:
             # A script that has been accepted is listed, so its error is not a refusal.
             if self.name in self._errors() or not str(error).startswith("maniac: input: "):

@@ -1,8 +1,8 @@
 """Chooses where each statement of one migration runs.
 
-    the tool's statements ──► draft ──► at the end: online migration
+    the tool's statements ──► script ─► at the end: online migration
                                 │                     │ refused
-    code that needs rows ───────┴──► one ordinary transaction, which begins with the draft
+    code that needs rows ───────┴──► one ordinary transaction, which begins with the script
 
 Either way, the migration's code runs once, and its changes commit together with the bookkeeping.
 """
@@ -15,8 +15,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .draft import NEEDS_ROWS, SETTINGS, Draft, NeedsDatabase, query, words_of
 from .engine import Engine
+from .pending import NEEDS_ROWS, SETTINGS, NeedsDatabase, PendingScript, query, words_of
 
 _ROW_WRITES = ("insert", "update", "delete", "replace")
 _SCHEMA_WRITES = ("create", "alter", "drop", "analyze", "reindex")
@@ -53,14 +53,14 @@ class Step:
         report: Callable[[int, str], None],
     ) -> None:
         self.db = db
-        #: If false, code that needs rows commits the draft first, and runs its own transactions.
+        #: If false, code that needs rows commits the script first, and runs its own transactions.
         self.is_atomic = True
         #: Whether the tool would be in a transaction on an ordinary connection.
         self.has_begun = False
         self._engine = engine
         self._bookkeeping = bookkeeping
         self._report = report
-        self._draft: Draft | None = None
+        self._pending: PendingScript | None = None
         #: Once this is set, every further statement fails.
         self._failure: BaseException | None = None
         self._is_deferring = False
@@ -84,7 +84,7 @@ class Step:
             self._is_deferring = before
 
     def run(self, sql: str, parameters: Any, many: bool) -> Any:
-        """Runs a statement on the draft if possible, or else on the database. Returns its result."""
+        """Runs a statement on the copy if possible, or else on the database. Returns its result."""
         self._check_not_failed()
         words = words_of(sql)
         if not words:
@@ -115,13 +115,13 @@ class Step:
         # On an ordinary connection, `sqlite3` would begin a transaction before this statement.
         if verb in _ROW_WRITES and self.db.isolation_level is not None:
             self.has_begun = True
-        # The draft would exhaust an iterator that the database may need again, so make a list.
+        # The copy would exhaust an iterator that the database may need again, so make a list.
         if many and self._is_deferring:
             parameters = list(parameters)
 
         result = None
         if not self.db.in_transaction:
-            result = self._try_draft(verb, sql, parameters, many)
+            result = self._try_pending(verb, sql, parameters, many)
         if verb not in ("select", *_SCHEMA_PRAGMAS):
             self._has_written = True
         if result is not None:
@@ -129,7 +129,7 @@ class Step:
         return self._run_on_database(sql, parameters, many)
 
     def block(self, reason: str) -> None:
-        """Brings the database up to date with the draft, for code that is about to use it."""
+        """Brings the database up to date with the script, for code that is about to use it."""
         self._check_not_failed()
         if self.db.in_transaction:
             return
@@ -151,8 +151,8 @@ class Step:
         self._check_not_failed()
         with self._failing_for_good():
             ran_online = False
-            if self._draft and self._draft.statements:
-                ran_online = self._try_online(self._draft, check)
+            if self._pending and self._pending.statements:
+                ran_online = self._try_online(self._pending, check)
             if not ran_online:
                 check(None)
                 if self.db.in_transaction:
@@ -168,7 +168,7 @@ class Step:
 
     def close(self) -> None:
         """Discards whatever has not been committed."""
-        self._discard_draft()
+        self._discard_pending()
         self.has_begun = False
         self._is_blocking = False
         self._has_written = False
@@ -201,16 +201,16 @@ class Step:
         unchanged = ("1", "on", "yes", "true") if is_on else ("0", "off", "no", "false")
         return len(words) < 3 or words[2] in unchanged
 
-    def _try_draft(self, verb: str, sql: str, parameters: Any, many: bool) -> _Result | None:
-        """Returns a statement's result on the draft, or None if it must run on the database.
+    def _try_pending(self, verb: str, sql: str, parameters: Any, many: bool) -> _Result | None:
+        """Returns a statement's result on the copy, or None if it must run on the database.
 
-        In that case, the database is up to date with the draft when this returns.
+        In that case, the database is up to date with the script when this returns.
         """
         is_deferred_write = self._is_deferring and verb in _ROW_WRITES + _SCHEMA_WRITES
         is_deferred_savepoint = self.is_atomic and verb in _SAVEPOINTS
         is_deferred = is_deferred_write or is_deferred_savepoint
         is_query = verb in ("select", "with", *_SCHEMA_PRAGMAS) and not many
-        if is_query and self._has_warned and not self.is_atomic and not self._draft:
+        if is_query and self._has_warned and not self.is_atomic and not self._pending:
             return None
 
         try:
@@ -218,12 +218,12 @@ class Step:
                 if verb in _ROW_WRITES:
                     raise NeedsDatabase(NEEDS_ROWS)
                 raise NeedsDatabase(f"its code runs {verb.upper()} on the connection")
-            if self._draft is None:
-                self._draft = Draft(self.db, self._bookkeeping)
+            if self._pending is None:
+                self._pending = PendingScript(self.db, self._bookkeeping)
             if is_query:
-                return _Result(self._draft.read(sql, parameters))
+                return _Result(self._pending.read(sql, parameters))
             rows = parameters if many else [parameters]
-            return _Result(self._draft.add(sql, rows))
+            return _Result(self._pending.add(sql, rows))
         except NeedsDatabase as error:
             reason = str(error)
         except sqlite3.Error as error:
@@ -231,10 +231,10 @@ class Step:
         self.block(reason)
         return None
 
-    def _try_online(self, draft: Draft, check: Callable[[str], None]) -> bool:
-        """Applies the draft online. If that is refused, replays it and returns false."""
+    def _try_online(self, pending: PendingScript, check: Callable[[str], None]) -> bool:
+        """Applies the script online. If that is refused, replays it and returns false."""
         try:
-            self._engine.run(draft, check)
+            self._engine.run(pending, check)
         except NeedsDatabase as refusal:
             self._begin(str(refusal))
             return False
@@ -248,16 +248,16 @@ class Step:
         return True
 
     def _begin(self, reason: str) -> None:
-        """Begins an ordinary transaction, and replays the draft in it."""
+        """Begins an ordinary transaction, and replays the script in it."""
         with self._failing_for_good():
             self._prepare_to_block(reason)
             query(self.db, "BEGIN IMMEDIATE")
             self._is_blocking = True
-            if self._draft:
-                self._draft.check_origin()
-                for statement in self._draft.statements:
+            if self._pending:
+                self._pending.check_origin()
+                for statement in self._pending.statements:
                     query(self.db, statement)
-            self._discard_draft()
+            self._discard_pending()
 
     def _prepare_to_block(self, reason: str) -> None:
         """Warns once that writers will be blocked, and drops the tool's online migrations."""
@@ -267,10 +267,10 @@ class Step:
             self._engine.drop()
             self._engine.drop_others()
 
-    def _discard_draft(self) -> None:
-        if self._draft:
-            self._draft.close()
-        self._draft = None
+    def _discard_pending(self) -> None:
+        if self._pending:
+            self._pending.close()
+        self._pending = None
 
     @contextlib.contextmanager
     def _failing_for_good(self) -> Iterator[None]:
@@ -292,7 +292,7 @@ class Step:
 
 
 class _Result:
-    """The result of a statement on the draft, which may be read after the draft is closed."""
+    """The result of a statement on the copy, which may be read after the copy is closed."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._rows = iter(cursor.fetchall())

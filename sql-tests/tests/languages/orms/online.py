@@ -17,7 +17,7 @@ import traceback
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[4] / "clients/python"))
 import sqlite_maniac
-from sqlite_maniac._online import draft, engine, step
+from sqlite_maniac._online import engine, pending, step
 
 sqlite_maniac._LIB = pathlib.Path(os.environ["EXTENSION"]).parent
 STORE = "db.maniac"
@@ -76,7 +76,7 @@ def in_child(command, hook=lambda statement: None, output="output"):
 
     def query_after_hook(db, statement, *values):
         hook(statement)
-        return draft.query(db, statement, *values)
+        return pending.query(db, statement, *values)
 
     sys.stdout.flush()
     pid = os.fork()

@@ -36,7 +36,7 @@ def query(db: sqlite3.Connection, sql: str, *parameters: Any) -> list[Any]:
     return sqlite3.Cursor(db).execute(sql, parameters).fetchall()
 
 
-class Draft:
+class PendingScript:
     """Statements that have not run on `db` yet. Only the table `bookkeeping` has its rows here."""
 
     def __init__(self, db: sqlite3.Connection, bookkeeping: str) -> None:
