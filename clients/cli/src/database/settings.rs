@@ -30,7 +30,7 @@ const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
 #[derive(Deserialize)]
 struct RememberedBucket {
     url: String,
-    /// The text of a JSON object. It is empty if the bucket has no options.
+    /// The options as they were saved. Any text but a JSON object stands for none.
     options: String,
 }
 
