@@ -1,9 +1,4 @@
 //! Opens the store that an argument names, and runs statements on it.
-//!
-//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
-//! A node is a store in a cluster. Its read level is `local` if it answers from its own copy at
-//! once, and `bounded` if it first waits until that copy is recent. `signals::check` fails once
-//! this thread has been asked to stop.
 
 use std::fs;
 use std::io::{BufWriter, Write, stdout};
@@ -13,6 +8,7 @@ use std::sync::Arc;
 use maniac_base::{Kind, SourceName, scheme_of};
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, access_for_copy};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sqlite_maniac::rusqlite::types::ValueRef;
 use sqlite_maniac::rusqlite::{
@@ -23,6 +19,7 @@ use sqlite_maniac::{Branch, Database, store_of};
 use crate::args::{JsonObject, Selection};
 use crate::failure::{Failure, Result, at_path};
 use crate::output::{Output, object};
+use crate::results::parse;
 use crate::signals;
 use crate::stop::Stop;
 
@@ -34,6 +31,24 @@ const JSON_COLUMNS: [&str; 6] = ["tables", "rules", "key", "old", "new", "curren
 pub(crate) struct Context {
     pub output: Output,
     pub keyfile: Option<PathBuf>,
+}
+
+/// Says whether an operation makes its changes, or only reports them.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum RunMode {
+    Apply,
+    DryRun,
+}
+
+impl RunMode {
+    /// Returns the mode that the option `--dry-run` selects.
+    pub(crate) fn from_dry_run(dry_run: bool) -> RunMode {
+        if dry_run {
+            RunMode::DryRun
+        } else {
+            RunMode::Apply
+        }
+    }
 }
 
 pub(crate) fn is_url(text: &str) -> bool {
@@ -282,8 +297,10 @@ impl Session {
         Ok(self)
     }
 
-    /// Sets the read level to `new` if it is `old`. The replica of a URL has neither level, so it
-    /// keeps its own.
+    /// Sets the read level to `new` if it is `old`.
+    ///
+    /// At the level `local`, a node answers from its own copy at once. At `bounded`, it first waits
+    /// until that copy is recent. The replica of a URL has neither level, so it keeps its own.
     fn replace_read_level(&self, old: &str, new: &str) -> rusqlite::Result<()> {
         let level: String = self
             .connection
@@ -419,9 +436,13 @@ impl Session {
         self.value("SELECT maniac_follow(?)", [utf8(file)?])
     }
 
-    /// Returns the result of a function that returns JSON text.
-    pub(crate) fn json(&self, sql: &str, parameters: impl Params) -> Result<Value> {
-        self.value(sql, parameters).map(parsed)
+    /// Parses the result of a function that returns JSON text.
+    pub(crate) fn json<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<T> {
+        parse(parsed(self.value(sql, parameters)?))
     }
 
     /// Waits until the bucket has all commits, and returns its version. Fails if uploads keep
@@ -469,7 +490,31 @@ impl Session {
         }
     }
 
-    /// Returns all rows of a query.
+    /// Parses all rows of a query. The fields of `T` have the names of the columns.
+    pub(crate) fn rows<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<Vec<T>> {
+        let records = self.records(sql, parameters)?;
+        records.into_iter().map(|row| parse(row.into())).collect()
+    }
+
+    /// Parses the values of a query that has one column.
+    pub(crate) fn column<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<Vec<T>> {
+        let records = self.records(sql, parameters)?;
+        records
+            .into_iter()
+            .flat_map(JsonObject::into_values)
+            .map(parse)
+            .collect()
+    }
+
+    /// Returns all rows of a query, for a caller that only counts them or passes them on.
     pub(crate) fn records(&self, sql: &str, parameters: impl Params) -> Result<Vec<JsonObject>> {
         let mut statement = self
             .connection

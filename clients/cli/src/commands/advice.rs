@@ -2,10 +2,6 @@
 //!
 //! People run the command that we suggest. It therefore only declares rules, and a policy, which
 //! picks a side, is left to the user.
-//!
-//! A `Policy` has the value of `--on-conflict`, and rules that each say how to merge one table or
-//! column. A resolved conflict is `replaced` if our
-//! value has lost, and `omitted` if theirs has. It is `aborted` if it has refused the command.
 
 use std::collections::BTreeSet;
 use std::io::{Write, stdout};
@@ -13,7 +9,7 @@ use std::io::{Write, stdout};
 use crate::args::Policy;
 use crate::context::Session;
 use crate::failure::Result;
-use crate::output::conflicts::{ConflictState, Conflicts, MAX_LISTED};
+use crate::output::conflicts::{ConflictState, Conflicts, MAX_LISTED, Resolution};
 use crate::output::terminal::{Style, Terminal, width_of};
 
 /// The search for rules ends after this many previews.
@@ -148,8 +144,8 @@ pub(crate) fn print(session: &Session, given: &Policy, preview: Preview<'_>) -> 
         let choice = Attempt::with_rules(session, attempt.policy_with(on_conflict), preview)?;
         if choice.succeeds {
             let rules = added_options(given, &choice.policy);
-            let our_losses = choice.conflicts.count("replaced");
-            let their_losses = choice.conflicts.count("omitted");
+            let our_losses = choice.conflicts.count(Resolution::Replaced);
+            let their_losses = choice.conflicts.count(Resolution::Omitted);
             let text = format!(
                 "- Add {rules}--on-conflict {on_conflict}, which discards {our_losses} of our changes and \
                  {their_losses} of theirs. --dry-run lists them."

@@ -1,28 +1,61 @@
 //! The subcommands `merge`, `revert` and `reset`.
 //!
-//! A followed file is a plain SQLite database whose commits are recorded in a store beside it. It
-//! can only be changed by SQL statements on the file itself, which `maniac_undo` runs for a merge
-//! as well as for a revert. A `Policy` says how conflicts are resolved.
+//! A followed file can only be changed by SQL statements on the file itself, which `maniac_undo`
+//! runs for a merge as well as for a revert.
 
 use std::path::{Path, PathBuf};
 
 use maniac_base::Kind;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::advice;
 use super::undo;
 use crate::args::Selection;
 use crate::args::{Merge, Policy, Reset, Revert, Undo};
-use crate::context::{Context, Session};
+use crate::context::{Context, RunMode, Session};
 use crate::extensions;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::output::conflicts::{ConflictState, Conflicts, list_conflicts};
 use crate::output::diff_view;
+use crate::results::{Members, Verbatim};
 use crate::times;
 
 /// For a table with more new ids, only their number is printed. The JSON summary has all of them.
 const MAX_LISTED_IDS: usize = 100;
 const REFUSAL: &str = "nothing changed, because of these conflicts";
+
+/// The result of `maniac_merge`, `maniac_pull` or `maniac_undo`.
+#[derive(Deserialize)]
+pub(crate) struct MergeSummary {
+    #[serde(flatten)]
+    target: MergeTarget,
+    /// It is `None` after a fast-forward.
+    rows: Option<u64>,
+    conflicts: u64,
+    #[serde(default)]
+    renumbered: NewIds,
+    #[serde(default)]
+    renumbered_source: NewIds,
+    /// The foreign keys that are invalid, and were not checked.
+    #[serde(default)]
+    unchecked: Vec<String>,
+}
+
+/// Where a merge has put its result.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum MergeTarget {
+    Version(u64),
+    /// A followed file, whose change gets a version only when the capture reads it.
+    File(String),
+}
+
+/// The new ids of the rows that had to be renumbered, by table and by old id.
+type NewIds = Members<Members<i64>>;
+
+/// Calls the SQL function of a merge or a pull.
+type MergeCall<'m> = &'m dyn Fn(&Policy, RunMode) -> Result<Verbatim<MergeSummary>>;
 
 /// Opens the branch to change. The store of a followed file stands for the file beside it.
 fn open(
@@ -75,8 +108,11 @@ pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
     }
 
     let renames = flags.renames.to_json().to_string();
-    let merge = |policy: &Policy, is_dry_run| {
-        let options = policy.with(&[(flags.renumber, "renumber"), (is_dry_run, "dry run")]);
+    let merge = |policy: &Policy, mode: RunMode| {
+        let options = policy.with(&[
+            (flags.renumber, "renumber"),
+            (mode == RunMode::DryRun, "dry run"),
+        ]);
         session.json(
             "SELECT maniac_merge(?, ?, ?)",
             [&args.source, &options, &renames],
@@ -94,7 +130,8 @@ pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
             return print_resolved(context, session);
         }
     }
-    run(context, session, done, &args.policy, flags.dry_run, &merge)
+    let mode = RunMode::from_dry_run(flags.dry_run);
+    run(context, session, done, &args.policy, mode, &merge)
 }
 
 /// Fails, after printing the conflicts of a merge or a pull, and the ways to resolve them.
@@ -103,10 +140,10 @@ fn refuse_merge<T>(
     session: &Session,
     failure: Failure,
     policy: &Policy,
-    merge: &dyn Fn(&Policy, bool) -> Result<Value>,
+    merge: MergeCall<'_>,
 ) -> Result<T> {
     let preview = |policy: &Policy| -> Result {
-        merge(policy, true)?;
+        merge(policy, RunMode::DryRun)?;
         Ok(())
     };
     refuse(context, session, failure, &|| {
@@ -114,24 +151,22 @@ fn refuse_merge<T>(
     })
 }
 
-/// Runs a merge of branches or a pull, and prints its summary or its conflicts. The second argument
-/// of `merge` is true for a dry run.
+/// Runs a merge of branches or a pull, and prints its summary or its conflicts.
 pub(crate) fn run(
     context: &Context,
     session: &Session,
     done: &str,
     policy: &Policy,
-    is_dry_run: bool,
-    merge: &dyn Fn(&Policy, bool) -> Result<Value>,
+    mode: RunMode,
+    merge: MergeCall<'_>,
 ) -> Result {
-    let summary = match merge(policy, is_dry_run) {
+    let summary = match merge(policy, mode) {
         Ok(summary) => summary,
         Err(failure) => return refuse_merge(context, session, failure, policy, merge),
     };
-    let prefix = if is_dry_run {
-        "Dry run, nothing changed. "
-    } else {
-        ""
+    let prefix = match mode {
+        RunMode::DryRun => "Dry run, nothing changed. ",
+        RunMode::Apply => "",
     };
     report(context, session, &format!("{prefix}{done}"), &summary)
 }
@@ -326,43 +361,88 @@ fn print_resolved(context: &Context, session: &Session) -> Result {
 }
 
 /// Prints the summary of a merge, and the conflicts that it has resolved.
-fn report(context: &Context, session: &Session, done: &str, summary: &Value) -> Result {
-    let version = &summary["version"];
-    let rows = &summary["rows"];
-    let conflicts = &summary["conflicts"];
-    let mut text = if let Some(file) = summary["file"].as_str() {
-        format!("{done} in {file}: {rows} rows, {conflicts} conflicts resolved.")
-    } else if rows.is_null() {
-        format!("{done}: version {version}, fast-forward.")
-    } else {
-        format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved.")
+fn report(
+    context: &Context,
+    session: &Session,
+    done: &str,
+    summary: &Verbatim<MergeSummary>,
+) -> Result {
+    context
+        .output
+        .done(&describe(done, summary), &summary.json)?;
+    print_resolved(context, session)
+}
+
+fn describe(done: &str, summary: &MergeSummary) -> String {
+    let conflicts = summary.conflicts;
+    let mut text = match (&summary.target, summary.rows) {
+        (MergeTarget::File(file), rows) => {
+            format!(
+                "{done} in {file}: {} rows, {conflicts} conflicts resolved.",
+                json!(rows)
+            )
+        }
+        (MergeTarget::Version(version), None) => {
+            format!("{done}: version {version}, fast-forward.")
+        }
+        (MergeTarget::Version(version), Some(rows)) => {
+            format!("{done}: version {version}, {rows} rows, {conflicts} conflicts resolved.")
+        }
     };
 
-    // These fields map each table to the old and new ids of the rows that had to be renumbered.
-    for (field, whose) in [("renumbered", ""), ("renumbered_source", "their ")] {
-        for (table, ids) in summary[field].as_object().into_iter().flatten() {
-            match ids.as_object() {
-                Some(ids) if ids.len() <= MAX_LISTED_IDS => {
-                    for (old, new) in ids {
-                        text += &format!("\n{table}: {whose}id {old} is now {new}.");
-                    }
-                }
-                ids => {
-                    let count = ids.map_or(0, |ids| ids.len());
-                    text += &format!("\n{table}: {count} rows have new ids.");
-                }
+    for (Members(tables), whose) in [
+        (&summary.renumbered, ""),
+        (&summary.renumbered_source, "their "),
+    ] {
+        for (table, Members(ids)) in tables {
+            if ids.len() > MAX_LISTED_IDS {
+                text += &format!("\n{table}: {} rows have new ids.", ids.len());
+                continue;
+            }
+            for (old, new) in ids {
+                text += &format!("\n{table}: {whose}id {old} is now {new}.");
             }
         }
     }
-    for key in summary["unchecked"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-    {
+    for key in &summary.unchecked {
         text += &format!("\nThe foreign key {key} is invalid, and was not checked.");
     }
+    text
+}
 
-    context.output.done(&text, summary)?;
-    print_resolved(context, session)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::results::parse;
+
+    #[test]
+    fn a_summary_is_described_and_keeps_its_json() {
+        let cases = [
+            (
+                r#"{"version":4,"ancestor":2,"source":4,"rows":null,"conflicts":0}"#,
+                "Merged: version 4, fast-forward.",
+            ),
+            (
+                r#"{"file":"app.db","ancestor":2,"rows":3,"conflicts":1,"locked_ms":0.25}"#,
+                "Merged in app.db: 3 rows, 1 conflicts resolved.",
+            ),
+            (
+                r#"{"version":5,"rows":2,"conflicts":0,"renumbered_source":{"t":{"9":12,"10":11}},"unchecked":["k"]}"#,
+                "Merged: version 5, 2 rows, 0 conflicts resolved.\n\
+                 t: their id 9 is now 12.\n\
+                 t: their id 10 is now 11.\n\
+                 The foreign key k is invalid, and was not checked.",
+            ),
+        ];
+        for (json, expected) in cases {
+            let summary: Verbatim<MergeSummary> = parse(json.parse().unwrap()).unwrap();
+            assert_eq!(describe("Merged", &summary), expected);
+            assert_eq!(summary.json.to_string(), json);
+        }
+    }
+
+    #[test]
+    fn a_summary_without_a_count_is_an_error() {
+        assert!(parse::<MergeSummary>(json!({"version": 4, "rows": 1})).is_err());
+    }
 }

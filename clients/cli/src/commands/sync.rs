@@ -1,21 +1,38 @@
 //! The subcommands for clones: `clone`, `pull`, `push` and `sync`.
-//!
-//! An origin is the bucket or folder through which several stores, its clones, exchange commits.
 
 use std::path::Path;
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::merge;
 use crate::args::{CloneArgs, Policy, Pull, Push, SyncArgs};
 use crate::context::options_text;
-use crate::context::{Context, Session, utf8};
+use crate::context::{Context, RunMode, Session, utf8};
 use crate::failure::Result;
-use crate::output::text;
+use crate::output::escaped;
+use crate::results::Verbatim;
 use crate::signals;
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The result of `maniac_push`.
+#[derive(Deserialize)]
+struct PushSummary {
+    pushed: bool,
+    bytes: u64,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+/// A row of `maniac_sync_check`.
+#[derive(Deserialize)]
+struct SyncWarning {
+    target: String,
+    problem: String,
+    remedy: String,
+}
 
 /// Opens `main` with foreign keys enforced, because a pull must not leave rows without parents.
 fn open(context: &Context, store: &Path) -> Result<Session> {
@@ -42,11 +59,11 @@ pub(crate) fn clone(context: &Context, args: CloneArgs) -> Result {
 
 pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
     let session = open(context, &args.store)?;
-    let pull = |policy: &Policy, is_dry_run: bool| {
+    let pull = |policy: &Policy, mode: RunMode| {
         let options = policy.with(&[
             (args.renumber, "renumber"),
             (args.merge_schemas, "merge schemas"),
-            (is_dry_run, "dry run"),
+            (mode == RunMode::DryRun, "dry run"),
         ]);
         let renames = args.renames.to_json().to_string();
         session.json("SELECT maniac_pull(?, ?)", [options, renames])
@@ -56,35 +73,36 @@ pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
         &session,
         "Pulled",
         &args.policy,
-        args.dry_run,
+        RunMode::from_dry_run(args.dry_run),
         &pull,
     )
 }
 
 pub(crate) fn push(context: &Context, args: Push) -> Result {
-    let summary = open(context, &args.store)?.json(
+    let summary: Verbatim<PushSummary> = open(context, &args.store)?.json(
         "SELECT maniac_push(?, ?)",
         (&args.url, options_text(args.options.as_ref())),
     )?;
-    for warning in summary["warnings"].as_array().into_iter().flatten() {
-        eprintln!("maniac: warning: {}", text(warning));
+    for warning in &summary.warnings {
+        eprintln!("maniac: warning: {}", escaped(warning));
     }
-    let text = if summary["pushed"] == true {
-        format!("Pushed {} bytes.", summary["bytes"])
+    let text = if summary.pushed {
+        format!("Pushed {} bytes.", summary.bytes)
     } else {
         "There is nothing to push.".into()
     };
-    context.output.done(&text, &summary)
+    context.output.done(&text, &summary.json)
 }
 
 /// Lists the parts of the schema that will cause conflicts between clones.
 fn check(context: &Context, session: &Session) -> Result {
-    let warnings = session.records("SELECT * FROM maniac_sync_check", [])?;
+    let warnings: Vec<Verbatim<SyncWarning>> =
+        session.rows("SELECT * FROM maniac_sync_check", [])?;
     let mut lines = Vec::new();
     for warning in &warnings {
-        let target = text(&warning["target"]);
-        let problem = text(&warning["problem"]);
-        let remedy = text(&warning["remedy"]);
+        let target = escaped(&warning.target);
+        let problem = escaped(&warning.problem);
+        let remedy = escaped(&warning.remedy);
         lines.push(format!("{target}: {problem}\n  {remedy}"));
     }
     if warnings.is_empty() {

@@ -1,16 +1,15 @@
 //! Reads the result of `_maniac_remote_histories`.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the object that
-//! names all others through an index. Besides its `current` history, a prefix keeps those that were
-//! `replaced` by another store's, and those that have `diverged` from it.
 
-use maniac_base::Kind;
 use serde::Deserialize;
 
 use crate::context::Session;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 
 /// One history of a prefix.
+///
+/// Besides its `current` history, a prefix keeps those that were `replaced` by another store's, and
+/// those that have `diverged`. A diverged history is a separate backup of commits that the prefix
+/// cannot accept.
 #[derive(Deserialize)]
 pub(crate) struct History {
     pub url: String,
@@ -47,6 +46,5 @@ pub(crate) fn replaced_histories(
 }
 
 fn list(session: &Session, url: &str, options: Option<&str>) -> Result<Vec<History>> {
-    let rows = session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))?;
-    serde_json::from_value(rows).map_err(|error| Failure::new(Kind::Internal, error))
+    session.json("SELECT _maniac_remote_histories(?, ?)", (url, options))
 }

@@ -1,12 +1,6 @@
 //! Decides whether a store may write to its prefix, and what becomes of its commits if it may not.
 //!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept. A store is `Equal` to its prefix, `Ahead` if it has further commits, `Behind` if it
-//! lacks some, `Diverged` if each may have commits that the other lacks, and `Unrelated` if the
-//! prefix belongs to another store. An instance that does not own the prefix stands by. See
-//! docs/design/buckets.md#the-lease.
+//! See docs/design/buckets.md#the-lease.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,8 +8,7 @@ use std::time::Duration;
 use maniac_base::Kind;
 use maniac_status::RemoteRow;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::histories::{History, current_history, replaced_histories};
 use super::lease::{Lease, LeaseAction, LeaseStatus, RootState};
@@ -24,20 +17,25 @@ use crate::context::{Context, Session, utf8};
 use crate::failure::{Failure, Result};
 use crate::link::{PARENT, ToParent};
 use crate::output::service_log::{ProblemLog, log};
+use crate::results::parse;
 use crate::signals;
 use crate::stop::Stop;
 
 /// The interval at which an instance that waits reads the lease.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The result of `_maniac_remote_compare`.
+/// How a store relates to its prefix. This is the result of `_maniac_remote_compare`.
 #[derive(Clone, Copy, Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Comparison {
     Equal,
+    /// The store has further commits.
     Ahead,
+    /// The store lacks some commits.
     Behind,
+    /// Each may have commits that the other lacks.
     Diverged,
+    /// The prefix belongs to another store.
     Unrelated,
 }
 
@@ -73,30 +71,46 @@ struct CachedComparison {
     result: Comparison,
 }
 
-fn parse<T: DeserializeOwned>(value: Value) -> Result<T> {
-    serde_json::from_value(value).map_err(|error| Failure::new(Kind::Internal, error))
+/// The result of `maniac_remote_verify`.
+#[derive(Deserialize)]
+struct BucketVerification {
+    /// The objects that were uploaded again.
+    repaired: Vec<String>,
 }
 
-/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed. Unless
-/// `is_quick` is set, it downloads all objects.
-pub(crate) fn verify_bucket(session: &Session, is_quick: bool) -> Result<Option<String>> {
-    let sql = if is_quick {
-        "SELECT maniac_remote_verify('quick')"
-    } else {
-        "SELECT maniac_remote_verify()"
+/// How thoroughly [`verify_bucket`] checks the objects.
+#[derive(Clone, Copy)]
+pub(crate) enum Depth {
+    /// Lists them.
+    Quick,
+    /// Downloads all of them.
+    Full,
+}
+
+/// Probes, lists and repairs the store's bucket. Describes the repair, if one was needed.
+pub(crate) fn verify_bucket(session: &Session, depth: Depth) -> Result<Option<String>> {
+    let sql = match depth {
+        Depth::Quick => "SELECT maniac_remote_verify('quick')",
+        Depth::Full => "SELECT maniac_remote_verify()",
     };
-    // The result lists the objects that were uploaded again.
-    let repaired = &session.json(sql, [])?["repaired"];
-    if repaired.get(0).is_none() {
+    let BucketVerification { repaired } = session.json(sql, [])?;
+    if repaired.is_empty() {
         return Ok(None);
     }
     Ok(Some(format!(
-        "the lost or corrupt objects {repaired} were uploaded again"
+        "the lost or corrupt objects {} were uploaded again",
+        json!(repaired)
     )))
 }
 
-/// A store's claim to a prefix. Dropping it releases the lease, so the store must be closed first.
-/// In a worker of `maniac run`, the parent holds the lease instead.
+/// A store's claim to a prefix, which is the location in a bucket that holds one store's backup.
+///
+/// The prefix's root is the one object that names all others, through an index. An instance becomes
+/// the owner by replacing the root, which fences the previous writer. An instance that does not own
+/// the prefix stands by.
+///
+/// Dropping this value releases the [`Lease`], so the store must be closed first. In a worker of
+/// `maniac run`, the parent holds the lease instead.
 pub(crate) struct Ownership {
     pub url: String,
     pub options: Option<String>,
@@ -135,7 +149,7 @@ impl Ownership {
             return parent.call(call, Duration::MAX);
         }
         let parameters = (&self.url, utf8(&self.store)?, action.word(), &self.options);
-        parse(session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)?)
+        session.json("SELECT _maniac_remote_lease(?, ?, ?, ?)", parameters)
     }
 
     /// Returns true if this instance holds the lease, and no other has written to the prefix since
@@ -255,10 +269,10 @@ impl Ownership {
 
     /// Uploads the store beside the prefix's own history, as a diverged one.
     pub(crate) fn upload_diverged(&self, session: &Session) -> Result<DivergedUpload> {
-        parse(session.json(
+        session.json(
             "SELECT _maniac_remote_upload_diverged(?, ?)",
             (&self.url, &self.options),
-        )?)
+        )
     }
 
     /// Makes the store the prefix's writer, which fences the previous one.
@@ -419,8 +433,7 @@ impl Ownership {
         let sql = "SELECT count(*) FROM maniac_remote WHERE url = rtrim(?, '/')";
         let uploads_here = session.value(sql, [&self.url])? == 1;
         if uploads_here {
-            // The quick verification lists the objects without downloading them.
-            let warning = match verify_bucket(session, true) {
+            let warning = match verify_bucket(session, Depth::Quick) {
                 Ok(repair) => repair,
                 Err(failure) => Some(format!(
                     "the bucket's verification has failed: {}",

@@ -1,8 +1,4 @@
 //! Holds the settings of one database, and applies them to its store.
-//!
-//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
-//! A node is a store that belongs to a cluster. A pattern is a `file` with wildcards, which stands
-//! for one database for each match.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +6,7 @@ use std::path::{Path, PathBuf};
 use maniac_base::Kind;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use sqlite_maniac::default_store;
 
 use super::file_pattern::FilePattern;
@@ -29,6 +25,14 @@ const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'-')
     .remove(b'_');
+
+/// The result of `_maniac_remote_of`.
+#[derive(Deserialize)]
+struct RememberedBucket {
+    url: String,
+    /// The options as they were saved. Any text but a JSON object stands for none.
+    options: String,
+}
 
 /// One `[[database]]` of the configuration file. `docs/reference/options.md` describes the
 /// settings.
@@ -64,7 +68,7 @@ pub(crate) struct DatabaseSettings {
     pub pattern: Option<FilePattern>,
     /// True if a pattern has matched the file, so that its deletion is not an error.
     #[serde(skip)]
-    pub is_match: bool,
+    pub is_from_pattern: bool,
     // True if the capture may replace other content of `main`, as with `--replace`.
     #[serde(skip)]
     pub replaces: bool,
@@ -95,13 +99,12 @@ impl DatabaseSettings {
         if self.remote.is_some() || is_node(&store) || !store.join("REMOTE").exists() {
             return Ok(self);
         }
-        let read = || Session::without_key()?.value("SELECT _maniac_remote_of(?)", [utf8(&store)?]);
+        let read = || Session::without_key()?.json("SELECT _maniac_remote_of(?)", [utf8(&store)?]);
         // The last upload after a signal needs the bucket too.
-        let remembered = Stop::default().enter(read)?;
-        let parse = |json: &Value| serde_json::from_str::<JsonObject>(json.as_str()?).ok();
-        if let Some(bucket) = parse(&remembered) {
-            self.remote = bucket["url"].as_str().map(str::to_owned);
-            self.remote_options = parse(&bucket["options"]);
+        let remembered: Option<RememberedBucket> = Stop::default().enter(read)?;
+        if let Some(bucket) = remembered {
+            self.remote = Some(bucket.url);
+            self.remote_options = serde_json::from_str(&bucket.options).ok();
         }
         Ok(self)
     }
@@ -124,7 +127,7 @@ impl DatabaseSettings {
                 .as_ref()
                 .map(|url| format!("{}/{name}", url.trim_end_matches('/'))),
             pattern: None,
-            is_match: true,
+            is_from_pattern: true,
             ..self.clone()
         }
     }
@@ -176,7 +179,7 @@ impl DatabaseSettings {
     pub(crate) fn open(&self, context: &Context) -> Result<Session> {
         let database = context.database(&self.directory()?);
         // The store of a match may lie in a subdirectory that does not exist yet.
-        if self.is_match
+        if self.is_from_pattern
             && let Some(parent) = database.path().parent()
         {
             fs::create_dir_all(parent).map_err(at_path(parent))?;

@@ -1,7 +1,4 @@
 //! Finds the running mirrors of a store, and queries them.
-//!
-//! Each mirror runs in a DuckDB process, which answers on a local socket. A served mirror is one
-//! that `maniac serve` runs.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -9,13 +6,13 @@ use std::time::Duration;
 
 use maniac_base::Kind;
 use maniac_route::protocol::{Command, Format};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cache::Cache;
 use super::duckdb::DuckDb;
 use super::progress::with_progress;
 use super::socket::{POLL_INTERVAL, Socket};
-use crate::args::JsonObject;
 use crate::failure::{Failure, Result};
 use crate::signals;
 
@@ -30,7 +27,10 @@ pub(crate) struct Label {
     pub is_ready: bool,
 }
 
-/// A running mirror.
+/// A running mirror. It runs in a DuckDB process, which answers on a local socket.
+///
+/// A *served* mirror is one that `maniac serve` runs. A *cached* mirror is one that `maniac query`
+/// starts itself, and whose database it leaves beside the store as a [`Cache`].
 pub(crate) struct Mirror {
     pub(super) label: Label,
     pub(super) socket: Socket,
@@ -79,8 +79,8 @@ impl Mirror {
         &self.label.branch
     }
 
-    /// Returns the rows of one SELECT.
-    pub(crate) fn records(&self, sql: &str) -> Result<Vec<JsonObject>> {
+    /// Parses the rows of one SELECT. The fields of `T` have the names of the columns.
+    pub(crate) fn rows<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>> {
         let mut json = Vec::new();
         self.query(sql, Format::Json, &mut json)?;
         serde_json::from_slice(&json).map_err(|error| Failure::new(Kind::Internal, error))

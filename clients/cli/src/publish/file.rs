@@ -1,8 +1,7 @@
 //! Writes each event as a line of JSON, to standard output or to the end of a file.
 //!
-//! Each line ends with its event's position, from which a publisher resumes. The file may be
-//! rotated: renamed or deleted by another program. A hidden file beside it, the record, therefore
-//! keeps the last position too.
+//! Each line ends with its event's position. The file may be rotated, so a [`PositionFile`] keeps
+//! the last position too.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -188,9 +187,9 @@ impl Lines {
         let length = self.file.metadata()?.len();
         let complete = self.end_of_last_line(length)?;
         let torn = self.read(complete, length.min(complete + LINE_START.len() as u64))?;
-        let tail = self.read(complete.saturating_sub(BLOCK), complete)?;
-        let tail = String::from_utf8_lossy(&tail);
-        let position = tail
+        let last_block = self.read(complete.saturating_sub(BLOCK), complete)?;
+        let last_block = String::from_utf8_lossy(&last_block);
+        let position = last_block
             .strip_suffix(LINE_END)
             .and_then(|line| line.rsplit_once(BEFORE_POSITION));
         // An incomplete line is removed only if it begins as an event does.

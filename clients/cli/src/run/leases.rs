@@ -1,8 +1,4 @@
 //! Holds the leases in the parent, so that they outlast each worker.
-//!
-//! The parent of `maniac run` runs the application, and the worker is its child process that opens
-//! the stores. A prefix is the location in a bucket that holds one store's backup. Its lease says
-//! which running instance may upload there.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -62,7 +58,7 @@ impl Leases {
     }
 
     /// Returns a prefix and the instance that asks for its handover. Fails if a prefix is lost.
-    pub(crate) fn request(&self, session: &Session) -> Result<Option<(String, String)>> {
+    pub(crate) fn requested_handover(&self, session: &Session) -> Result<Option<(String, String)>> {
         let mut request = None;
         for ownership in self.all().iter() {
             // `Status` returns what the last renewal has seen, and makes no request.

@@ -3,17 +3,6 @@
 //! ```text
 //!   probe --> check the key --> lease --> keep or replace the store --> fence --> write the file
 //! ```
-//!
-//! The file is the application's plain SQLite database, whose commits the store records. To stage a
-//! store is to download it beside the local one. In a handover, the running instance stops its
-//! application and releases the lease on request.
-//!
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept. A store is `Equal` to its prefix, `Ahead` if it has further commits, `Behind` if it
-//! lacks some, `Diverged` if each may have commits that the other lacks, and `Unrelated` if the
-//! prefix belongs to another store.
 
 use std::cell::{Cell, RefCell};
 use std::os::unix::fs::MetadataExt;
@@ -23,7 +12,7 @@ use std::{env, fs, io};
 
 use maniac_base::Kind;
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
+use serde::Deserialize;
 
 use crate::args::Restore;
 use crate::context::{Context, Session, read_key, utf8};
@@ -46,7 +35,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A bucket that has not answered for this long has an outage.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The steps by which this instance becomes the owner of one database's prefix.
+/// The result of `maniac_remote_probe`.
+#[derive(Deserialize)]
+struct Probe {
+    warnings: Vec<String>,
+}
+
+/// The steps by which this instance becomes the owner of one database's prefix, and restores the
+/// database if necessary.
 pub(crate) struct Takeover {
     pub ownership: Ownership,
     context: Context,
@@ -102,7 +98,7 @@ impl Takeover {
 
         let Ownership { url, options, .. } = &self.ownership;
         let probe = |session: &Session| {
-            let result = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
+            let result: Probe = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
             // The probe makes no request to a folder, so read from one to see whether it answers.
             if url.starts_with("file://")
                 && let Err(failure) = self.current_history(session)
@@ -141,8 +137,7 @@ impl Takeover {
             result => result?,
         };
 
-        let warnings = result["warnings"].as_array().into_iter().flatten();
-        for warning in warnings.filter_map(Value::as_str) {
+        for warning in &result.warnings {
             self.log("warning", warning);
         }
         Ok(true)
@@ -358,13 +353,17 @@ impl Takeover {
         }
     }
 
-    /// Waits for the lease. If it `asks`, an owner that is `maniac run` hands it over.
-    pub(crate) fn acquire(&self, session: &Session, asks: bool) -> Result {
-        let (action, interval) = if asks {
-            (LeaseAction::Request, HANDOVER_INTERVAL)
-        } else {
-            (LeaseAction::Acquire, POLL_INTERVAL)
-        };
+    /// Waits until the lease is free, and takes it.
+    pub(crate) fn acquire(&self, session: &Session) -> Result {
+        self.wait_for_lease(session, LeaseAction::Acquire, POLL_INTERVAL)
+    }
+
+    /// Like `acquire`, but asks for the lease. An owner that is `maniac run` hands it over.
+    pub(crate) fn acquire_by_handover(&self, session: &Session) -> Result {
+        self.wait_for_lease(session, LeaseAction::Request, HANDOVER_INTERVAL)
+    }
+
+    fn wait_for_lease(&self, session: &Session, action: LeaseAction, interval: Duration) -> Result {
         let mut logged = String::new();
         loop {
             let holder = match self.retry(|| self.ownership.lease(session, action))?.lease {
@@ -398,7 +397,7 @@ impl Takeover {
     /// Takes the lease and claims the prefix. A defective store is rebuilt first.
     fn claim_or_rebuild(&self, session: &Session) -> Result {
         // This waits for the lease without asking for a handover.
-        self.acquire(session, false)?;
+        self.acquire(session)?;
         if let Some(rebuilder) = &self.rebuilder {
             for _ in 0..MAX_REBUILDS {
                 let claimed = self.unless_defective(false, || self.claim(session))?;
@@ -421,7 +420,7 @@ impl Takeover {
             return Ok(());
         }
         // This saves the lease's token in a new store.
-        self.acquire(session, false)?;
+        self.acquire(session)?;
         let store = self.open()?;
         let Err(failure) = self.ownership.claim(&store) else {
             return Ok(());

@@ -1,12 +1,7 @@
 //! Keeps one store open: follows its file, runs its node, and uploads it.
 //!
-//! A followed file is a plain SQLite database whose commits a capture records in a store beside it.
-//! A prefix is the location in a bucket that holds one store's backup. Its root is the one object
-//! that names all others, and replacing it fences the previous writer. Its lease says which running
-//! instance may upload. A diverged history is a separate backup of commits that the prefix cannot
-//! accept. An instance that does not own the prefix stands by. The rebuilder replaces a corrupt or
-//! lost store by one from the bucket. The bucket note is a file that tells other processes why the
-//! store is not connected yet.
+//! A [`Rebuilder`] replaces a corrupt or lost store by one from the bucket. Until the store is
+//! connected, a [`bucket_note`] tells other processes why it is not.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -430,9 +425,8 @@ impl DatabaseService {
         let missing = self.service.missing_file();
         let has_file = service.file.is_some() && missing.is_none();
         let has_store = service.directory()?.exists();
-        // There is nothing to record or upload. `is_match` says that a pattern has matched the
-        // file, whose deletion is then no error.
-        if !has_file && !has_store && (self.session.is_none() || service.is_match) {
+        // There is nothing to record or upload. The deletion of a pattern's file is no error.
+        if !has_file && !has_store && (self.session.is_none() || service.is_from_pattern) {
             return Ok(());
         }
 
@@ -451,7 +445,7 @@ impl DatabaseService {
         let recorded = match missing {
             // A missing file is no failure if a pattern had matched it, or if it never had a
             // commit.
-            Some(_) if service.is_match || session.head()? == 0 => Ok(()),
+            Some(_) if service.is_from_pattern || session.head()? == 0 => Ok(()),
             Some(failure) => Err(failure),
             None => match service.record(&session) {
                 Ok(()) if is_first => service.configure(&session),

@@ -1,9 +1,6 @@
 //! `maniac follow` and `maniac serve`: runs the services of a configuration, and reloads it.
 //!
-//! A pattern is a `file` with wildcards, and each of its matches gets a service. An observer
-//! reports one service's state to the dashboard. A stop is the cancellation token of a thread,
-//! which a signal or the supervisor requests. `signals::check` and `signals::sleep` fail once it is
-//! requested.
+//! Each match of a pattern gets a service of its own.
 
 pub(crate) mod database;
 pub(crate) mod mirror;
@@ -171,8 +168,9 @@ fn services(context: &Context, config: &Config, matches: &[Matches]) -> Result<S
         .flat_map(|(service, listing)| listing.files.iter().map(|file| service.for_match(file)));
     for service in named.chain(matched) {
         let is_new_file = files.insert(service.file.as_deref().map(location));
-        // `is_match` is true if the service comes from a pattern.
-        if (is_new_file || !service.is_match) && stores.insert(location(&service.directory()?)) {
+        if (is_new_file || !service.is_from_pattern)
+            && stores.insert(location(&service.directory()?))
+        {
             services.push(Box::new(DatabaseService::new(context, service)?));
         }
     }

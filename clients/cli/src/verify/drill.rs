@@ -1,32 +1,55 @@
 //! Compares stores with their files, their buckets and their mirrors.
-//!
-//! A drill is one verification. A store's file is the plain SQLite database whose commits it
-//! records. A served mirror is one that `maniac serve` runs, and a kept one is the cache of `maniac
-//! query`. A mirror with tenants follows many stores or branches, each in a mirror of its own.
 
 use std::path::Path;
 
 use maniac_base::Kind;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::args::Verify;
 use crate::config::Config;
 use crate::context::{Context, Session, source_name, utf8};
-use crate::database::ownership::verify_bucket;
+use crate::database::ownership::{Depth, verify_bucket};
 use crate::database::settings::DatabaseSettings;
 use crate::failure::{Failure, FailureKind, Result};
 use crate::mirror::{self, Mirror, MirrorSettings, literal};
 use crate::monitoring::describe;
-use crate::output::text;
+use crate::output::escaped;
 use crate::signals;
 
-/// The results of one verification. A failed check does not prevent the others.
+/// One verification, with its results. A failed check does not prevent the others.
+///
+/// It restores each backup, and compares it, the followed file and the mirrors with the store.
 pub(crate) struct Drill<'a> {
     /// Where to restore, if not inside each store.
     directory: Option<&'a Path>,
     /// The kind, name, version and result of each subject.
     rows: Vec<Vec<Value>>,
     failures: Vec<Failure>,
+}
+
+/// The result of `maniac_verify` in SQLite.
+#[derive(Deserialize)]
+struct VerifiedStore {
+    version: u64,
+    /// The followed file, if the store has one.
+    file: Option<String>,
+    /// The bucket, if the store has one.
+    url: Option<String>,
+}
+
+/// A row of `maniac_verify` in DuckDB.
+#[derive(Deserialize)]
+struct VerifiedTable {
+    table_name: String,
+    version: u64,
+    result: String,
+}
+
+/// A row of `maniac_tenants` that has a mirror.
+#[derive(Deserialize)]
+struct Tenant {
+    mirror: String,
 }
 
 pub(crate) fn run(context: &Context, args: &Verify) -> Result {
@@ -56,7 +79,7 @@ pub(crate) fn run(context: &Context, args: &Verify) -> Result {
         drill.attempt(|drill| drill.store(context, store.path()));
         for mirrors in [
             mirror::served(store.path()),
-            mirror::kept(context, store.path()),
+            mirror::cached(context, store.path()),
         ] {
             drill.attempt(|drill| {
                 for mirror in &mirrors? {
@@ -157,7 +180,7 @@ impl<'a> Drill<'a> {
         // node's bucket is therefore not repaired here.
         if has_bucket
             && status.cluster.is_empty()
-            && let Some(repair) = verify_bucket(&session, true)?
+            && let Some(repair) = verify_bucket(&session, Depth::Quick)?
         {
             return Err(Failure::new(FailureKind::Problem, repair));
         }
@@ -167,11 +190,10 @@ impl<'a> Drill<'a> {
 
         let directory = self.directory.map(utf8).transpose()?;
         // This restores the backup into `directory`, and compares it and the file with the store.
-        let result = match session.json("SELECT maniac_verify(?)", [directory]) {
+        let verified: VerifiedStore = match session.json("SELECT maniac_verify(?)", [directory]) {
             // Find out whether the bucket is at fault, and repair it if so.
             Err(failure) if has_bucket && failure.is(Kind::Corrupt) => {
-                // This time, all objects are downloaded and checked.
-                let outcome = match verify_bucket(&session, false) {
+                let outcome = match verify_bucket(&session, Depth::Full) {
                     Ok(repair) => {
                         repair.unwrap_or_else(|| "the bucket's objects are intact".to_owned())
                     }
@@ -184,12 +206,12 @@ impl<'a> Drill<'a> {
             }
             result => result?,
         };
-        for (kind, name) in [("file", &result["file"]), ("bucket", &result["url"])] {
-            if name.is_string() {
+        for (kind, name) in [("file", verified.file), ("bucket", verified.url)] {
+            if let Some(name) = name {
                 self.rows.push(vec![
                     json!(kind),
-                    name.clone(),
-                    result["version"].clone(),
+                    json!(name),
+                    json!(verified.version),
                     json!("equal"),
                 ]);
             }
@@ -219,10 +241,10 @@ impl<'a> Drill<'a> {
             return self.mirror(&mirror, name);
         }
         mirror.wait()?;
-        let tenants =
-            mirror.records("SELECT mirror FROM maniac_tenants() WHERE mirror IS NOT NULL")?;
-        for tenant in tenants.iter().filter_map(|row| row["mirror"].as_str()) {
-            self.mirror(&mirror, tenant)?;
+        let tenants: Vec<Tenant> =
+            mirror.rows("SELECT mirror FROM maniac_tenants() WHERE mirror IS NOT NULL")?;
+        for tenant in tenants {
+            self.mirror(&mirror, &tenant.mirror)?;
         }
         Ok(())
     }
@@ -233,11 +255,12 @@ impl<'a> Drill<'a> {
         if name == process.name() {
             process.wait()?;
         }
-        let tables = process.records(&format!("FROM maniac_verify({})", literal(name)))?;
-        let differing = Vec::from_iter(tables.iter().filter(|table| table["result"] != "equal"));
+        let tables: Vec<VerifiedTable> =
+            process.rows(&format!("FROM maniac_verify({})", literal(name)))?;
+        let differing = Vec::from_iter(tables.iter().filter(|table| table.result != "equal"));
         let listed = differing
             .iter()
-            .map(|table| format!("{} {}", text(&table["table_name"]), text(&table["result"])));
+            .map(|table| format!("{} {}", escaped(&table.table_name), escaped(&table.result)));
         let result = if differing.is_empty() {
             "equal".to_owned()
         } else {
@@ -246,19 +269,13 @@ impl<'a> Drill<'a> {
 
         // A correct view may differ from its query if rows tie at a limit, so a view that was
         // recomputed is no failure.
-        if differing
-            .iter()
-            .any(|table| table["result"] != "recomputed")
-        {
+        if differing.iter().any(|table| table.result != "recomputed") {
             self.failures.push(Failure::new(
                 FailureKind::Problem,
                 format!("mirror {name} differed from its source: {result}"),
             ));
         }
-        let version = tables
-            .iter()
-            .filter_map(|table| table["version"].as_u64())
-            .max();
+        let version = tables.iter().map(|table| table.version).max();
         self.rows.push(vec![
             json!("mirror"),
             json!(name),

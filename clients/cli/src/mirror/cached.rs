@@ -1,7 +1,4 @@
 //! Opens the mirror that `maniac query` keeps beside a store. It is a cache, and can be deleted.
-//!
-//! The cache is a DuckDB file. It is trusted if its fingerprint shows that no other client has
-//! changed it since a command closed it.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -17,7 +14,7 @@ use super::files::{
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
-use crate::context::{Context, Session, is_url, utf8};
+use crate::context::{Context, RunMode, Session, is_url, utf8};
 use crate::failure::{Result, at_path};
 use crate::signals;
 
@@ -51,17 +48,18 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     let Ok(directory) = directory_of(store.path()) else {
         return Ok(Vec::new());
     };
-    let branches =
-        Session::new(store.read(None, None)?).records("SELECT name FROM maniac_branches", [])?;
-    let names = branches.iter().filter_map(|branch| branch["name"].as_str());
-    let kept = names.filter(|name| directory.join(database_name(PREFIX, name)).exists());
-    kept.map(|name| start(context, store.path(), name, IfChanged::Keep))
+    let mut branches: Vec<String> =
+        Session::new(store.read(None, None)?).column("SELECT name FROM maniac_branches", [])?;
+    branches.retain(|name| directory.join(database_name(PREFIX, name)).exists());
+    branches
+        .iter()
+        .map(|name| start(context, store.path(), name, IfChanged::Keep))
         .collect()
 }
 
-/// Deletes this user's idle mirrors of `maniac query`, unless `dry_run` is set. Returns the other
+/// Deletes this user's idle mirrors of `maniac query`, except in a dry run. Returns the other
 /// mirrors beside the store.
-pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
+pub(crate) fn discard(store: &Path, mode: RunMode) -> Result<Vec<PathBuf>> {
     let user_directory = directory_of(store).map_err(at_path(store))?;
     let prefix = format!("{}-mirrors", resolved(store).display());
     let mut remaining = list_directory(user_directory.parent().unwrap_or(store))?;
@@ -91,7 +89,7 @@ pub(crate) fn discard(store: &Path, dry_run: bool) -> Result<Vec<PathBuf>> {
             remaining.push(path);
             continue;
         }
-        if dry_run {
+        if mode == RunMode::DryRun {
             continue;
         }
         if path.is_dir() {
