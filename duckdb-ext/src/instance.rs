@@ -4,12 +4,8 @@
 //! A process may have several instances, so none of this state is static. Each function gets its
 //! instance at registration.
 //!
-//! DuckDB's C API reports no close, and the extension's own connections keep the database alive. A
-//! thread, the *reaper*, therefore polls until they are the only ones. A *lease* is a connection
-//! from the extension's pool.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call.
+//! DuckDB's C API reports no close, and the extension's own connections keep the database alive.
+//! The [reaper](reap) thread therefore polls until they are the only ones.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Deref;

@@ -1,6 +1,4 @@
-//! Owns the servers of one database instance.
-//!
-//! A *routed query* is one that an SQLite connection sends to a mirror. Dropping a server stops it.
+//! Owns the servers of one database instance. Dropping a server stops it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,4 @@
-//! Shows other threads what a session is working on, and lets them interrupt it.
-//!
-//! A session is one of the extension's connections to DuckDB. An activity is a piece of its work
-//! that has been announced with a label, through `Session::announce`.
+//! Shows other threads what a [session](crate::Session) is working on, and lets them interrupt it.
 
 #![allow(unsafe_code)]
 
@@ -16,7 +13,8 @@ use parking_lot::Mutex;
 const MAX_STATEMENT_TIME: Duration = Duration::from_secs(30);
 const MAX_BULK_STATEMENT_TIME: Duration = Duration::from_mins(15);
 
-/// The work that a session is running.
+/// The work that a session is running, which it has [announced](crate::Session::announce) with a
+/// label.
 #[derive(Default)]
 pub struct Activity {
     /// The labelled work, if there is any.

@@ -1,9 +1,7 @@
 //! Vector operations that allocate memory. At DuckDB's `memory_limit` they throw a C++ exception,
 //! which must not unwind through Rust. `allocation.cpp` catches it, and this module raises
-//! `AllocationError`, which `contain` turns into the query's error.
-//!
-//! `contain`, in `table_function.rs`, is the wrapper that catches panics in DuckDB's callbacks. The
-//! host is the DuckDB that has loaded the extension.
+//! `AllocationError`, which [`contain`](crate::table_function::contain) turns into the query's
+//! error.
 
 #![allow(unsafe_code)]
 

@@ -1,8 +1,4 @@
 //! Runs a statement on a connection and a thread of its own.
-//!
-//! `busy()` returns a guard that delays the exit of the process, and that a background thread must
-//! hold while it calls DuckDB. It returns `None` once the process is exiting. A `Lease` is a
-//! connection that has been borrowed from the pool.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};

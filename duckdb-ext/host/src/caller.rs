@@ -2,10 +2,8 @@
 //!
 //! If a worker takes the function's only task, the calling thread spins until the call ends. That
 //! wastes a core, and leaves one thread fewer for the function's nested queries. The workers are
-//! therefore parked from the bind, which always runs on the caller's thread, until the call starts.
-//!
-//! To park a worker is to block it in a dummy query. A `Hold` is the guard that keeps the workers
-//! blocked.
+//! therefore [parked](crate::hold) from the bind, which always runs on the caller's thread, until
+//! the call starts.
 
 use std::ops::Deref;
 use std::time::Duration;

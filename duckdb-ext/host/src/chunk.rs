@@ -1,7 +1,4 @@
 //! Bulk inserts through DuckDB's appender, from data chunks that are filled in place.
-//!
-//! A data chunk is DuckDB's batch of rows, with one vector for each column. A `Storage` says how a
-//! vector lays out its values, and a `Cell` is one value that has been converted for its column.
 
 #![allow(unsafe_code)]
 

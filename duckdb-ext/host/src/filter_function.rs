@@ -3,8 +3,8 @@
 //! DuckDB pushes such a function into a scan, which then reads the other columns of matching rows
 //! only.
 //!
-//! A filter is an object in memory, to which the SQL refers by a number, its handle. The handle is
-//! a constant of the statement, so it is read from the first row.
+//! The SQL refers to a filter by its [handle](crate::Handle). The handle is a constant of the
+//! statement, so it is read from the first row.
 
 #![allow(unsafe_code)]
 

@@ -21,7 +21,8 @@ impl HandleRegistry {
     }
 }
 
-/// Keeps an object registered until it is dropped.
+/// A number by which SQL refers to an object in memory. The object stays registered until the
+/// handle is dropped.
 pub struct Handle {
     /// The number by which SQL refers to the object.
     pub number: i64,

@@ -1,6 +1,6 @@
-//! `_maniac_hold`, a scan that blocks every worker that joins it. See `hold`.
+//! `_maniac_hold`, a scan that blocks every worker that joins it. See [`crate::hold`].
 //!
-//! Its argument is a handle: the number under which a `Barrier` is registered.
+//! Its argument is the [handle](crate::Handle) of a [barrier](crate::hold::Barrier).
 
 use super::handles::HandleRegistry;
 use super::hold::Barrier;

@@ -11,6 +11,16 @@
 //!
 //! The crate knows nothing about mirrors. The `sink` crate writes their tables, and the extension's
 //! own crate decides which SQL functions exist.
+//!
+//! These terms have no type of their own:
+//!
+//! - The *host* is the DuckDB that has loaded the extension.
+//! - An *instance* is one open DuckDB database, with all its connections.
+//! - A *chunk* is a group of rows that DuckDB processes together, with one *vector* for each
+//!   column.
+//! - A table function has up to four *callbacks*. DuckDB calls `bind` when it prepares a statement,
+//!   `init` at the start of each execution, `local_init` for each thread of a parallel scan, and
+//!   `produce` for each chunk.
 
 #![warn(missing_docs)]
 

@@ -3,10 +3,6 @@
 //! The query first runs at bind time, on the caller's thread, because its column types may depend
 //! on the data. Each execution runs it again, so that a prepared statement sees current rows. Only
 //! an immutable result is reused, by the first execution.
-//!
-//! DuckDB calls `bind` when it prepares a statement, `init` at the start of each execution, and
-//! `produce` for each chunk of rows. In these callbacks, `contain` turns an error or a panic into
-//! the query's error, and `watch` installs the hook that stops the extension's threads at exit.
 
 #![allow(unsafe_code)]
 

@@ -4,11 +4,6 @@
 //! ```text
 //!   bind(arguments) ── ScanPlan ── start(columns asked for) ── Scan ── a Producer per thread
 //! ```
-//!
-//! DuckDB calls `bind` when it prepares a statement, `init` for each execution, `local_init` for
-//! each of its threads, and `produce` for each chunk of rows. In these callbacks, `contain` turns
-//! an error or a panic into the query's error, and `watch` installs the hook that stops the
-//! extension's threads at exit.
 
 #![allow(unsafe_code)]
 

@@ -1,8 +1,7 @@
 //! One connection to the database: statements, text results, row counts.
 //!
-//! A statement is prepared into a `Statement`, started as a `Pending`, and finished into a
-//! `ResultGuard`. An instance is one open DuckDB database, with all its connections. A handle is a
-//! number by which SQL refers to an object in memory.
+//! A statement is prepared into a [`Statement`], started as a [`Pending`], and finished into a
+//! [`ResultGuard`].
 
 #![allow(unsafe_code)]
 

@@ -1,7 +1,4 @@
 //! The connection pool of one database instance, and the locks that coordinate its mirrors.
-//!
-//! A session is one connection, and a lake is an attached DuckLake. `busy()` returns a guard that
-//! delays the exit of the process, or `None` once it is exiting, when DuckDB must not be called.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -4,10 +4,8 @@
 //! starts when the query runs, not when it is bound: PREPARE and EXPLAIN have no effects. A panic
 //! inside becomes the query's error.
 //!
-//! DuckDB calls `bind` when it prepares a statement, `init` at the start of each execution, and
-//! `produce` for each chunk of rows. The type `C` is the extension's state for one database
-//! instance. To park DuckDB's worker threads is to block them briefly, so that the caller's thread
-//! gets the call (see `caller.rs`).
+//! The type `C` is the extension's state for one database instance. [`crate::caller`] makes a slow
+//! call run on its caller's thread.
 
 #![allow(unsafe_code)]
 

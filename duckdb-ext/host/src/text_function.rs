@@ -1,7 +1,7 @@
 //! `_maniac_text(key, handle)` looks up a string by an integer key, or returns NULL. It passes
 //! values into a statement more cheaply than a join or literals.
 //!
-//! The handle is the number under which the map of strings is registered.
+//! The [handle](crate::Handle) refers to the map of strings.
 
 #![allow(unsafe_code)]
 

@@ -1,8 +1,4 @@
 //! One column of a data chunk, written value by value in the form that its type stores.
-//!
-//! A data chunk is DuckDB's batch of rows, with one vector for each column. A `Cell` is a value
-//! that has been converted for its column: `Wide` has 128 bits, and `Bytes` is a text, a blob or
-//! the packed elements of a list.
 
 #![allow(unsafe_code)]
 

@@ -1,6 +1,4 @@
 //! Runs a mirror's transactions, and keeps its in-memory state consistent with their outcome.
-//!
-//! A transaction is *in doubt* if it has reported an error but may have committed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -31,7 +29,8 @@ use crate::source_views::{SourceView, SourceViews};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 
-/// The state that a failed transaction may have changed, because its commit may have succeeded.
+/// The state that a transaction in doubt may have changed. A transaction is *in doubt* if it has
+/// reported an error but may have committed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum InDoubt {
     Nothing,
@@ -45,7 +44,8 @@ enum InDoubt {
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Generation(u64);
 
-/// Applies one source to one sink. Only one thread at a time uses an applier.
+/// Applies one source to one sink: it runs a mirror's transactions, and holds its state in memory.
+/// Only one thread at a time uses an applier.
 ///
 /// Between calls no transaction is open, and the state describes the sink's committed contents
 /// unless a transaction is in doubt. In that case the state is reread before the next change. For a
@@ -356,7 +356,7 @@ impl Applier {
         self.in_doubt = self.in_doubt.max(InDoubt::Version);
     }
 
-    /// Resolves an in-doubt transaction, if there is one.
+    /// Reads the mirror's state again if a transaction is [in doubt](InDoubt).
     pub(crate) fn reconcile(&mut self) -> Result<()> {
         if self.in_doubt == InDoubt::Nothing {
             Ok(())

@@ -1,12 +1,4 @@
 //! Creates, plans and drops a mirror's incremental materialized views.
-//!
-//! `Functions` lists the functions of the DuckDB database, which the planner of views needs.
-//!
-//! - The *applier* runs a mirror's transactions, and holds its state in memory.
-//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
-//!   with the new definition, and then swaps it with the live table.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
 
 use std::sync::Arc;
 

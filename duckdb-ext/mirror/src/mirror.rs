@@ -1,13 +1,4 @@
 //! Shares a mirror's status and commands between its worker thread and the SQL functions.
-//!
-//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - The source's *timeline* increases when it switches to a replica that may have another history.
-//!
-//! The report's `complete` is the store version up to which the mirror has all commits of its
-//! branch. A *request* is a pending command, pause or stop.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -48,7 +39,7 @@ pub enum DesiredState {
 /// Work that a caller asks the worker to run between two batches.
 pub(crate) type Command = Box<dyn FnOnce(&mut Pipeline) + Send>;
 
-/// The role of a mirror within a tiered mirror.
+/// The role of a mirror within a [tiered mirror](maniac_sink::tiered).
 pub enum TierRole {
     /// The hot tier, which users address by name. It holds the lake tier.
     Hot(Arc<TierLink>, Arc<Mirror>),
@@ -72,7 +63,8 @@ pub struct Mirror {
     settings: BatchOptions,
     /// The mirrored branch.
     pub source: Arc<dyn Source>,
-    /// Serializes the work of this process's mirrors in one lake. `None` for native tables.
+    /// The lock that lets only one of this instance's mirrors work in a lake at a time. `None` for
+    /// native tables.
     pub lake_lock: Option<Arc<Mutex<()>>>,
     /// `None` unless the mirror is tiered.
     pub tier_role: Option<TierRole>,

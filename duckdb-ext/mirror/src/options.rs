@@ -1,10 +1,4 @@
 //! Defines the options with which a mirror is attached.
-//!
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - An *overlay* is a table that stores only the rows in which its branch differs, and reads the
-//!   others from the mirror of another branch, its *base mirror*.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,15 +1,4 @@
 //! Groups the parts of an attached mirror that its worker thread owns.
-//!
-//! - The *applier* runs a mirror's transactions, and holds its state in memory.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
-//!   hot tier learns which rows it may give up.
-//! - A *flush* is a batch of the lake tier.
-//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
-//!   of its catalog can lose. Native tables have none.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
 
 use maniac_model::error::{Error, Result};
 use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, StepReport, state};

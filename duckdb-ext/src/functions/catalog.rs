@@ -1,8 +1,4 @@
 //! Lists the extension's functions, for registration and for `maniac_functions`.
-//!
-//! A `Function` returns rows with fixed columns. A `ScanFunction` chooses its columns for each
-//! call, and may be read by several threads. A `QueryFunction` returns the result of a query, and a
-//! `LookupFunction` is a scalar function.
 
 use std::sync::{Arc, LazyLock};
 

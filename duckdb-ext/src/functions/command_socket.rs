@@ -3,10 +3,7 @@
 //! `maniac_route::protocol` defines the messages. The sockets last as long as the process. See
 //! docs/design/services.md#served-mirrors.
 //!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call.
-//!
-//! A *command* is one process of the `maniac` program, which sends one request on each connection.
+//! Each process of that command sends one request on each connection.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};

@@ -1,8 +1,4 @@
 //! `maniac_config`, which returns a mirror's configuration as TOML for `maniac_attach`.
-//!
-//! `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
-//! its transactions. A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a
-//! DuckLake, and the *hot tier* has the recent rows and changes in native DuckDB tables.
 
 use std::sync::Arc;
 

@@ -1,14 +1,7 @@
 //! `maniac_detach`, `maniac_pause`, `maniac_resume`, `maniac_wait`.
 //!
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
-//! - `is_long` says whether a call is likely to be slow, and so runs on its caller's thread.
-//!
-//! Each function takes the name of a mirror or of a set. A mirror's `complete` version is the one
-//! up to which it has all commits of its branch.
+//! Each function takes the name of a mirror or of a
+//! [set of tenants](maniac_mirror::tenants::TenantSet).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

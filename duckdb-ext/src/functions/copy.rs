@@ -1,12 +1,5 @@
 //! `_maniac_copy`, which scans a source table on DuckDB's threads during a table load. It returns
 //! either the rows, or the values that do not fit their column's type.
-//!
-//! A *handle* is a number by which a statement refers to a Rust value that the extension has
-//! registered. *Rejects* are values that do not fit their column's type. The mirror has NULL in
-//! their place, and lists them in `_maniac_rejects`.
-//!
-//! A `Producer` fills one chunk of DuckDB with at most `limit` rows, and returns their number,
-//! which is 0 at the end.
 
 use std::sync::Arc;
 

@@ -1,11 +1,5 @@
-//! `maniac_evolve` and related functions, which migrate a table or view while its mirror runs.
-//!
-//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
-//!   with the new definition, and then swaps it with the live table.
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
-//!   its transactions.
+//! `maniac_evolve` and related functions, which control the [evolution](maniac_mirror::Evolution)
+//! of a table or view.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,9 +2,6 @@
 //!
 //! Common combinations of column type and value type have specialized loops. All other values take
 //! the general conversion.
-//!
-//! A scanned column is either the rows' rowids, or a field of their records. `fields.real` marks a
-//! column with REAL affinity, in which SQLite stores whole reals as integers.
 
 use maniac_duckdb_host::Columns;
 use maniac_model::error::Result;

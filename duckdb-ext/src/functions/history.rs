@@ -1,8 +1,5 @@
-//! Functions that read a store's metadata and history directly, such as `maniac_log`. Their columns
-//! and rows are shared with the SQLite extension.
-//!
-//! A *relation* is one of those shared tables, with its name, its columns and the function that
-//! yields its rows. A `Point` is a version, a time, a tag or a branch.
+//! Functions that read a store's metadata and history directly, such as `maniac_log`. Their
+//! [columns and rows](maniac_history::relations) are shared with the SQLite extension.
 
 use std::sync::Arc;
 

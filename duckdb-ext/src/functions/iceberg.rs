@@ -1,11 +1,5 @@
-//! `maniac_iceberg` and `maniac_iceberg_serve`, which publish a mirror and serve its catalog.
-//!
-//! To *publish* is to write Iceberg metadata that describes the Parquet files of a mirror's
-//! DuckLake.
-//!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables. `with_applier` and
-//! `with_pipeline` run a closure on the mirror's worker thread, between two of its transactions.
+//! `maniac_iceberg` and `maniac_iceberg_serve`, which [publish](maniac_iceberg) a mirror and serve
+//! its catalog.
 
 use std::sync::Arc;
 

@@ -1,8 +1,4 @@
 //! The result of the functions that load a mirror's tables: a row for each table.
-//!
-//! A *stopped* table keeps its rows but receives no changes, because its mapping fails or it might
-//! reveal a concealed column. A *lake's lock* lets only one of this instance's mirrors work in that
-//! lake at a time.
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Field, Kind, Rows};

@@ -1,14 +1,4 @@
 //! `maniac_maintain`, which runs lake maintenance on demand.
-//!
-//! A lake is a DuckLake. Its maintenance compacts files, expires snapshots and deletes unused
-//! files.
-//!
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
-//!   hot tier learns which rows it may give up.
-//! - `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
-//!   its transactions.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,4 @@
-//! `maniac_map`, which replaces a table's mapping.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows. `with_applier` and `with_pipeline` run a closure on the mirror's worker thread,
-//! between two of its transactions.
+//! `maniac_map`, which replaces a table's [mapping](maniac_model::schema::Mapping).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,4 @@
 //! `maniac_view` and related functions, which manage materialized views.
-//!
-//! A view is *live* unless it has stopped after an error. A *deferred* view is computed in the
-//! background, and awaits its rows until then.
-//!
-//! `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
-//! its transactions. A *lake's lock* lets only one of this instance's mirrors work in that lake at
-//! a time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,12 +1,4 @@
 //! `maniac_metrics` and `maniac_dashboard`.
-//!
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
-//!   hot tier learns which rows it may give up.
-//!
-//! A lake's files are *cold* if they have moved to the mirror's `cold_path`, and *warm* otherwise.
 
 use std::collections::BTreeMap;
 use std::fs;

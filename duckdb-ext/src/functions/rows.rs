@@ -1,7 +1,4 @@
 //! `_maniac_rows`, which passes the rows of a batch to SQL statements.
-//!
-//! A *handle* is a number by which a statement refers to a Rust value that the extension has
-//! registered.
 
 use std::sync::Arc;
 

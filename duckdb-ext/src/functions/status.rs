@@ -1,11 +1,4 @@
 //! `maniac_status`: a row per mirror.
-//!
-//! A mirror is *stored* if its schema exists, although it does not run in this process. A column is
-//! *widened* if it has got another type to hold all its values.
-//!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables. A *flush* is a batch of the
-//! lake tier.
 
 use std::sync::Arc;
 

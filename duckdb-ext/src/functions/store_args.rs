@@ -1,6 +1,4 @@
 //! Resolves the arguments of functions that read a store directly.
-//!
-//! A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
 
 use std::path::Path;
 use std::sync::Arc;

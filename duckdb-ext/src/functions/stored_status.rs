@@ -1,11 +1,5 @@
-//! Describes the mirrors that an attached database has stored, and that this process does not run.
-//!
-//! - The *state row* stores a mirror's applied version, its options and its owner.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
-//!
-//! The *generation* counts a mirror's moves.
+//! Describes the mirrors that an attached database has [stored](maniac_mirror::stored), and that
+//! this process does not run.
 
 use std::collections::HashMap;
 

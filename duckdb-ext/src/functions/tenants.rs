@@ -1,10 +1,5 @@
-//! `maniac_tenants`, and the control functions when they are given a set of tenants.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call.
-//!
-//! A set's *scan* lists the tenants, and attaches the new ones. Its *combined views* show each
-//! table of all tenants together.
+//! `maniac_tenants`, and the control functions when they are given a
+//! [set of tenants](maniac_mirror::tenants::TenantSet).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,18 +1,5 @@
 //! `maniac_flush`, `maniac_tiers` and `maniac_temperature`, and `_maniac_probe`, with which the
-//! views of a tiered mirror count column reads.
-//!
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
-//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
-//!   hot tier learns which rows it may give up.
-//! - `with_applier` and `with_pipeline` run a closure on the mirror's worker thread, between two of
-//!   its transactions.
-//!
-//! In native tables, a table has a *hot* part, and may have a *delta* with the changes to the rows
-//! in the lake. The lake's files are *cold* if they have moved to `cold_path`, and *warm*
-//! otherwise. *Temperature* measures how often and how recently a column or a range of rows was
-//! used.
+//! views of a [tiered mirror](maniac_sink::tiered) count column reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -219,7 +206,8 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
-/// Divides a table's files into those under the mirror's `cold_path` and the others.
+/// Divides a table's files into the *cold* ones, which have moved to the mirror's `cold_path`, and
+/// the *warm* ones, which have not.
 pub(crate) fn cold_and_warm<'t>(
     link: &TierLink,
     table: &'t LakeTable,

@@ -1,7 +1,4 @@
 //! `maniac_verify`, which compares a mirror with its source.
-//!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables.
 
 use std::sync::Arc;
 

@@ -1,6 +1,4 @@
-//! `maniac_views`, which lists source views and materialized views.
-//!
-//! A *source view* is a view of SQLite that the mirror has translated.
+//! `maniac_views`, which lists [source views](maniac_mirror::SourceView) and materialized views.
 
 use std::sync::Arc;
 

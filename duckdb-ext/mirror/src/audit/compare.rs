@@ -1,9 +1,7 @@
 //! Compares one table with the source, or one view with its query, on the mirror's connection.
 //!
 //! Other clients can write to a mirror's tables, and this is how such writes are found. A table is
-//! compared by its row count and a checksum.
-//!
-//! The *applier* runs a mirror's transactions, and holds its state in memory.
+//! compared by its [`digest`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,6 +16,7 @@ use maniac_views::{Class, MaterializedView};
 use crate::applier::Applier;
 use crate::execute::copy::CopyJob;
 
+/// A table or a materialized view that is compared.
 #[derive(Debug)]
 pub(crate) enum Subject {
     /// A table, by its name in the source.

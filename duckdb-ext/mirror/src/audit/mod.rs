@@ -6,14 +6,6 @@
 //!   native   small tables ─────────────────────────────────────┼─> compare ── repair
 //!            large tables, views ── Probe, in the background ──┘
 //! ```
-//!
-//! A *subject* is a table or a materialized view. A *probe* compares one subject on another
-//! connection, and needs the *slot*, of which a process has one.
-//!
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - The *applier* runs a mirror's transactions, and holds its state in memory.
 
 pub(crate) mod compare;
 mod lake_writes;

@@ -1,7 +1,7 @@
 //! Compares a native table or a view on another connection, while batches continue.
 //!
 //! The comparison finds rows that other clients have written. Its statements raise an error if the
-//! rows differ, so a probe only succeeds or fails. A *digest* is a row count with a checksum.
+//! rows differ, so a [`Probe`] only succeeds or fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +43,7 @@ impl Drop for Slot {
     }
 }
 
-/// A running comparison. Dropping it cancels it.
+/// A running comparison of one [`Subject`] on another connection. Dropping it cancels it.
 pub(crate) struct Probe {
     statement: BackgroundStatement,
     /// Keeps the source's rows available to the statement.

@@ -1,12 +1,6 @@
 //! Compares a mirror's rows with its source, and reloads what differs.
 //!
 //! Other clients can write to a mirror's tables, and `maniac_verify` finds such writes.
-//!
-//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
-//!   might reveal a concealed column.
-//! - The *applier* runs a mirror's transactions, and holds its state in memory.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
 
 use maniac_base::Version;
 use maniac_model::error::Result;

@@ -1,27 +1,8 @@
 //! Resolves a mirror's options, and then creates or resumes it.
 //!
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
-//! - The *state row* stores a mirror's applied version, its options and its owner. A new owner
-//!   *fences* the previous one, whose transactions then fail.
-//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *predecessor* is a mirror with the same name and branch in another database, whose mappings,
-//!   views and histories a new mirror inherits.
-//! - An *overlay* is a table that stores only the rows in which its branch differs, and reads the
-//!   others from the mirror of another branch, its *base mirror*.
-//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
-//!   of its catalog can lose. Native tables have none.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
-//!
-//! Both tiers are attached by a call of their own, and share a *link*. A call is that of the lake
-//! tier if the link's lake is its target.
+//! Each tier of a [tiered mirror](maniac_sink::tiered) is attached by a call of its own, and both
+//! calls get the same [link](maniac_sink::tiered::TierLink). A call is that of the lake tier if the
+//! link's lake is its target.
 
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::Lease;

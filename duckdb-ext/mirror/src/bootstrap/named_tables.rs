@@ -1,10 +1,4 @@
 //! Refuses the tables that a user has named and that a mirror would not have.
-//!
-//! The *selection* is the choice of tables that the options `tables` and `exclude_tables` make. A
-//! *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows.
-//!
-//! A *base mirror* (`over`) is the mirror of another branch, whose tables a new mirror shares.
 
 use std::sync::Arc;
 

@@ -1,19 +1,7 @@
-//! Starts the mirror of a branch as an overlay: it shares the current tables of a base mirror, and
-//! stores only the rows that differ.
+//! Starts the mirror of a branch as an overlay: it shares the current tables of a
+//! [base mirror](ForkedMirror), and stores only the rows that differ.
 //!
-//! A *fork* is a table of the base mirror, frozen at one version: the base mirror saves a row for
-//! the fork before it changes it. An overlay is a view over a fork and the branch's own rows.
-//!
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - The *lineage* records the columns and former names of the source's tables, so that mappings
-//!   follow migrations and concealed columns stay concealed.
-//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
-//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
-//!   and lists them in `_maniac_rejects`.
-//! - *Net changes* have one change for each key, which sums up all commits of a batch.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
+//! The base mirror lends each table as a [fork](maniac_sink::Fork).
 
 use std::sync::Arc;
 
@@ -42,7 +30,8 @@ const MAX_DIFFERING_BYTES: u64 = 64 << 20;
 /// Forks the selected tables of the base mirror.
 pub type ForkTables = Box<dyn FnOnce(&Selection) -> Result<ForkedMirror>>;
 
-/// The tables and the definition of a base mirror, frozen at one version.
+/// The tables and the definition of a base mirror, frozen at one version. A *base mirror* is the
+/// mirror of another branch, whose tables a new mirror shares.
 pub struct ForkedMirror {
     of: Identity,
     version: Version,

@@ -1,22 +1,8 @@
 //! Resumes an existing mirror at its applied version, or reloads it if that is impossible.
 //!
-//! - The *state row* stores a mirror's applied version, its options and its owner. A new owner
-//!   *fences* the previous one, whose transactions then fail.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
-//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
-//!   might reveal a concealed column.
-//! - *Drift* is a difference from the source that another client has caused by writing to the
-//!   mirror's tables.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
-//!
-//! Older releases *inlined* rows, which means that they stored them in a lake's catalog instead of
-//! files. They also left the state row *open*: later versions were recorded only in the labels of
-//! the lake's snapshots.
+//! It also [upgrades](super::upgrade) a lake that an older release has written. Those releases also
+//! left the state row open: they recorded later versions only in the labels of the lake's
+//! snapshots.
 
 use std::sync::Arc;
 

@@ -1,17 +1,7 @@
 //! Repairs a mirror in a lake that has lost files.
 //!
-//! Tables and views are computed again. Rows of histories and definitions exist nowhere else, so
-//! only a resync gives them up.
-//!
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - The *state row* stores a mirror's applied version, its options and its owner.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
-//!   of its catalog can lose. Native tables have none.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
+//! Tables and views are computed again. Rows of history tables and definitions exist nowhere else,
+//! so only a resync gives them up.
 
 use std::sync::Arc;
 

@@ -1,8 +1,4 @@
 //! Reads a running mirror's stored options and row counts without involving its worker.
-//!
-//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;

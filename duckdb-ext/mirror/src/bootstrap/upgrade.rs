@@ -1,9 +1,5 @@
-//! Converts a mirror whose lake has inlined rows, as earlier releases wrote them.
-//!
-//! A lake is a DuckLake, and *inlined* rows are stored in its catalog database instead of Parquet
-//! files.
-//!
-//! A *history* is a table that keeps the earlier or deleted rows of a mapped table.
+//! Converts a mirror whose lake has inlined rows, which earlier releases stored in the lake's
+//! catalog instead of Parquet files.
 
 use std::collections::BTreeSet;
 

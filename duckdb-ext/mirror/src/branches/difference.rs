@@ -1,7 +1,5 @@
 //! Compares a table between the mirrors of two branches. The store finds the keys that differ from
 //! the pages of the two versions; the rows are read from the mirrors.
-//!
-//! A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use std::sync::Arc;
 

@@ -1,10 +1,5 @@
 //! Supplies a batch's old and new rows to materialized views from the source's pages. A lookup
 //! there takes microseconds, whereas the mirror's table would need a scan.
-//!
-//! - *Net changes* have one change for each key, which sums up all commits of a batch.
-//! - A *patch* is an update that has only the changed columns.
-//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
-//!   none.
 
 use std::sync::Arc;
 

@@ -1,18 +1,10 @@
-//! Parses, validates and binds the expressions of mappings with DuckDB.
+//! Parses, validates and binds the expressions of [mappings](maniac_model::schema::Mapping) with
+//! DuckDB.
 //!
 //! An expression must be a deterministic function of its row. DuckDB rejects most others inside
 //! TRY, and `check_deterministic` rejects the rest.
 //!
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - A table's *projection* is its mapping, resolved against its columns. An unmapped table has
-//!   none.
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//!
-//! To *bind* an expression is to let DuckDB resolve its names and infer its type, without running
-//! it.
+//! Binding lets DuckDB resolve an expression's names and infer its type, without running it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

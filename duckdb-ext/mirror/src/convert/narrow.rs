@@ -1,8 +1,5 @@
-//! Restores the declared type of a column when the values that made it VARCHAR are gone.
-//!
-//! A mirror *widens* a column when a value does not fit its type, and `narrower` lists the earlier
-//! types. *Narrowing* undoes that, and needs a reload of the table. `Untyped` is the type of a
-//! column that declares none: it holds texts, and refuses numbers.
+//! Narrows a widened column: restores its declared type when the values that made it VARCHAR are
+//! gone. That needs a reload of the table.
 
 use maniac_base::Version;
 use maniac_model::error::Result;

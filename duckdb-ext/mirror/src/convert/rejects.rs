@@ -1,16 +1,9 @@
-//! Handles values that do not fit their column's type, and maintains `_maniac_rejects`.
+//! Applies the [policy](maniac_model::schema::OnMismatch) to values that do not fit their column's
+//! type, and maintains the [`Rejects`] in `_maniac_rejects`.
 //!
 //! That table is written in the same transactions as the data. A value stays in it only as long as
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
 //! from an earlier policy are kept up to date too. The table is created when it is needed.
-//!
-//! Such a value is a *mismatch*, and the option `on_mismatch` is the *policy* for it. A *reject* is
-//! a mismatch that the mirror has replaced by NULL, or the failure of a mapping's expression.
-//!
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//! - *Net changes* have one change for each key, which sums up all commits of a batch.
-//! - A *patch* is an update that has only the changed columns.
 
 use std::collections::{HashMap, HashSet};
 
@@ -31,6 +24,10 @@ const RESOLVED_TABLE: &str = "_maniac_settled";
 
 /// The mirror tables that may have rejects; other tables need no statements. Names are never
 /// removed, because a transaction that deletes rejects may roll back.
+///
+/// A *reject* is a value that the mirror has replaced by NULL, because it does not fit its column's
+/// type or a mapping's expression has failed. A row in `_maniac_rejects` names its key, its column
+/// and the reason.
 #[derive(Debug, Default)]
 pub(crate) struct Rejects {
     tables: HashSet<String>,

@@ -1,11 +1,7 @@
-//! Evaluates a mapping's expressions for the rows of a batch, and handles their failures.
+//! Evaluates a [mapping](maniac_model::schema::Mapping)'s expressions for the rows of a batch, and
+//! handles their failures.
 //!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows. A table's *projection* is its mapping, resolved against its columns. An unmapped table
-//! has none.
-//!
-//! An expression that fails yields NULL, and a *reject*: a row in `_maniac_rejects` that names the
-//! key, the column and the reason. The *policy* is the option `on_mismatch`.
+//! An expression that fails yields NULL, and a [reject](super::rejects::Rejects).
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Handle, Row};

@@ -1,8 +1,8 @@
 //! Completes the changes that contain only some columns of their row.
 //!
-//! A changeset has only the changed columns of an update, which makes it a `Net::Patch`. A mapped
-//! table needs whole rows to evaluate its expressions. So does a *composite* table, which is a view
-//! over several tables.
+//! A changeset has only the changed columns of an update, which makes it a [`Net::Patch`]. A mapped
+//! table needs whole rows to evaluate its expressions, and so does a
+//! [composite](maniac_sink::Storage::is_composite) table.
 
 use std::collections::HashMap;
 

@@ -1,18 +1,7 @@
-//! Builds a shadow table, which has a new mapping and will replace a live table. The shadow has its
-//! own version, and advances in short transactions between batches.
+//! Builds a [`Shadow`] in short transactions between batches.
 //!
 //! Its phases are: fill from a snapshot, catch up with the mirror, verify against the source, and
 //! catch up again.
-//!
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
-//!   *lake*).
-//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
-//!   and lists them in `_maniac_rejects`.
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//! - *Net changes* have one change for each key, which sums up all commits of a batch.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,6 +29,8 @@ const MAX_ROWS: usize = 122_880;
 /// instead of updated incrementally.
 const MAX_FOLLOWED_BYTES: u64 = 64 << 20;
 
+/// A table that has an evolution's new mapping, and will replace the live table. It has a version
+/// of its own.
 pub(crate) struct Shadow {
     pub table: MirrorTable,
     /// The version that the shadow contains or is being filled from.

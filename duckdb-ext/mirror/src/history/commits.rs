@@ -9,12 +9,6 @@
 //!
 //! The result equals that of [`super::rows::record`] after each commit.
 //!
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - *Net changes* have one change for each key, which sums up all commits of a batch.
-//! - A *patch* is an update that has only the changed columns.
-//!
 //! In the statements, `t` is a row of the history, and `k` a changed key.
 
 use std::collections::{HashMap, HashSet};

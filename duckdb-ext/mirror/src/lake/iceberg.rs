@@ -1,14 +1,4 @@
-//! Decides when a mirror in a lake publishes to Iceberg, and which of its tables.
-//!
-//! To *publish* is to write Iceberg metadata that describes the lake's Parquet files. The applier's
-//! *generation* changes with each of its transactions.
-//!
-//! - The *applier* runs a mirror's transactions, and holds its state in memory.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
+//! Decides when a mirror in a lake publishes to [Iceberg](maniac_iceberg), and which of its tables.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,13 +1,6 @@
 //! Runs a sink's maintenance on all tables of a mirror.
 //!
-//! Only a lake (a DuckLake) needs maintenance: it compacts files, expires snapshots and deletes
-//! unused files.
-//!
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
-//!   with the new definition, and then swaps it with the live table.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
+//! Only a lake needs [maintenance](maniac_sink::MaintenanceStep).
 
 use maniac_model::error::Result;
 use maniac_sink::{Continuity, DuckLakeSink, MaintenanceRequest, StepReport, downcast_mut};

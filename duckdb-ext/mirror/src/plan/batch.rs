@@ -1,4 +1,4 @@
-//! Plans a batch: the consecutive commits that one transaction of the mirror applies.
+//! Plans the transaction that applies a batch.
 
 use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;

@@ -2,15 +2,9 @@
 //! changes and reloading the table, by the sink's cost model. Changes that are too large to decode
 //! at once are left to the applier, which reads them in pieces.
 //!
-//! To *follow* a table is to decode and apply its changed rows, and to *copy* it is to reload it. A
-//! commit *leaves out* the tables that it has not decoded. To *squash* a backlog is to read it as
-//! one difference between two versions. An `Extent` estimates the size of a table's changes.
-//!
-//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
-//!   *lake*).
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! A commit [leaves out](Commit::left_out) the tables that will be reloaded. A
+//! [backlog](maniac_model::source::Backlog) may be squashed, which reads it as one difference
+//! between two versions.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;

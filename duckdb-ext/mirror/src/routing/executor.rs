@@ -1,10 +1,4 @@
 //! Runs one routed query at the version that its connection needs.
-//!
-//! A *router* is the part of the SQLite extension that sends a connection's expensive queries to a
-//! mirror. A column's *profile* says whether all its values have one form in SQLite, such as one
-//! timestamp format, so that they can be recovered from the mirror.
-//!
-//! A `Refusal` makes the router run the query in SQLite instead.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};

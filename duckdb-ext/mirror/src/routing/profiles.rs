@@ -3,11 +3,8 @@
 //! A table is scanned once, and its changes are added afterwards. This reads only the source, so
 //! the mirror's batches do no work for it.
 //!
-//! A column's *profile* says whether all its values have one form in SQLite, such as one timestamp
-//! format, so that they can be recovered from the mirror.
-//!
-//! A routed query may read only such columns. A column is *repaired* if the values that broke its
-//! form are gone, which only a new scan can show.
+//! A routed query may read only the columns whose [profile](maniac_model::schema::ColumnProfile)
+//! says that SQLite's values can be recovered from the mirror.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -26,7 +23,8 @@ const RESCAN_DELAY_FACTOR: u32 = 100;
 struct TableProfile {
     definition: Table,
     columns: Vec<ColumnProfile>,
-    /// True if a value has left a column that cannot be recovered.
+    /// True if a value has left a column that cannot be recovered. The column is repaired if all
+    /// values that broke its form are gone, which only a new scan can show.
     may_be_repaired: bool,
     earliest_rescan: Instant,
 }

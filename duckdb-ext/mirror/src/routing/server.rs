@@ -1,11 +1,6 @@
-//! Accepts the connections of routers, and gives each request a thread.
+//! Accepts the connections of [routers](super), and gives each request a thread.
 //!
-//! A *router* is the part of the SQLite extension that sends a connection's expensive queries to a
-//! mirror. A column's *profile* says whether all its values have one form in SQLite, such as one
-//! timestamp format, so that they can be recovered from the mirror.
-//!
-//! A *tier* is the kind of a mirror's tables: native, in a lake, or both. Each has its own socket.
-//! A router runs its query in SQLite if it gets a refusal.
+//! Each [tier](maniac_route::protocol::Tier) has its own socket.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,8 +1,4 @@
 //! Remembers the queries that have exceeded their time limit, for all clients of a mirror.
-//!
-//! These are queries that SQLite connections route to the mirror, and that run in SQLite if the
-//! mirror refuses them. Queries that differ only in their literals and comments have the same
-//! *shape*.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,7 +8,8 @@ const RETRY_FACTOR: u32 = 200;
 /// It is tried at once with a limit above this multiple, because SQLite has then been slow too.
 const LIMIT_FACTOR: u32 = 2;
 
-/// The last cancellation of each shape of query.
+/// The last cancellation of each shape of query. Queries that differ only in their literals and
+/// comments have the same *shape*.
 #[derive(Default)]
 pub(crate) struct SlowQueries(HashMap<u64, Cancellation>);
 

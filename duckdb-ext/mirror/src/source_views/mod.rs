@@ -3,15 +3,8 @@
 //!
 //! Each view is created in its own transaction, so a failure is reported but never stops a batch.
 //!
-//! A view that cannot be translated gets a *placeholder*, which fails with the reason when it is
-//! read. The *profiles* record how SQLite represents the values of columns, such as the format of
-//! their timestamps, on which a translation can depend.
-//!
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
-//!   *lake*).
-//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
+//! A view that cannot be translated gets a [`placeholder`], which fails with the reason when it is
+//! read. A translation can depend on the [`profiles`] of columns.
 
 pub(crate) mod profiles;
 
@@ -37,7 +30,8 @@ const MARK: &str = "view of the source: ";
 /// The prefix of an alias's comment, before the name of its mirror.
 const ALIAS_MARK: &str = "table of the mirror ";
 
-/// The status of a view of the source, or of an alias that could not be created.
+/// The status of a source view, or of an alias that could not be created. A *source view* is a view
+/// of the SQLite database, which the mirror translates to DuckDB's dialect.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SourceView {
     /// The view's name. That of an alias includes its schema.

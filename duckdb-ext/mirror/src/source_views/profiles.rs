@@ -1,13 +1,8 @@
-//! Tracks how SQLite represents the columns whose types do not suffice to translate a view.
+//! Tracks how SQLite represents the columns whose types do not suffice to translate a
+//! [view](super::SourceView).
 //!
 //! For example, `paid <= '2026-12-31'` depends on whether the texts have a time of day. A column is
 //! scanned when a view first needs it, and each batch then adds its values.
-//!
-//! A column's *profile* says whether all its values have one form in SQLite, such as one timestamp
-//! format, so that they can be recovered from the mirror. *Rejects* are values that do not fit
-//! their column's type. The mirror has NULL in their place, and lists them in `_maniac_rejects`.
-//!
-//! The views are those of the SQLite database, which the mirror translates to DuckDB's dialect.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -55,8 +55,8 @@ pub(crate) struct HistoryGap {
     pub until: Option<u64>,
 }
 
-/// A table that receives no changes, because its mapping fails or because it might reveal a column
-/// that a mapping conceals.
+/// A table that keeps its rows but receives no changes, because its mapping fails or because it
+/// might reveal a column that a mapping conceals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoppedTable {
     /// The name in the mirror, if the table exists there.

@@ -1,15 +1,4 @@
 //! Defines the status of a mirror, as `maniac_status` reports it.
-//!
-//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
-//! - A *stopped* table keeps its rows but receives no changes, because its mapping fails or it
-//!   might reveal a concealed column.
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
-//!   and lists them in `_maniac_rejects`.
-//!
-//! An *attempt* is one round in which the worker tries to advance the mirror. A mirror is *starved*
-//! if other writers of its lake keep committing first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -153,7 +142,8 @@ pub struct Report {
     is_last_error_starvation: bool,
     /// True while the worker waits for an overdue statement.
     is_stalled: bool,
-    /// The number of attempts to advance, including those that found no commits.
+    /// The number of rounds in which the worker has tried to advance the mirror, including those
+    /// that found no commits.
     attempts: u64,
     /// The number of the last attempt that failed.
     failed_attempt: u64,

@@ -1,9 +1,4 @@
 //! Describes where a mirror's values mean something other than their declarations suggest.
-//!
-//! - *Rejects* are values that do not fit their column's type. The mirror has NULL in their place,
-//!   and lists them in `_maniac_rejects`.
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - A *gap* is a range of versions of which a history has only the net change.
 
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, REJECTS_TABLE};
 

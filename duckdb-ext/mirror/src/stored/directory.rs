@@ -4,14 +4,6 @@
 //! any of those catalogs. `maniac_status` can afford neither. That function therefore runs only
 //! once for each database file, which no other process can change while it is attached. A lake is
 //! listed from its own catalog, with a timeout.
-//!
-//! A mirror is *stored* if its schema exists, whether or not it is running. An *oid* is DuckDB's
-//! number for an attached database, which differs if its name is attached again.
-//!
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, mpsc};

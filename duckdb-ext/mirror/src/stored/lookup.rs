@@ -1,10 +1,4 @@
 //! Looks for a mirror by its name in every attached database and lake.
-//!
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - The *state row* stores a mirror's applied version, its options and its owner.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session, table_exists};

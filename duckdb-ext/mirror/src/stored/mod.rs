@@ -1,5 +1,7 @@
 //! Finds the mirrors and the sets of tenants that attached databases and lakes have stored.
 //!
+//! A mirror is *stored* if its schema exists, whether or not it is running.
+//!
 //! A lookup by name reads one table in each database. Only `Directory` lists schemas, which is far
 //! more expensive. See docs/design/mirrors.md#stored-mirrors.
 

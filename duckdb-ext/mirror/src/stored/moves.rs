@@ -1,14 +1,8 @@
 //! Marks the schemas that a move leaves behind, so that a later process does not resume them if it
 //! has not attached their successor.
 //!
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
-//!
-//! The *generation* counts a mirror's moves, and the *mark* is `moved_to` in the options that the
-//! old schema stores.
+//! The mark is [`moved_to`](maniac_model::config::Attachment::moved_to) in the options that the old
+//! schema stores.
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::config::Attachment;

@@ -1,10 +1,5 @@
-//! Reads and writes the definition of a set of tenants, in the schema that has the set's name.
-//!
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
+//! Reads and writes the definition of a [set of tenants](crate::tenants::TenantSet), in the schema
+//! that has the set's name.
 
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;

@@ -1,11 +1,4 @@
-//! Maintains a view for each table name, which has the rows of all tenants and a column `tenant`.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call.
-//!
-//! A *member* is a tenant whose tables are in the views. A *blank* column has neither a declared
-//! type nor a value. A member is *watched* if a view casts one of its blank columns, because its
-//! first value then changes the view.
+//! Maintains the [`CombinedViews`] of a set of tenants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -56,13 +49,15 @@ struct TenantTable {
     blank: Vec<String>,
 }
 
-/// The views of one set of tenants.
+/// The views that show each table of all tenants of a set together. There is one for each table
+/// name, with an additional column `tenant`.
 pub struct CombinedViews {
     sessions: Weak<Sessions>,
     target: Target,
     /// The tables of each member, by its name.
     members: BTreeMap<String, MemberTables>,
-    /// The members with a blank column that a view shows in another tenant's type.
+    /// The members with a blank column that a view shows in another tenant's type. The first value
+    /// in such a column changes the view.
     watched: BTreeSet<String>,
     /// The tenants whose rows a query must not expect.
     failed: BTreeSet<String>,

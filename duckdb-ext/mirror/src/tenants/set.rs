@@ -1,11 +1,4 @@
 //! Attaches the tenants that appear, detaches those that disappear, and retries those that fail.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *resync* reloads all tables
-//! from the source, and keeps the mirror's mappings, histories and views.
-//!
-//! A *scan* lists the tenants, and attaches or detaches the ones that differ. The *combined views*
-//! show each table of all tenants together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,7 +64,8 @@ pub enum TenantMirror {
     Failed(Kind, String),
 }
 
-/// A tenant of a set.
+/// One of the databases or branches that the pattern of a [`TenantSet`] matches. It has a mirror of
+/// its own.
 #[derive(Clone)]
 pub struct Tenant {
     /// The tenant's name and source.
@@ -96,7 +90,8 @@ impl Tenant {
     }
 }
 
-/// Selects the attempts that a scan makes.
+/// Selects the attempts that a scan makes. A *scan* of a set lists its tenants, attaches the new
+/// ones, and detaches those that are gone.
 #[derive(Clone, Copy)]
 pub enum Scan {
     /// It attaches all new tenants, and retries failed ones that are due, for about a second.

@@ -1,13 +1,4 @@
-//! Runs the lake tier's work between batches.
-//!
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
-//! - `Applier::reconcile` reads the mirror's state again if a failed transaction may have
-//!   committed.
-//!
-//! The *link* is the state that both tiers share. A table's *old ranges* are the rows that may
-//! leave the hot tier.
+//! Runs the work between the batches of a [tiered mirror](maniac_sink::tiered)'s lake tier.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,8 +11,8 @@ use crate::applier::Applier;
 use crate::tiers::lake_definition::{self, StoreOutcome};
 use crate::tiers::planner::TierPlanner;
 
-/// The event after which the lake tier sends the hot tier a new inventory: the lake's tables and
-/// files at one snapshot, and the rows that may leave the hot tier.
+/// The event after which the lake tier sends the hot tier a new
+/// [inventory](maniac_sink::tiered::LakeInventory).
 #[derive(Clone, Copy, PartialEq)]
 pub enum InventoryTrigger {
     /// A flush. The tiering rules are not evaluated again.

@@ -1,9 +1,6 @@
-//! Coordinates the two tiers of a tiered mirror, each of which has its own applier. The lake tier
-//! publishes an inventory of its contents, and the hot tier moves rows accordingly.
-//!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables. The *applier* runs a
-//! mirror's transactions, and holds its state in memory.
+//! Coordinates the two tiers of a [tiered mirror](maniac_sink::tiered), each of which has its own
+//! applier. The lake tier publishes an [inventory](maniac_sink::tiered::LakeInventory) of its
+//! contents, and the hot tier moves rows accordingly.
 
 mod clock;
 mod commit;

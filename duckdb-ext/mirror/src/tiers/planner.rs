@@ -1,13 +1,8 @@
-//! Decides which rows may leave the hot tier: those that are old, match no active warm-up rule, and
-//! are rarely read.
+//! Decides which rows may leave the hot tier: those that are old, match no active
+//! [warm-up rule](maniac_model::config::WarmUpRule), and are rarely read.
 //!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables.
-//!
-//! A table's *tiering key* gives each row an integer position: its rowid, the time in one of its
-//! columns, or 0 for all rows of a table that moves as a whole. *Ranges* are sets of such
-//! positions, and a *slice* is a range of fixed width. A *warm-up rule* (the option `keep_hot`)
-//! keeps the rows that match a condition hot, always or during a season.
+//! The result is a set of [ranges](maniac_sink::Ranges) of each table's
+//! [tiering key](maniac_sink::tiered::TieringKey).
 
 use std::collections::HashMap;
 

@@ -1,8 +1,7 @@
 //! Reads a history table as of a version: later rows are omitted, and rows that ended later are
 //! current.
 //!
-//! A history table has each version of a mapped table's rows, valid from `from_version` until
-//! `to_version`. A soft-delete table has only the last one, and so cannot be read in this way.
+//! A soft-delete table has only the last version of a row, and so cannot be read in this way.
 
 use maniac_base::Version;
 use maniac_duckdb_host::Session;

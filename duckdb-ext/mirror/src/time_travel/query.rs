@@ -2,11 +2,6 @@
 //!
 //! Each reference to a table of the mirror becomes a scan of the source at the requested version,
 //! with the mirror's names, types and mappings.
-//!
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
 
 use std::sync::Arc;
 

@@ -1,12 +1,4 @@
 //! Derives the tables that a mirror would have at an earlier version.
-//!
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - The *lineage* records the columns and former names of the source's tables, so that mappings
-//!   follow migrations and concealed columns stay concealed.
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,8 +1,5 @@
-//! Checks a mirror's lake between batches, and resumes from the lake's state after a loss.
-//!
-//! A lake is a DuckLake, whose catalog can lose commits in a failover, and whose files can go
-//! missing. A `Discontinuity` is such a loss, or a state in which the mirror cannot rule one out.
-//! The connection's *continuity* keeps the evidence.
+//! Checks a mirror's lake between batches, and resumes from the lake's state after a
+//! [loss](maniac_sink::Discontinuity).
 
 use std::time::{Duration, Instant};
 

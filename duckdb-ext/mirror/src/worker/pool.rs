@@ -5,12 +5,8 @@
 //!     ^───────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Ready workers run in order of arrival. One more thread, the watcher, polls the commits and
-//! timers of the parked ones.
-//!
-//! A worker applies one mirror's commits. It is *parked* while it has no thread, and its *turn* is
-//! the time for which it has one. The pool is *contended* if more workers are ready than threads
-//! are idle.
+//! Ready workers get their [`Turn`] in order of arrival. One more thread, the watcher, polls the
+//! commits and timers of the parked ones.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,6 +46,7 @@ pub struct WorkerPool {
 struct Queue {
     state: Mutex<QueueState>,
     changed: Condvar,
+    /// True while more workers are ready than threads are idle.
     is_contended: Arc<AtomicBool>,
 }
 

@@ -3,11 +3,6 @@
 //! A batch costs DuckDB milliseconds however few rows it has, and a busy machine takes that time
 //! from writers and queries. Unless the user has set an interval, the scheduler therefore waits as
 //! long as the promised age of the rows allows (docs/design/mirrors.md#the-pace-of-batches).
-//!
-//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
 
 use std::time::{Duration, Instant};
 

@@ -1,22 +1,4 @@
 //! Carries out the scheduler's actions and the callers' commands, and publishes the results.
-//!
-//! A worker applies one mirror's commits in batches. In a pool, it has a thread only for a *turn*,
-//! and is *parked* in between. The report's `complete` is the store version up to which the mirror
-//! has all commits of its branch.
-//!
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
-//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
-//!   hot tier learns which rows it may give up.
-//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
-//!   of its catalog can lose. Native tables have none.
-//! - The source's *timeline* increases when it switches to a replica that may have another history.
-//! - An *evolution* changes a mapping or a view's query while the mirror runs. It builds a *shadow*
-//!   with the new definition, and then swaps it with the live table.
-//! - *Drift* is a difference from the source that another client has caused by writing to the
-//!   mirror's tables.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

@@ -1,9 +1,5 @@
-//! Lets a hot tier wait for its lake before it loads a large table (docs/design/tiers.md).
-//!
-//! A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//! *hot tier* has the recent rows and changes in native DuckDB tables. An *inventory* is the lake
-//! tier's list of its tables and files at one snapshot, from which the hot tier learns which rows
-//! it may give up.
+//! Lets a [hot tier](maniac_sink::tiered) wait for its lake before it loads a large table
+//! (docs/design/tiers.md).
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! Defines what a worker and the pool that runs it tell each other.
-//!
-//! A worker applies one mirror's commits. A pool runs many workers on a few threads, and gives each
-//! a thread for a *turn*.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,7 +34,7 @@ impl Wakeup {
     }
 }
 
-/// A period in which a worker has a thread of a pool.
+/// A period in which a worker has a thread of a pool. Between its turns, the worker is *parked*.
 pub(crate) struct Turn {
     /// True while another worker is waiting for a thread.
     is_contended: Arc<AtomicBool>,

@@ -1,14 +1,5 @@
-//! `maniac_attach_all`, which mirrors every tenant that a pattern matches.
-//!
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
-//!
-//! A set's *definition* is what it stores: its pattern, its options, and the text of its
-//! configuration. The *combined views* show each table of all tenants together.
+//! `maniac_attach_all`, which mirrors every [tenant](maniac_mirror::tenants::Tenant) that a pattern
+//! matches.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,8 @@
 //! The `base_mirror` option, with which a branch's mirror shares the unchanged rows of another.
 //!
-//! A *fork* is a table of that base mirror, frozen at one version. The new mirror is a view over
-//! the fork and the rows that differ, so both must be in one database.
+//! The new mirror is a view over a [fork](maniac_sink::Fork) of the
+//! [base mirror](maniac_mirror::ForkedMirror) and the rows that differ, so both must be in one
+//! database.
 
 use std::sync::Arc;
 

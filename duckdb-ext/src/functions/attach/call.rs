@@ -1,7 +1,4 @@
 //! Reads the arguments of `maniac_attach` and `maniac_attach_all`.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call.
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! Validates and applies the `config` option of `maniac_attach`. Errors name the line and key.
-//!
-//! A *mapping* is the user's rule that selects, renames or computes a table's columns, and filters
-//! its rows.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,14 +1,4 @@
 //! Decides which of the mirrors that run or are stored under a name a call means.
-//!
-//! - A *lake* is a DuckLake, and *native* tables are those of an ordinary DuckDB database.
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//!
-//! The *generation* counts a mirror's moves, and its *homes* are the databases and lakes that have
-//! its tables. An `Attachment` is its stored source with its options.
 
 use std::sync::Arc;
 

@@ -1,13 +1,5 @@
-//! Attaches the lake tier of a tiered mirror. It comes first, because the hot tier starts from it.
-//!
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
-//! - An *inventory* is the lake tier's list of its tables and files at one snapshot, from which the
-//!   hot tier learns which rows it may give up.
-//!
-//! The *link* is the state that both tiers share, including the *rules* that say which rows stay
-//! hot.
+//! Attaches the lake tier of a [tiered mirror](maniac_sink::tiered). It comes first, because the
+//! hot tier starts from it.
 
 use std::sync::Arc;
 use std::time::Duration;

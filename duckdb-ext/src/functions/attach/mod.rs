@@ -7,13 +7,6 @@
 //! ```
 //!
 //! See docs/design/mirrors.md#stored-mirrors.
-//!
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
-//! - `is_long` says whether a call is likely to be slow, and so runs on its caller's thread.
 
 mod all;
 mod base_mirror;

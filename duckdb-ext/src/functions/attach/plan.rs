@@ -1,15 +1,6 @@
 //! Resolves a call to a source, complete options and a target, without opening the source.
 //!
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind.
-//!
-//! An `Attachment` is a mirror's source with its options, in the form that it stores. Others may
-//! write a lake, so a lake never supplies a source or a key file.
+//! Others may write a lake, so a lake never supplies a source or a key file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,5 @@
 //! Makes `maniac_attach` idempotent, so that a script can run twice. Attaching a running mirror
 //! succeeds if the options match, and otherwise reports the differences.
-//!
-//! A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//! views. The *state row* stores a mirror's applied version, its options and its owner.
 
 use std::sync::Arc;
 

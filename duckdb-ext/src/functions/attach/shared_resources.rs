@@ -1,8 +1,5 @@
-//! The threads, connections and open stores that the tenants of one set share.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *plain file* is an ordinary
-//! SQLite file, whose commits a *capture* records in a store.
+//! The threads, connections and open stores that the tenants of one
+//! [set](maniac_mirror::tenants::TenantSet) share.
 
 use std::path::Path;
 use std::sync::Arc;

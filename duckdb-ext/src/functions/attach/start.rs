@@ -1,14 +1,4 @@
 //! Opens the source of a planned mirror, loads its tables, and starts its worker.
-//!
-//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *plain file* is an ordinary SQLite file, whose commits a *capture* records in a store.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,9 +1,5 @@
-//! Resolves a call of `maniac_attach_all` against the set of tenants that it resumes, and stores
-//! the result.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *lake* is a DuckLake, and
-//! *native* tables are those of an ordinary DuckDB database.
+//! Resolves a call of `maniac_attach_all` against the
+//! [set of tenants](maniac_mirror::tenants::TenantSet) that it resumes, and stores the result.
 //!
 //! Others may write a lake, so it never supplies a pattern, a key file or the path of a
 //! configuration.
