@@ -42,7 +42,7 @@ enum InDoubt {
 
 /// Identifies the contents of a mirror. It changes whenever they may have changed.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) struct Generation(u64);
+pub(crate) struct Revision(u64);
 
 /// Applies one source to one sink: it runs a mirror's transactions, and holds its state in memory.
 /// Only one thread at a time uses an applier.
@@ -106,8 +106,8 @@ impl Applier {
         self.state.version
     }
 
-    pub(crate) fn generation(&self) -> Generation {
-        Generation(self.transactions)
+    pub(crate) fn revision(&self) -> Revision {
+        Revision(self.transactions)
     }
 
     /// Returns the options that are stored in the mirror's state row.
@@ -190,8 +190,8 @@ impl Applier {
         }
     }
 
-    /// Runs `work` in a transaction on a draft of the state, which becomes the state on commit.
-    /// Also returns the discarded state: the previous one on success, and the draft on failure.
+    /// Runs `work` in a transaction on a working copy of the state, which replaces it on commit.
+    /// Also returns the discarded state: the previous one on success, and the copy on failure.
     fn try_commit<T>(
         &mut self,
         mut work: impl FnMut(&mut Context) -> Result<T>,
@@ -205,17 +205,17 @@ impl Applier {
             rejects,
             source_views,
         } = self.context();
-        let mut draft = None;
+        let mut working = None;
         // `repeat_aborted` repeats a transaction that has lost to another writer of a lake. Each
         // attempt starts from a fresh copy of the state.
         let outcome = repeat_aborted(|| {
-            let draft = draft.insert(state.clone());
+            let working = working.insert(state.clone());
             sink.in_transaction(|sink| {
                 let mut cx = Context {
                     source,
                     sink,
                     options,
-                    state: draft,
+                    state: working,
                     rejects,
                     source_views,
                 };
@@ -224,36 +224,35 @@ impl Applier {
                 // The source cannot supply a history table's rows again, so the lake must protect
                 // its files during the commit.
                 sink.connection().with_continuity(|continuity| {
-                    continuity.files().histories.extend(draft.history_names())
+                    continuity.files().histories.extend(working.history_names())
                 });
                 Ok(value)
             })
         });
-        let mut draft = draft.expect("the transaction has been attempted");
+        let mut working = working.expect("the transaction has been attempted");
 
         // Even a commit that has reported an error may have changed what the lake must store.
         if let Some(tier) = downcast::<TieredSink>(&*sink)
-            && !draft.mapper.is_unchanged_since(&state.mapper)
+            && !working.mapper.is_unchanged_since(&state.mapper)
         {
             tier.link().record_definition_change();
         }
         if outcome.is_ok() {
-            std::mem::swap(state, &mut draft);
+            std::mem::swap(state, &mut working);
         }
         // DuckDB may have committed although it reports an error, so mark the outcome as unknown.
         if matches!(outcome, Err(Error::Database { .. })) {
             self.connection().with_continuity(Continuity::mark_in_doubt);
         }
-        (outcome, draft)
+        (outcome, working)
     }
 
     /// Returns true if a materialized view caused the error of a failed transaction. The applier
     /// then recomputes or stops that view.
-    fn blame_view(&mut self, mut draft: MirrorState, error: &Error) -> bool {
-        // `undo` returns the draft's views to their committed state, but remembers which one has
-        // failed.
-        let has_view_failed = draft.views.undo(&self.state.views, error);
-        self.state.views = draft.views;
+    fn blame_view(&mut self, mut discarded: MirrorState, error: &Error) -> bool {
+        // `undo` returns the views to their committed state, but remembers which one has failed.
+        let has_view_failed = discarded.views.undo(&self.state.views, error);
+        self.state.views = discarded.views;
         has_view_failed
     }
 
@@ -280,10 +279,10 @@ impl Applier {
     ) -> Result<T> {
         let mut failed_mappings = FailedMappings::default();
         loop {
-            let (outcome, draft) = self.try_commit(|cx| work(cx, &failed_mappings));
+            let (outcome, discarded) = self.try_commit(|cx| work(cx, &failed_mappings));
             let Err(error) = outcome else { return outcome };
             // If a materialized view has caused the error, this has it recomputed or stopped.
-            let has_view_failed = self.blame_view(draft, &error);
+            let has_view_failed = self.blame_view(discarded, &error);
             // `table` is the source table to stop, if the error concerns only one that may stop.
             let table = error
                 .stopped_table()
@@ -328,7 +327,7 @@ impl Applier {
         change: impl Fn(&mut Context) -> Result<T>,
     ) -> Result<T> {
         loop {
-            let (outcome, draft) = self.try_commit(|cx| {
+            let (outcome, discarded) = self.try_commit(|cx| {
                 state::check_owner(cx.sink.connection())?;
                 let value = change(cx)?;
                 cx.set_commit_message(message)?;
@@ -339,8 +338,8 @@ impl Applier {
             };
 
             self.mark_in_doubt();
-            let has_named_view_failed = draft.views.has_failed(view);
-            let has_other_failed = self.blame_view(draft, &error) && !has_named_view_failed;
+            let has_named_view_failed = discarded.views.has_failed(view);
+            let has_other_failed = self.blame_view(discarded, &error) && !has_named_view_failed;
             self.reconcile()?;
             if !has_other_failed {
                 // There is no retry, so read the views that are really stored.
@@ -476,7 +475,7 @@ impl Applier {
 
         let mut recovery = Recovery::new(commits);
         loop {
-            let (outcome, draft) = self.try_commit(|cx| {
+            let (outcome, discarded) = self.try_commit(|cx| {
                 let changed = unused_changes
                     .take()
                     .unwrap_or_else(|| changed_tables(commits));
@@ -497,7 +496,7 @@ impl Applier {
             if matches!(error, Error::Starved(_) | Error::LakeBehind(_)) {
                 return Err(error);
             }
-            let has_view_failed = self.blame_view(draft, &error);
+            let has_view_failed = self.blame_view(discarded, &error);
             if self.has_committed(version)? {
                 tracing::warn!(kind = ?error.kind(), "a batch committed although its commit reported an error");
                 self.sink.refresh(&self.state.tables)?;

@@ -23,7 +23,7 @@
 //!   copy_cost              chooses between applying changes and reloading a table
 //!   upsert                 turns net changes into statements, using key_filter and rows_job
 //!   locator/               finds rows by keys that are not a single integer
-//!   history_draft          changes a few rows of a history in a lake, without reading the others
+//!   history_excerpt        changes a few rows of a history in a lake, without reading the others
 //!   plain_keys             checks that distinct source keys stay distinct in the mirror
 //!   delta                  tables that override rows of another table
 //!   forking/               tables shared between the mirrors of two branches
@@ -43,7 +43,7 @@ pub mod copy_cost;
 pub mod delta;
 mod ducklake;
 mod forking;
-mod history_draft;
+mod history_excerpt;
 mod interface;
 mod key_filter;
 mod lake_files;
@@ -74,7 +74,7 @@ pub use ducklake::{
     starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};
-pub use history_draft::{HistoryDraft, HistoryLayout};
+pub use history_excerpt::{HistoryExcerpt, HistoryLayout};
 pub use interface::{Batch, Changes, Drift, OldRows, Operation, Sink, Storage};
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};

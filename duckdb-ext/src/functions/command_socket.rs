@@ -314,7 +314,7 @@ fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
         .collect()
 }
 
-/// Sends each write as a piece of output.
+/// Sends each write as one message of output.
 struct Chunks<'a>(&'a LocalStream);
 
 impl Write for Chunks<'_> {

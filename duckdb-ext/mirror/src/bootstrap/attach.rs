@@ -409,7 +409,7 @@ impl Bootstrap<'_> {
             options.resync,
             self.progress,
         )?;
-        let transactions_before = applier.generation();
+        let revision_before = applier.revision();
         if let Some(hot) = former_hot_tier {
             lake_definition::store_last(applier, hot)?;
         }
@@ -423,7 +423,7 @@ impl Bootstrap<'_> {
         {
             resume::configure_ahead(applier, mappings, self.progress)?;
         }
-        if applier.generation() == transactions_before {
+        if applier.revision() == revision_before {
             Ok(loaded)
         } else {
             resume::row_counts(applier)

@@ -14,8 +14,8 @@ use crate::read::facts::MirrorFacts;
 use crate::source_views::SourceViews;
 use crate::state::MirrorState;
 
-/// The resources of one operation. In a transaction, `state` is a draft that replaces the applier's
-/// state on commit. `rejects` and `source_views` are not rolled back.
+/// The resources of one operation. In a transaction, `state` is a working copy that replaces the
+/// applier's state on commit. `rejects` and `source_views` are not rolled back.
 pub(crate) struct Context<'a> {
     pub source: &'a dyn Source,
     pub sink: &'a mut dyn Sink,

@@ -351,7 +351,7 @@ impl<'a> HistoryColumns<'a> {
         columns.iter().joined(", ")
     }
 
-    /// Describes the history for a [`HistoryDraft`](maniac_sink::HistoryDraft).
+    /// Describes the history for a [`HistoryExcerpt`](maniac_sink::HistoryExcerpt).
     pub(crate) fn layout(&self) -> HistoryLayout<'a> {
         let metadata_columns = metadata_columns(self.history);
         let is_metadata =

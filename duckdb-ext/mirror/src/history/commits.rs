@@ -23,7 +23,7 @@ use maniac_model::schema::{
 use maniac_model::source::{Commit, Row, Source, Value};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
-use maniac_sink::{Connection, HistoryDraft, RowsJob, Sink, delta, upsert};
+use maniac_sink::{Connection, HistoryExcerpt, RowsJob, Sink, delta, upsert};
 
 use crate::convert::changed_rows::{fits, register_mapped};
 use crate::convert::rejects::{Rejects, make_fit};
@@ -93,15 +93,15 @@ pub(crate) fn record(
     }
 
     // Each statement would read all of a lake's history, so run them on a copy of the keys' rows.
-    let mut draft = None;
-    if HistoryDraft::suits(target, &table) {
+    let mut excerpt = None;
+    if HistoryExcerpt::suits(target, &table) {
         let (_handle, former) = former_rows(connection, &table, &keys, state.version)?;
-        draft = HistoryDraft::read(connection, &table, columns.layout(), &keys, &former)?;
+        excerpt = HistoryExcerpt::read(connection, &table, columns.layout(), &keys, &former)?;
     }
     let add_current = |rows: &Sql| add_current_rows(session, &table, history, rows);
-    let written_table = if let Some(draft) = &draft {
-        add_current(&sql!("{} AS t", draft.name()))?;
-        draft.name()
+    let written_table = if let Some(excerpt) = &excerpt {
+        add_current(&sql!("{} AS t", excerpt.name()))?;
+        excerpt.name()
     } else {
         let history_table = MirrorTable {
             name: history.name.clone(),
@@ -117,8 +117,8 @@ pub(crate) fn record(
 
     let write = || {
         run_all(session, &statements(&table, history, &written_table))?;
-        match &draft {
-            Some(draft) => draft.write_back(),
+        match &excerpt {
+            Some(excerpt) => excerpt.write_back(),
             None => Ok(()),
         }
     };

@@ -9,7 +9,7 @@ use maniac_model::error::Result;
 use maniac_sink::{Connection, Target};
 use maniac_views::stored_view_names;
 
-use crate::applier::{Applier, Generation};
+use crate::applier::{Applier, Revision};
 use crate::definition::Definition;
 
 /// The longest time for which a superseded snapshot is kept. It holds files that the lake has
@@ -21,8 +21,8 @@ pub(crate) struct IcebergExport {
     publisher: Publisher,
     /// The hot tier, if the mirror is a lake tier. It has the materialized views.
     hot: Option<Target>,
-    attempted: Option<Generation>,
-    published: Option<Generation>,
+    attempted: Option<Revision>,
+    published: Option<Revision>,
 }
 
 impl IcebergExport {
@@ -46,7 +46,7 @@ impl IcebergExport {
 
     /// Returns true if the mirror has changed since the last attempt to publish.
     pub(crate) fn is_due(&self, applier: &Applier) -> bool {
-        self.attempted != Some(applier.generation())
+        self.attempted != Some(applier.revision())
     }
 
     /// Makes the next publication read the views again, which change in the hot tier on their own.
@@ -62,7 +62,7 @@ impl IcebergExport {
         retention: Option<Duration>,
     ) -> Result<()> {
         let outcome = self.try_publish(applier, retention);
-        self.attempted = Some(applier.generation());
+        self.attempted = Some(applier.revision());
         self.publisher.report(applier.connection(), outcome)
     }
 
@@ -71,11 +71,11 @@ impl IcebergExport {
         let publication = Publication {
             version: applier.version(),
             relations: self.relations(applier)?,
-            has_changes: self.published != Some(applier.generation()),
+            has_changes: self.published != Some(applier.revision()),
             retention: retention.unwrap_or(applier.options().maintenance.keep.min(MAX_RETENTION)),
         };
         self.publisher.publish(applier.connection(), &publication)?;
-        self.published = Some(applier.generation());
+        self.published = Some(applier.revision());
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use maniac_model::schema::{History, MirrorTable, Step};
 use maniac_model::source::{Commit, Value};
-use maniac_sink::HistoryDraft;
+use maniac_sink::HistoryExcerpt;
 
 use super::planner::Planner;
 use super::steps::{HistoryEnd, HistoryWrite, TablePlan, TableWrite};
@@ -71,7 +71,7 @@ impl Planner<'_> {
                 TableWrite::Upsert(_) if has_several => vec![HistoryWrite::EachCommit],
                 // A comparison would read all keys of the table and of its history.
                 TableWrite::Upsert(_)
-                    if is_regular && HistoryDraft::suits(self.facts.target(), table) =>
+                    if is_regular && HistoryExcerpt::suits(self.facts.target(), table) =>
                 {
                     vec![HistoryWrite::EachCommit]
                 }

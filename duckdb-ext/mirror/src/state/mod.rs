@@ -148,7 +148,7 @@ mod tests {
     use maniac_model::source::SourceTable;
 
     #[test]
-    fn a_stopped_table_keeps_its_name_and_only_the_draft_changes() {
+    fn a_stopped_table_keeps_its_name_and_only_the_working_copy_changes() {
         let source = SourceTable {
             name: "Sales".into(),
             columns: Vec::new(),
@@ -162,28 +162,28 @@ mod tests {
             ..MirrorState::default()
         };
 
-        let mut draft = committed.clone();
-        assert_eq!(draft.mapper.take_stopped("sales"), None);
-        assert!(draft.mapper.is_unchanged_since(&committed.mapper));
+        let mut working = committed.clone();
+        assert_eq!(working.mapper.take_stopped("sales"), None);
+        assert!(working.mapper.is_unchanged_since(&committed.mapper));
 
-        draft.mapper.stop(
-            &mut draft.tables,
+        working.mapper.stop(
+            &mut working.tables,
             Version(1),
             ["sales", "sales"],
             "a column is missing",
         );
-        draft.mapper.stop(
-            &mut draft.tables,
+        working.mapper.stop(
+            &mut working.tables,
             Version(1),
             ["SALES", "Orders"],
             "a column is missing",
         );
 
-        assert!(draft.tables.is_empty());
-        assert!(!draft.tables.names().is_free(&table.name));
-        assert_eq!(draft.name_of("sales"), None);
-        assert_eq!(draft.name_of("orders"), Some("Sales".into()));
-        assert!(!draft.mapper.is_unchanged_since(&committed.mapper));
+        assert!(working.tables.is_empty());
+        assert!(!working.tables.names().is_free(&table.name));
+        assert_eq!(working.name_of("sales"), None);
+        assert_eq!(working.name_of("orders"), Some("Sales".into()));
+        assert!(!working.mapper.is_unchanged_since(&committed.mapper));
         assert_eq!(committed.tables.len(), 1);
         assert!(committed.mapper.stopped().is_empty());
     }

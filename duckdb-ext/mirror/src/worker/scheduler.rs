@@ -294,7 +294,7 @@ mod tests {
             refresh_in: Some(ms(delay_ms)),
             ..NO_WORK
         };
-        let migrating = PendingWork {
+        let evolving = PendingWork {
             has_evolution_step: true,
             ..NO_WORK
         };
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(next(NO_WORK), poll(7, 5_000));
         assert_eq!(next(refresh_in(30)), poll(7, 30));
         assert_eq!(next(refresh_in(60_000)), poll(7, 5_000));
-        assert_eq!(next(migrating), poll(7, 0));
+        assert_eq!(next(evolving), poll(7, 0));
         assert_eq!(scheduler.next(failing, NO_WORK, now), poll(7, 0));
     }
 

@@ -300,7 +300,7 @@ impl Worker {
             // The commits that the mirror needs are gone, or cost more to download than a reload.
             Err(Abort::Failed(Error::HistoryPruned(_))) => self.reload()?,
             // An evolution advances by one step between two batches.
-            Ok(()) if Evolver::is_due(&self.pipeline.applier) => self.migrate()?,
+            Ok(()) if Evolver::is_due(&self.pipeline.applier) => self.evolve()?,
             outcome => outcome?,
         }
 
@@ -771,7 +771,7 @@ impl Worker {
     }
 
     /// Runs one step of an evolution, and reports the new tables and views after a swap.
-    fn migrate(&mut self) -> ActionResult {
+    fn evolve(&mut self) -> ActionResult {
         // The outer `None` means that nothing was swapped.
         let swapped = self.with_duckdb(|pipeline| {
             let has_swapped = pipeline.evolver.step(&mut pipeline.applier)?;

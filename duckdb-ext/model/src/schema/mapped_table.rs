@@ -22,7 +22,7 @@ use super::{ColumnType, MirrorColumn, MirrorTable};
 use crate::sql::{Sql, ident};
 
 /// An output column whose name is not final yet.
-struct DraftColumn {
+struct ProposedColumn {
     name: String,
     /// The mapping option that gave the column its name.
     named_by: Option<String>,
@@ -179,7 +179,7 @@ fn columns(
     mapping: &Mapping,
     table: &MirrorTable,
     inputs: &[String],
-) -> Result<Vec<DraftColumn>, MappingError> {
+) -> Result<Vec<ProposedColumn>, MappingError> {
     let chosen = mapping.chosen();
     let mut columns = Vec::new();
     for (index, input) in inputs.iter().enumerate() {
@@ -197,7 +197,7 @@ fn columns(
         }
         if table.in_key(index) || chosen.has(input) {
             let name = renamed.unwrap_or(input).to_string();
-            columns.push(DraftColumn {
+            columns.push(ProposedColumn {
                 name,
                 named_by,
                 index: Some(index),
@@ -219,7 +219,7 @@ fn columns(
     let mut next_position = columns.partition_point(|column| column.index < Some(first_appended));
     for (name, expression) in &mapping.computed.0 {
         let named_by = Some(format!("computed.{name}"));
-        let column = DraftColumn {
+        let column = ProposedColumn {
             name: name.clone(),
             named_by,
             index: None,
@@ -251,9 +251,9 @@ fn columns(
 
 /// Makes the column names unique. A name that the user chose is kept or rejected, never altered.
 fn name_columns(
-    mut columns: Vec<DraftColumn>,
+    mut columns: Vec<ProposedColumn>,
     reserved: &Names,
-) -> Result<Vec<DraftColumn>, MappingError> {
+) -> Result<Vec<ProposedColumn>, MappingError> {
     let mut names = reserved.clone();
     // The user's names are claimed first, so that only the others can get a suffix. `claim` returns
     // another name if this one is empty or reserved.

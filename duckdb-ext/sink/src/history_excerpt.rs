@@ -13,11 +13,11 @@ use crate::locator::{EXPECTED_NUMBER, HistoryScope};
 use crate::rows_job::register_rows;
 use crate::{Connection, KeyFilter, Locators, Target, upsert};
 
-const DRAFT: &str = "temp.main._maniac_history_draft";
-/// Has the versions and times that the rows of `DRAFT` have in the lake.
+const EXCERPT: &str = "temp.main._maniac_history_draft";
+/// Has the versions and times that the rows of `EXCERPT` have in the lake.
 const ORIGINAL: &str = "temp.main._maniac_history_original";
 const EXPECTED: &str = "temp.main._maniac_history_expected";
-/// The column of `DRAFT` with a row's rowid in the lake. It is NULL in a new row.
+/// The column of `EXCERPT` with a row's rowid in the lake. It is NULL in a new row.
 const ROWID: &str = "_maniac_rowid";
 
 /// The columns of a history, and the rows of it that a batch may change.
@@ -33,13 +33,13 @@ pub struct HistoryLayout<'h> {
 }
 
 /// A temporary copy of some rows of a history. The caller deletes or inserts rows in it, or updates
-/// their versions and times, and then [writes it back](HistoryDraft::write_back).
-pub struct HistoryDraft<'h> {
+/// their versions and times, and then [writes it back](HistoryExcerpt::write_back).
+pub struct HistoryExcerpt<'h> {
     connection: &'h Connection,
     layout: HistoryLayout<'h>,
 }
 
-impl<'h> HistoryDraft<'h> {
+impl<'h> HistoryExcerpt<'h> {
     /// Returns true if statements on the history of this table could not skip files by its key.
     pub fn suits(target: &Target, table: &MirrorTable) -> bool {
         target.is_lake() && Locators::suit(table)
@@ -59,7 +59,7 @@ impl<'h> HistoryDraft<'h> {
         layout: HistoryLayout<'h>,
         keys: &[&[Value]],
         former_rows: &Sql,
-    ) -> Result<Option<HistoryDraft<'h>>> {
+    ) -> Result<Option<HistoryExcerpt<'h>>> {
         // A history keeps the columns that its table has lost, and one of them may hide the rowid.
         let mut names = layout.values.iter().map(|(name, _)| name);
         if names.any(|name| name.eq_ignore_ascii_case("rowid")) {
@@ -75,32 +75,32 @@ impl<'h> HistoryDraft<'h> {
             name: layout.name.to_owned(),
             ..table.key_table()
         };
-        let draft = HistoryDraft { connection, layout };
+        let excerpt = HistoryExcerpt { connection, layout };
 
-        let definitions = draft.columns();
+        let definitions = excerpt.columns();
         let definitions = definitions.map(|(name, data_type)| sql!("{} {data_type}", ident(name)));
         session.run(&sql!(
-            "CREATE OR REPLACE TEMP TABLE {DRAFT} ({ROWID} BIGINT, {})",
+            "CREATE OR REPLACE TEMP TABLE {EXCERPT} ({ROWID} BIGINT, {})",
             definitions.joined(", ")
         ))?;
         if locators.begin_search(&history) {
-            draft.create_expected(table, former_rows)?;
-            draft.copy_by_index(&history, keys)?;
+            excerpt.create_expected(table, former_rows)?;
+            excerpt.copy_by_index(&history, keys)?;
         } else {
             upsert::of_keys(session, target, &history, keys, |rows| {
-                draft.copy(rows, "t")
+                excerpt.copy(rows, "t")
             })?;
         }
         session.run(&sql!(
-            "CREATE OR REPLACE TEMP TABLE {ORIGINAL} AS SELECT {} FROM {DRAFT}",
-            draft.identifying_columns()
+            "CREATE OR REPLACE TEMP TABLE {ORIGINAL} AS SELECT {} FROM {EXCERPT}",
+            excerpt.identifying_columns()
         ))?;
-        Ok(Some(draft))
+        Ok(Some(excerpt))
     }
 
     /// Returns the name of the copy. It has all columns of the history, and one more.
     pub fn name(&self) -> Sql {
-        Sql::new(DRAFT)
+        Sql::new(EXCERPT)
     }
 
     /// Replaces the history's rows that have changed in the copy, and adds the new ones.
@@ -115,8 +115,9 @@ impl<'h> HistoryDraft<'h> {
             ..
         } = self.connection;
         let identifying = self.identifying_columns();
-        let changed =
-            sql!("SELECT {ROWID} FROM (FROM {ORIGINAL} EXCEPT SELECT {identifying} FROM {DRAFT})");
+        let changed = sql!(
+            "SELECT {ROWID} FROM (FROM {ORIGINAL} EXCEPT SELECT {identifying} FROM {EXCERPT})"
+        );
         let mut rowids = Vec::new();
         let as_texts = sql!("SELECT {ROWID}::VARCHAR FROM ({changed})");
         session.for_each_row(&as_texts, &mut |row| {
@@ -129,7 +130,7 @@ impl<'h> HistoryDraft<'h> {
 
         let columns = self.columns().map(|(name, _)| ident(name)).joined(", ");
         session.run(&sql!(
-            "INSERT INTO {} ({columns}) SELECT {columns} FROM {DRAFT} \
+            "INSERT INTO {} ({columns}) SELECT {columns} FROM {EXCERPT} \
              WHERE {ROWID} IS NULL OR {ROWID} IN ({changed}) ORDER BY rowid",
             target.table(self.layout.name)
         ))?;
@@ -219,7 +220,7 @@ impl<'h> HistoryDraft<'h> {
             .map(|(name, _)| sql!("{values_of}.{}", ident(name)));
         let metadata = metadata.iter().map(|(name, _)| sql!("t.{}", ident(name)));
         self.connection.session.run_on_files(&sql!(
-            "INSERT INTO {DRAFT} SELECT t.rowid, {} FROM {rows} AND {may_change}",
+            "INSERT INTO {EXCERPT} SELECT t.rowid, {} FROM {rows} AND {may_change}",
             values.chain(metadata).joined(", ")
         ))?;
         Ok(())
