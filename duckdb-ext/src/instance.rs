@@ -59,7 +59,7 @@ pub(crate) struct Instance {
     last_read: Mutex<Option<(Instant, Arc<dyn Source>)>>,
     /// DuckDB's worker threads, which are parked while a slow call starts, so that it runs on its
     /// caller's thread.
-    workers: WorkersHeld,
+    parked_workers: WorkersHeld,
     /// The Rust values that the extension's own statements refer to by number.
     pub handles: Arc<HandleRegistry>,
     pub servers: Servers,
@@ -91,7 +91,7 @@ impl Context for Instance {
     }
 
     fn workers(&self) -> &WorkersHeld {
-        &self.workers
+        &self.parked_workers
     }
 }
 
@@ -111,7 +111,7 @@ impl Instance {
             mirrors: Mutex::default(),
             tenant_sets: Mutex::default(),
             last_read: Mutex::default(),
-            workers: WorkersHeld::default(),
+            parked_workers: WorkersHeld::default(),
             handles,
             servers: Servers::default(),
             route_servers: RouteServers::default(),
@@ -276,8 +276,7 @@ impl Instance {
         self.close_idle(Duration::ZERO);
 
         // The threads of a set may be waiting for a lease, so they stop before the pool does.
-        // `workers` are DuckDB's own threads, which may be parked for a slow call.
-        self.workers.release();
+        self.parked_workers.release();
         self.route_servers.stop_all();
         for set in self.tenant_sets().iter() {
             self.detach_tenant_set(set);
@@ -285,10 +284,9 @@ impl Instance {
 
         // Refuse new leases.
         self.sessions.suspend();
-        self.workers.release();
+        self.parked_workers.release();
         for mirror in self.mirrors() {
-            // `None` interrupts the slow computation of any view, which would delay the stop.
-            mirror.interrupting(None, || mirror.stop());
+            mirror.interrupting_views(|| mirror.stop());
             self.remove(&mirror);
         }
     }
@@ -394,7 +392,7 @@ fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
         };
         drop(quiet);
         // Free DuckDB's workers if they are parked for a call that was bound but never executed.
-        instance.workers.release_overdue();
+        instance.parked_workers.release_overdue();
         drop(working);
 
         // Release the instance after enough consecutive polls without a user's connection.

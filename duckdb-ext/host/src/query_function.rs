@@ -154,8 +154,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             }
 
             let columns = answer.columns.clone();
-            // `is_final` means that the result has all its rows and cannot change, so that the
-            // first execution can reuse it. Any other result is dropped.
+            // The first execution can reuse a final result. Any other result is dropped.
             let answer = Mutex::new(answer.is_final.then_some(answer));
             let bound = BindData {
                 query,

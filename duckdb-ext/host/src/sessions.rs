@@ -44,7 +44,7 @@ pub struct Checkpoints {
     /// The number of failed attempts since the last checkpoint.
     pub failures: u32,
     /// The size of the log at the last failed attempt, in bytes.
-    pub size: u64,
+    pub failed_at_size: Option<u64>,
 }
 
 /// Idle connections.

@@ -18,7 +18,7 @@ use maniac_views::{MaterializedView, Refresh, Refreshes};
 
 use crate::convert::rejects;
 use crate::convert::rejects::Rejects;
-use crate::execute::context::Context;
+use crate::execute::context::{Context, ViewPlans};
 use crate::execute::load::LoadObserver;
 use crate::execute::stats::{LoadedTable, WriteStats};
 use crate::execute::{self, Executed};
@@ -318,12 +318,12 @@ impl Applier {
         Ok(value)
     }
 
-    /// Changes materialized views in a transaction. Retries if a view other than `view` fails.
-    /// `message` labels the commit, and an empty `view` names no view.
+    /// Changes materialized views in a transaction, whose commit `message` labels. Retries if a
+    /// view other than `required_view` fails.
     pub(crate) fn change_views<T>(
         &mut self,
         message: &str,
-        view: &str,
+        required_view: Option<&str>,
         change: impl Fn(&mut Context) -> Result<T>,
     ) -> Result<T> {
         loop {
@@ -338,8 +338,9 @@ impl Applier {
             };
 
             self.mark_in_doubt();
-            let has_named_view_failed = discarded.views.has_failed(view);
-            let has_other_failed = self.blame_view(discarded, &error) && !has_named_view_failed;
+            let has_required_failed =
+                required_view.is_some_and(|view| discarded.views.has_failed(view));
+            let has_other_failed = self.blame_view(discarded, &error) && !has_required_failed;
             self.reconcile()?;
             if !has_other_failed {
                 // There is no retry, so read the views that are really stored.
@@ -390,7 +391,6 @@ impl Applier {
             ))
         })?;
 
-        // `Configuration` means that the state may have changed although the version has not.
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.
@@ -661,9 +661,9 @@ impl Applier {
         }
 
         // Then retry the stopped views whose delay has passed, recompute the stale ones, and start
-        // the next refreshes. The tables have kept their columns, so no view is planned again.
+        // the next refreshes.
         self.state.views.restart_due();
-        self.recompute_stale_views(false)?;
+        self.recompute_stale_views(ViewPlans::Keep)?;
         self.state.views.maintain_tables(&mut *self.sink);
         self.refreshes.start_due(
             &mut self.state.views,
@@ -677,9 +677,9 @@ impl Applier {
     fn apply_refresh(&mut self, refresh: &Refresh) -> Result<()> {
         refresh.outcome()?;
         let message = format!("view {} refreshed", refresh.view());
-        self.change_views(&message, refresh.view(), |cx| {
+        self.change_views(&message, Some(refresh.view()), |cx| {
             refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
-            cx.finish_views(false)?;
+            cx.finish_views(ViewPlans::Keep)?;
             cx.state.views.write(&mut *cx.sink)
         })
     }
@@ -705,13 +705,13 @@ impl Applier {
         Ok(())
     }
 
-    /// Recomputes stale views outside a batch. `replan` says that their tables were reloaded.
-    pub(crate) fn recompute_stale_views(&mut self, replan: bool) -> Result<()> {
+    /// Recomputes stale views outside a batch.
+    pub(crate) fn recompute_stale_views(&mut self, plans: ViewPlans) -> Result<()> {
         if !self.state.views.has_pending_work() {
             return Ok(());
         }
-        self.change_views("views recomputed", "", |cx| {
-            cx.finish_views(replan).map(drop)
+        self.change_views("views recomputed", None, |cx| {
+            cx.finish_views(plans).map(drop)
         })
     }
 
@@ -740,7 +740,7 @@ impl Applier {
         }
         let repaired = outcome?.stats.repaired;
         self.sink.refresh(&self.state.tables)?;
-        self.recompute_stale_views(true)?;
+        self.recompute_stale_views(ViewPlans::Renew)?;
         Ok(repaired)
     }
 

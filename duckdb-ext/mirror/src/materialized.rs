@@ -7,6 +7,7 @@ use maniac_views::{Functions, MaterializedView, OLD, PlannedStep, SHADOW, ViewRe
 
 use crate::applier::Applier;
 use crate::evolution::driver::Evolver;
+use crate::execute::context::ViewPlans;
 
 /// Returns how a query would be maintained as a view, without creating one.
 pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<PlannedStep> {
@@ -58,11 +59,10 @@ pub fn create(
         // A view of SQLite that could not be translated has left a placeholder, whose name this
         // view may take.
         cx.source_views.drop_placeholder(cx.sink, cx.state, name);
-        applier.change_views(&format!("view {name} made"), name, |cx| {
+        applier.change_views(&format!("view {name} made"), Some(name), |cx| {
             cx.state.views.add(&mut *cx.sink, request, plan.clone())?;
-            // Compute the view's rows. The tables are unchanged, so the other views keep their
-            // plans.
-            cx.finish_views(false)?;
+            // Compute the view's rows.
+            cx.finish_views(ViewPlans::Keep)?;
             Ok(())
         })?;
         let state = applier.context().state;
@@ -97,7 +97,7 @@ pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(Materialize
 pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
     applier.reconcile()?;
     Evolver::check_not_evolving(applier, name)?;
-    let existed = applier.change_views(&format!("view {name} dropped"), name, |cx| {
+    let existed = applier.change_views(&format!("view {name} dropped"), Some(name), |cx| {
         cx.state.views.remove(&mut *cx.sink, name)
     })?;
     if !existed {

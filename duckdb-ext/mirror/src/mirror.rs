@@ -1,7 +1,6 @@
 //! Shares a mirror's status and commands between its worker thread and the SQL functions.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -34,6 +33,13 @@ pub enum DesiredState {
     Paused,
     /// Detach and exit.
     Stopped,
+}
+
+/// The outcome of work that calls DuckDB.
+pub(crate) enum WorkOutcome<T> {
+    Done(T),
+    /// The work has not run, because the database is closing or the process is exiting.
+    ShuttingDown,
 }
 
 /// Work that a caller asks the worker to run between two batches.
@@ -220,23 +226,23 @@ impl Mirror {
         self.inner.lock().desired_state
     }
 
-    /// Runs `work` under the lake's lock. Returns `Break` without running it during shutdown.
+    /// Runs `work` under the lake's lock.
     pub(crate) fn with_duckdb<T>(
         &self,
         sessions: &Weak<Sessions>,
         work: impl FnOnce() -> Result<T>,
-    ) -> Result<ControlFlow<(), T>> {
+    ) -> Result<WorkOutcome<T>> {
         let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
         // The sessions are gone if the database has closed, and give no work guard if the process
         // is exiting.
         let Some(sessions) = sessions.upgrade() else {
-            return Ok(ControlFlow::Break(()));
+            return Ok(WorkOutcome::ShuttingDown);
         };
         let Some(_work) = sessions.work() else {
-            return Ok(ControlFlow::Break(()));
+            return Ok(WorkOutcome::ShuttingDown);
         };
         let _watch = self.watch_for_stalls();
-        work().map(ControlFlow::Continue)
+        work().map(WorkOutcome::Done)
     }
 
     pub(crate) fn health(&self) -> Health {
@@ -512,9 +518,9 @@ impl Mirror {
             self.confirm_report(deadline)?;
         }
 
-        // Ask the worker to reach the version without delay. `since` is the number of its latest
-        // attempt, by which earlier failures are told from later ones.
-        let since = self.expedite(version);
+        // Ask the worker to reach the version without delay. The number of its latest attempt
+        // distinguishes earlier failures from later ones.
+        let latest_attempt = self.expedite(version);
         let timeline = self.source.timeline();
         // A version of an earlier timeline may be another commit with the same number.
         let is_reached =
@@ -539,11 +545,10 @@ impl Mirror {
                     )));
                 }
                 RunState::Detached => return Err(refuse("it was detached")),
-                // `stuck` is the newest version that the worker had seen when it met an unreadable
-                // commit. It has yet to read a later one, which may make the source readable.
+                // The worker has yet to read a later commit, which may make the source readable.
                 RunState::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
-                RunState::Error if report.may_have_recovered(since) => {}
+                RunState::Error if report.may_have_recovered(latest_attempt) => {}
                 RunState::Error => {
                     return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
                 }
@@ -670,9 +675,18 @@ impl Mirror {
         self.with_pipeline(|pipeline| work(&mut pipeline.applier))
     }
 
-    /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view. A
-    /// computation is slow after half a second. The worker cannot serve the request until it ends.
-    pub fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
+    /// Runs `request`, and meanwhile interrupts any slow computation of a view. A computation is
+    /// slow after half a second. The worker cannot serve the request until it ends.
+    pub fn interrupting_views<T>(&self, request: impl FnOnce() -> T) -> T {
+        self.interrupting(None, request)
+    }
+
+    /// Runs `request` as [`Mirror::interrupting_views`] does, but interrupts only this view.
+    pub fn interrupting_view<T>(&self, view: &str, request: impl FnOnce() -> T) -> T {
+        self.interrupting(Some(view), request)
+    }
+
+    fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
         const GRACE: Duration = Duration::from_millis(500);
         let Some(activity) = self.activity.get() else {
             return request();

@@ -46,8 +46,7 @@ pub(crate) static DETACH: Function<Instance> = Function {
 
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
         stop_in_time(std::slice::from_ref(&mirror), args)?;
-        // `None` interrupts the slow computation of any view, which would delay the stop.
-        mirror.interrupting(None, || mirror.stop());
+        mirror.interrupting_views(|| mirror.stop());
         instance.remove(&mirror);
         // Also close the store that a scan may have kept open.
         instance.close_idle(Duration::ZERO);
@@ -109,7 +108,7 @@ fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
             None if is_in_postgres => DEFAULT_TIMEOUT,
             None => continue,
         };
-        mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout))?;
+        mirror.interrupting_views(|| mirror.stop_before(Instant::now() + timeout))?;
     }
     Ok(())
 }
@@ -139,8 +138,7 @@ fn request_state(
         None => vec![instance.mirror(&args.text_at(0, NAME)?)?],
     };
     for mirror in &mirrors {
-        // `None` interrupts the slow computation of any view, which would delay the request.
-        mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
+        mirror.interrupting_views(|| mirror.set_desired_state(desired_state))?;
     }
 
     // The lake tier may have stopped after an error, so resume it too. It needs no pause, because

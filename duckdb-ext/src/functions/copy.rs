@@ -73,31 +73,30 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
     let mut filler = Filler::default();
     Box::new(move |limit, out| {
         let copied = reader.read(limit, &mut |first, rows| {
-            // `at` is the position in DuckDB's chunk, and `index` that among the table's columns.
-            for (at, index) in projection.iter().enumerate() {
+            for (output_column, table_column) in projection.iter().enumerate() {
                 // The output column after the table's own has the row's key as text.
-                let Some(column) = job.table.columns.get(*index) else {
+                let Some(column) = job.table.columns.get(*table_column) else {
                     for row in 0..rows.len() {
                         let key = job
                             .table
                             .key_text(job.table.key.iter().map(|key| rows.value(row, *key)));
-                        out.put(at, first + row, &Cell::Bytes(key.as_bytes()))?;
+                        out.put(output_column, first + row, &Cell::Bytes(key.as_bytes()))?;
                     }
                     continue;
                 };
                 let mut on_mismatch = |row: usize, value: &BorrowedValue<'_>| {
-                    job.on_mismatched_value(*index, value, || {
+                    job.on_mismatched_value(*table_column, value, || {
                         job.table.key.iter().map(|key| rows.value(row, *key))
                     })
                 };
                 let destination = Destination {
                     out,
-                    column: at,
+                    column: output_column,
                     first_row: first,
                 };
                 filler.fill(
                     rows,
-                    *index,
+                    *table_column,
                     column.column_type,
                     destination,
                     &mut on_mismatch,
@@ -105,8 +104,11 @@ fn rows(mut reader: Box<dyn Reader>, job: Arc<CopyJob>, projection: Vec<usize>) 
                 // A number in a column of times always takes the general conversion, so only those
                 // rows are checked.
                 job.find_numeric_times(
-                    *index,
-                    filler.skipped().iter().map(|row| rows.value(*row, *index)),
+                    *table_column,
+                    filler
+                        .skipped()
+                        .iter()
+                        .map(|row| rows.value(*row, *table_column)),
                 );
             }
             Ok(())

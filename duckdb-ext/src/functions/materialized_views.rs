@@ -163,12 +163,12 @@ fn refresh(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let name = args.text_at(1, VIEW_NAME)?;
     let requested_at = Instant::now();
-    // `is_due` is false if no refresh will follow, and there is then nothing to wait for.
-    let (view, is_due) = mirror.with_applier(move |applier| {
+    let (view, will_refresh) = mirror.with_applier(move |applier| {
         maniac_mirror::materialized::request_refresh(applier, &name)
     })?;
-    let is_pending =
-        |view: &MaterializedView| is_due && view.is_live && view.computed_at < Some(requested_at);
+    let is_pending = |view: &MaterializedView| {
+        will_refresh && view.is_live && view.computed_at < Some(requested_at)
+    };
     let view = wait_while(&mirror, view, is_pending)?;
     if !view.is_live {
         return Err(Error::input(format!(
@@ -355,6 +355,6 @@ fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     // The worker may be computing this very view, so interrupt that instead of waiting for it.
     let remove =
         || mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name));
-    change_definition(&mirror, || mirror.interrupting(Some(&view_name), remove))?;
+    change_definition(&mirror, || mirror.interrupting_view(&view_name, remove))?;
     Ok(Box::new(std::iter::once(Ok(vec![Field::text(view_name)]))))
 }

@@ -55,20 +55,19 @@ fn producer(job: Arc<RowsJob>, projection: Vec<usize>) -> Producer {
         let RowsJob { table, rows } = &*job;
         let rows = &rows[next..(next + limit).min(rows.len())];
         for (to, row) in rows.iter().enumerate() {
-            // `at` is the position in DuckDB's chunk, and `index` that among the table's columns.
-            for (at, index) in projection.iter().enumerate() {
-                match (table.columns.get(*index), row.get(*index)) {
+            for (output_column, table_column) in projection.iter().enumerate() {
+                match (table.columns.get(*table_column), row.get(*table_column)) {
                     // The output column after the table's own has the row's key as text.
                     (None, _) => {
                         let key = table.key_text(table.key.iter().map(|key| row[*key].clone()));
-                        out.put(at, to, &Cell::Bytes(key.as_bytes()))?;
+                        out.put(output_column, to, &Cell::Bytes(key.as_bytes()))?;
                     }
                     // Type mismatches were resolved before this point.
                     (Some(column), Some(value)) => match fit(value, column.column_type) {
-                        Some(fitted) => out.put(at, to, &fitted.cell())?,
-                        None => out.put_null(at, to)?,
+                        Some(fitted) => out.put(output_column, to, &fitted.cell())?,
+                        None => out.put_null(output_column, to)?,
                     },
-                    (Some(_), None) => out.put_null(at, to)?,
+                    (Some(_), None) => out.put_null(output_column, to)?,
                 }
             }
         }

@@ -105,7 +105,6 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     }
 
     let described: Arc<[(String, ColumnType)]> = columns.clone().into();
-    // `projection` has the indexes of the columns that the query reads.
     let start = move |projection: &[usize]| {
         let version = current_version(&*source)?;
         if at.is_none() {

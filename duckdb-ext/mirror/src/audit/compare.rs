@@ -14,6 +14,7 @@ use maniac_sink::{Connection, Drift, repairs};
 use maniac_views::{Class, MaterializedView};
 
 use crate::applier::Applier;
+use crate::execute::context::ViewPlans;
 use crate::execute::copy::CopyJob;
 
 /// A table or a materialized view that is compared.
@@ -67,8 +68,7 @@ impl Subject {
             Subject::View(name) => {
                 repairs::report(applier.sink().target(), name, "it differs from its query");
                 applier.context().state.views.request_rebuild(name);
-                // The tables have kept their columns, so the view need not be planned again.
-                applier.recompute_stale_views(false)?;
+                applier.recompute_stale_views(ViewPlans::Keep)?;
                 Ok("recomputed")
             }
         }

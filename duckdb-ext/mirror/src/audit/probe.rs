@@ -109,9 +109,8 @@ impl Probe {
             let _ = session.run("ROLLBACK");
             return Err(error);
         }
-        // The last argument cleans up after the statements.
-        let statement =
-            BackgroundStatement::start(session, statements, sql!("DROP TABLE IF EXISTS {DIGEST}"))?;
+        let cleanup = sql!("DROP TABLE IF EXISTS {DIGEST}");
+        let statement = BackgroundStatement::start(session, statements, cleanup)?;
         Ok(Some(Probe {
             statement,
             _rows: rows,

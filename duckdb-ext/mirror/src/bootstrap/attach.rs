@@ -22,7 +22,7 @@ use crate::audit::Audit;
 use crate::bootstrap::inherit::Start;
 use crate::bootstrap::named_tables;
 use crate::bootstrap::overlay::Overlay;
-use crate::bootstrap::salvage::Inspection;
+use crate::bootstrap::salvage::{Inspection, Occasion};
 use crate::bootstrap::succession::Succession;
 use crate::bootstrap::{inherit, reload, resume, tier_conversion};
 use crate::definition::Definition;
@@ -68,8 +68,13 @@ pub fn attach(
             Some(lake) => Some(Continuity::open(&session, lake, &source.identity())?),
             None => None,
         };
-        // The `false` says that the mirror is not running yet.
-        let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
+        let inspection = Inspection::run(
+            &session,
+            &target,
+            continuity.as_mut(),
+            &options,
+            Occasion::Attach,
+        )?;
         Ok((continuity, inspection))
     };
     let (mut continuity, mut inspection) = inspect()?;
@@ -278,8 +283,13 @@ pub(crate) fn reattach(
     } = applier.connection();
     let inspect = |continuity: &mut Continuity| {
         continuity.restart(session)?;
-        // The `true` says that the mirror is running, and so can do without its state row.
-        let inspection = Inspection::run(session, target, Some(continuity), &options, true);
+        let inspection = Inspection::run(
+            session,
+            target,
+            Some(continuity),
+            &options,
+            Occasion::Recovery,
+        );
         if let Some(link) = link {
             let has_lost_files = inspection
                 .as_ref()
@@ -308,9 +318,8 @@ pub(crate) fn reattach(
     };
     let inspection = inspection?;
 
-    // Discard the in-memory state, and resume or load as an attach does. `Spliced` means that
-    // DuckLake has committed a batch on top of a catalog that had gone back. The stored version is
-    // then wrong, so all tables are reloaded.
+    // Discard the in-memory state, and resume or load as an attach does. After a splice the
+    // stored version is wrong, so all tables are reloaded.
     options.resync = reason == Discontinuity::Spliced;
     applier.reset()?;
     let bootstrap = Bootstrap {
@@ -326,8 +335,7 @@ pub(crate) fn reattach(
 
     // Restore the views that the lake has lost, and restart the rest of the pipeline.
     if !applier.state().views.has_same_definitions(&former.views) {
-        // The empty name singles out no view, so the change is retried if any view fails.
-        applier.change_views("views restored", "", |cx| {
+        applier.change_views("views restored", None, |cx| {
             cx.state.views.replace(&mut *cx.sink, &former.views)
         })?;
         let cx = applier.context();

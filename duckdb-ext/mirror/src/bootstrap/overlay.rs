@@ -19,7 +19,7 @@ use maniac_views::MaterializedViews;
 use crate::applier::Applier;
 use crate::convert::rejects::Rejects;
 use crate::convert::transform::transform;
-use crate::convert::whole_rows::complete;
+use crate::convert::whole_rows::{Patches, complete};
 use crate::execute::context::Context;
 use crate::execute::stats::{LoadedTable, WriteStats};
 use crate::plan::Plan;
@@ -231,12 +231,11 @@ impl Overlay {
             .pop()
             .map(|(_, changes)| changes)
             .unwrap_or_default();
-        // An overlay accepts only whole rows (the `true`), so read the unchanged columns from the
-        // source.
+        // An overlay accepts only whole rows, so read the unchanged columns from the source.
         complete(
             &*sink.connection().source,
             table,
-            true,
+            Patches::Refused,
             &mut changes,
             differing.version,
         )?;

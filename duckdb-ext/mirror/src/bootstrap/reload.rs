@@ -7,7 +7,7 @@ use maniac_model::source::Source;
 
 use crate::applier::Applier;
 use crate::execute;
-use crate::execute::context::Context;
+use crate::execute::context::{Context, ViewPlans};
 use crate::execute::load::LoadObserver;
 use crate::execute::stats::LoadedTable;
 use crate::plan::recovery::FailedMappings;
@@ -89,7 +89,7 @@ pub(crate) fn catch_up(applier: &mut Applier) -> Result<()> {
 
 /// Recomputes the stale materialized views with new plans, and translates the source's views again.
 pub(crate) fn refresh_all_views(applier: &mut Applier) -> Result<()> {
-    applier.recompute_stale_views(true)?;
+    applier.recompute_stale_views(ViewPlans::Renew)?;
     applier.context().source_views.invalidate();
     applier.refresh_source_views();
     Ok(())

@@ -36,6 +36,15 @@ const VIEW_PREFIXES: [&str; 4] = [
     "_maniac_float_sums_",
 ];
 
+/// The reason why a target is inspected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The mirror is not running yet.
+    Attach,
+    /// The mirror is running. It knows the options in its state row, and so can do without it.
+    Recovery,
+}
+
 /// The condition in which a target is found.
 #[derive(Default)]
 pub(crate) struct Inspection {
@@ -48,15 +57,15 @@ pub(crate) struct Inspection {
 }
 
 impl Inspection {
-    /// Checks the files of a mirror in a lake, and reads the state row of any mirror. A mirror that
-    /// `is_running` knows the options in that row, and so can do without it.
+    /// Checks the files of a mirror in a lake, and reads the state row of any mirror.
     pub(crate) fn run(
         session: &Lease,
         target: &Target,
         continuity: Option<&mut Continuity>,
         options: &MirrorOptions,
-        is_running: bool,
+        occasion: Occasion,
     ) -> Result<Inspection> {
+        let is_running = occasion == Occasion::Recovery;
         let mut inspection = Inspection::default();
         let can_lose_files = continuity.is_some();
         if let Some(files) = continuity.map(Continuity::files) {
@@ -256,7 +265,7 @@ pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles)
     for table in &tables {
         repairs::report(applier.sink().target(), table, "its files are missing");
     }
-    applier.change_views("tables with missing files dropped", "", |cx| {
+    applier.change_views("tables with missing files dropped", None, |cx| {
         cx.state.views.clear(&mut *cx.sink)?;
         for table in &tables {
             // `clear` has dropped the tables of views already.

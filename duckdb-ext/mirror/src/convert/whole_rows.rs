@@ -10,6 +10,7 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::{Row, Source, Value};
+use maniac_sink::Storage;
 use maniac_sink::netting::{Key, Net, NetTable};
 
 /// Up to this many rows are looked up by key. More are found by a full scan, unless the table has
@@ -17,12 +18,31 @@ use maniac_sink::netting::{Key, Net, NetTable};
 const MAX_SEEKS: usize = 2_000;
 const ROWS_PER_SEEK: usize = 50;
 
+/// Says whether a table, as it is stored, can be updated by a patch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patches {
+    Accepted,
+    /// The table takes only whole rows.
+    Refused,
+}
+
+impl Patches {
+    pub(crate) fn in_storage(storage: Storage) -> Patches {
+        if storage.is_composite {
+            Patches::Refused
+        } else {
+            Patches::Accepted
+        }
+    }
+}
+
 /// Reads the unchanged columns of updated rows from the source, which avoids a scan of the mirror.
-/// Rows that cannot be looked up are left to the sink, unless the table is mapped or composite.
+/// Rows that cannot be looked up are left to the sink, unless the table is mapped or refuses
+/// patches.
 pub(crate) fn complete(
     source: &dyn Source,
     table: &MirrorTable,
-    is_composite: bool,
+    patches: Patches,
     changes: &mut NetTable,
     at: Version,
 ) -> Result<()> {
@@ -39,7 +59,7 @@ pub(crate) fn complete(
         }
     }
     // A lookup by rowid is never skipped, so only other keys can leave patches behind.
-    if !table.key_is_rowid && (is_composite || table.projection.is_some()) {
+    if !table.key_is_rowid && (patches == Patches::Refused || table.projection.is_some()) {
         complete_by_scan(source, table, changes, at)
     } else {
         Ok(())

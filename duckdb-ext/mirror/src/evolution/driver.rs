@@ -19,7 +19,7 @@ use maniac_views::{Functions, Readiness, ViewRequest};
 use crate::applier::Applier;
 use crate::convert::expressions::{claim, form, name_taken};
 use crate::evolution::shadow::{Shadow, StepOutcome};
-use crate::execute::context::Context;
+use crate::execute::context::{Context, ViewPlans};
 use crate::execute::schema;
 use crate::state::evolution::{Evolution, Stage};
 use crate::{history, plan};
@@ -354,12 +354,11 @@ impl Evolver {
             // Each step adds the rows of one more range of keys.
             Readiness::Filling(_) => {
                 let message = format!("{} evolves", evolution.table);
-                applier.change_views(&message, &shadow, |cx| {
+                applier.change_views(&message, Some(&shadow), |cx| {
                     cx.state
                         .views
                         .backfill_slice(&mut *cx.sink, &cx.state.tables, &shadow)?;
-                    // The `false` keeps the plans of the views, because no table has changed.
-                    cx.finish_views(false)
+                    cx.finish_views(ViewPlans::Keep)
                 })?;
                 return Ok(false);
             }
@@ -386,8 +385,8 @@ impl Evolver {
             cx.state
                 .views
                 .swap(&mut *cx.sink, &evolution.table, &shadow, kept_as.as_deref())?;
-            // The `true` plans the views again, because the swapped one may have other columns.
-            cx.finish_views(true)?;
+            // The swapped view may have other columns.
+            cx.finish_views(ViewPlans::Renew)?;
             Ok(())
         })?;
         Ok(true)
@@ -485,8 +484,8 @@ impl Evolver {
                 cx.state.views.table_renamed(cx.sink, &from, &to)?;
             }
             cx.write_tables(&stored)?;
-            // The `true` plans the views again, because the table may have other columns.
-            cx.finish_views(true)?;
+            // The new table may have other columns.
+            cx.finish_views(ViewPlans::Renew)?;
             Ok(())
         })
     }

@@ -19,7 +19,7 @@ use maniac_sink::{Changes, Connection, OldRows, Operation, RowsJob, Sink, repair
 use crate::audit::compare::digest;
 use crate::convert::rejects::{Rejects, Resolution, make_fit};
 use crate::convert::transform::{reject_failed_rows, transform};
-use crate::convert::whole_rows::complete;
+use crate::convert::whole_rows::{Patches, complete};
 use crate::execute::copy::{prefer_order, widen};
 
 /// A step reads for about this long, and at most one DuckDB row group.
@@ -353,7 +353,7 @@ impl Shadow {
             complete(
                 &*self.source,
                 &self.table,
-                sink.storage(&self.table.name).is_composite,
+                Patches::in_storage(sink.storage(&self.table.name)),
                 &mut changes,
                 self.version,
             )?;

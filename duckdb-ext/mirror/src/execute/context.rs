@@ -14,6 +14,15 @@ use crate::read::facts::MirrorFacts;
 use crate::source_views::SourceViews;
 use crate::state::MirrorState;
 
+/// Says what happens to the plans of materialized views when the views are brought up to date.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ViewPlans {
+    /// The views' inputs have kept their columns.
+    Keep,
+    /// Their inputs may have other columns now, so the views are planned again.
+    Renew,
+}
+
 /// The resources of one operation. In a transaction, `state` is a working copy that replaces the
 /// applier's state on commit. `rejects` and `source_views` are not rolled back.
 pub(crate) struct Context<'a> {
@@ -79,9 +88,9 @@ impl Context<'_> {
             .execute(Operation::Label(message, Some(self.state.version)))
     }
 
-    /// Brings the materialized views up to date. `replan` says that their inputs may have other
-    /// columns now. Returns true if a view was recreated.
-    pub(crate) fn finish_views(&mut self, replan: bool) -> Result<bool> {
+    /// Brings the materialized views up to date. Returns true if a view was recreated.
+    pub(crate) fn finish_views(&mut self, plans: ViewPlans) -> Result<bool> {
+        let replan = plans == ViewPlans::Renew;
         // A view must not find a table that is about to be dropped.
         self.sink.execute(Operation::DropRetired)?;
         self.state.views.finish(

@@ -235,8 +235,8 @@ pub(crate) fn widen(
     for (index, profile) in columns.iter().zip(profiles) {
         let column = &table.columns[*index];
         let wider = match column.column_type {
-            // `is_read` says that an expression of the mapping reads the column. If it was written
-            // for strings, as a hash is, it must keep its meaning.
+            // An expression of the mapping that reads the column may have been written for strings,
+            // as a hash is, and must keep its meaning.
             ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
             _ => profile.next_type(column, target.has_hugeint()),
         };
@@ -344,8 +344,8 @@ pub(crate) fn copy_table(
             session, target, ..
         } = sink.connection();
         widen(session, target, source, at, table, &widened, on_mismatch)?;
-        // Start again with the wider types. The `true` lets the mirrors of other branches keep any
-        // rows that they share with this table.
+        // Start again with the wider types. The old rows are valid, so the mirrors of other
+        // branches keep any that they share with this table.
         sink.execute(Operation::Retire(&table.name, OldRows::Valid))?;
     }
 }

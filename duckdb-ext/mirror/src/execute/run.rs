@@ -8,7 +8,7 @@ use maniac_model::sql::sql;
 use maniac_sink::Operation;
 use maniac_sink::state::{self, VersionChange};
 
-use super::context::Context;
+use super::context::{Context, ViewPlans};
 use super::load::{self, LoadObserver};
 use super::stats::{LoadedTable, WriteStats};
 use super::upsert::Upsert;
@@ -62,8 +62,9 @@ pub(crate) fn run(
         || tables_before.unlike(&cx.state.tables).next().is_some();
     cx.state.version = at;
     let has_recreated_view = match plan.views {
-        ViewStep::Update => cx.finish_views(is_reshaped)?,
-        ViewStep::Replan => cx.finish_views(true)?,
+        ViewStep::Update if is_reshaped => cx.finish_views(ViewPlans::Renew)?,
+        ViewStep::Update => cx.finish_views(ViewPlans::Keep)?,
+        ViewStep::Replan => cx.finish_views(ViewPlans::Renew)?,
         ViewStep::Postpone => false,
     };
 

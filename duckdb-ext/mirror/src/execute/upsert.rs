@@ -11,7 +11,7 @@ use maniac_sink::{Changes, Connection};
 use crate::convert::changed_rows;
 use crate::convert::rejects::Resolution;
 use crate::convert::transform::transform;
-use crate::convert::whole_rows::complete;
+use crate::convert::whole_rows::{Patches, complete};
 use crate::execute::context::Context;
 use crate::execute::stats::WriteStats;
 use crate::plan::Obstacle;
@@ -111,7 +111,7 @@ impl Upsert {
         complete(
             cx.source,
             table,
-            cx.sink.storage(&table.name).is_composite,
+            Patches::in_storage(cx.sink.storage(&table.name)),
             changes,
             at,
         )?;

@@ -28,9 +28,9 @@ use maniac_sink::{Connection, HistoryExcerpt, RowsJob, Sink, delta, upsert};
 use crate::convert::changed_rows::{fits, register_mapped};
 use crate::convert::rejects::{Rejects, make_fit};
 use crate::convert::transform::reject_failed_rows;
-use crate::convert::whole_rows::{complete, look_up};
+use crate::convert::whole_rows::{Patches, complete, look_up};
 use crate::history::columns::HistoryColumns;
-use crate::history::rows::{end_of, has_same_key, repeats_values, run_all};
+use crate::history::rows::{EndColumns, has_same_key, repeats_values, run_all};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 
@@ -314,9 +314,7 @@ fn initial_rows<'c>(
         changes: first.cloned().collect(),
         ..NetTable::default()
     };
-    // `complete` reads the patched rows from the source. The `false` says that the table is no view
-    // over several tables.
-    complete(source, table, false, &mut patches, at)?;
+    complete(source, table, Patches::Accepted, &mut patches, at)?;
     Ok(patches
         .changes
         .iter()
@@ -371,11 +369,10 @@ fn add_current_rows(
     rows: &Sql,
 ) -> Result<()> {
     let projected = delta::columns_of(table);
-    // `ended` is the column that stays NULL for as long as a history row is current.
-    let (ended, _) = end_of(history);
+    let ended_at = EndColumns::of(history).time;
     session.run(&sql!(
         "INSERT INTO {VERSIONS} SELECT {projected}, -1, NULL, true, true \
-         FROM (SELECT t.* FROM {rows}) WHERE {ended} IS NULL"
+         FROM (SELECT t.* FROM {rows}) WHERE {ended_at} IS NULL"
     ))?;
     Ok(())
 }

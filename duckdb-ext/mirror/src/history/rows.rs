@@ -30,12 +30,26 @@ use crate::state::mapper::Mapper;
 /// Holds each key whose row has changed, and whether that row still exists.
 const CHANGED: &str = "temp.main._maniac_versions";
 
-/// Returns the columns for the time and the version at which a row stopped being current.
-pub(crate) fn end_of(history: &History) -> (&'static str, &'static str) {
-    if history.has_versions {
-        ("valid_to", "to_version")
-    } else {
-        ("deleted_at", "deleted_version")
+/// The columns that record when a row of a history table stopped being current. Both are NULL for
+/// as long as it is.
+pub(crate) struct EndColumns {
+    pub time: &'static str,
+    pub version: &'static str,
+}
+
+impl EndColumns {
+    pub(crate) fn of(history: &History) -> EndColumns {
+        if history.has_versions {
+            EndColumns {
+                time: "valid_to",
+                version: "to_version",
+            }
+        } else {
+            EndColumns {
+                time: "deleted_at",
+                version: "deleted_version",
+            }
+        }
     }
 }
 
@@ -86,8 +100,7 @@ pub(crate) fn record(
     let Some(definition @ History { name, has_versions }) = table.history() else {
         return Ok(());
     };
-    // `ended` is the column that stays NULL for as long as a history row is current.
-    let (ended, _) = end_of(definition);
+    let ended_at = EndColumns::of(definition).time;
     let Connection {
         session, target, ..
     } = sink.connection();
@@ -139,7 +152,7 @@ pub(crate) fn record(
         ))
     };
     match changed {
-        None => compare(&now, &sql!("{history} WHERE {ended} IS NULL"))?,
+        None => compare(&now, &sql!("{history} WHERE {ended_at} IS NULL"))?,
         // `of_keys` passes the text after FROM that selects the rows with these keys.
         Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
             let history = MirrorTable {
@@ -147,7 +160,7 @@ pub(crate) fn record(
                 ..MirrorTable::clone(&table)
             };
             upsert::of_keys(session, target, &history, changed, |rows| {
-                compare(now, &sql!("{rows} AND {ended} IS NULL"))
+                compare(now, &sql!("{rows} AND {ended_at} IS NULL"))
             })
         })?,
     };
@@ -236,7 +249,10 @@ pub(crate) fn close_rows(
     at: Version,
 ) -> Result<()> {
     let name = &history.name;
-    let (ended, version) = end_of(history);
+    let EndColumns {
+        time: ended_at,
+        version,
+    } = EndColumns::of(history);
     let Connection {
         session, target, ..
     } = connection;
@@ -244,7 +260,7 @@ pub(crate) fn close_rows(
         return Ok(());
     }
     session.run(&sql!(
-        "UPDATE {} SET {ended} = {}, {version} = {at} WHERE {ended} IS NULL",
+        "UPDATE {} SET {ended_at} = {}, {version} = {at} WHERE {ended_at} IS NULL",
         target.table(name),
         time_of(connection, mapper, at)?
     ))?;

@@ -34,16 +34,22 @@ pub(crate) struct BatchReader {
     copy_costs: CopyCosts,
 }
 
+/// The commits that the next transaction applies.
+pub(crate) struct NextBatch {
+    pub commits: Vec<Commit>,
+    /// True if more commits follow these.
+    pub has_more: bool,
+}
+
 impl BatchReader {
-    /// Returns the next batch, and whether more commits follow it. Unreadable commits are skipped
-    /// if a readable one follows, because that one includes their changes. `is_behind` says that
-    /// the mirror has a backlog.
+    /// Returns the next batch. Unreadable commits are skipped if a readable one follows, because
+    /// that one includes their changes. `is_behind` says that the mirror has a backlog.
     pub(crate) fn read(
         &mut self,
         applier: &Applier,
         batch_size: usize,
         is_behind: bool,
-    ) -> Result<(Vec<Commit>, bool)> {
+    ) -> Result<NextBatch> {
         let limit = if is_behind {
             batch_size.max(CATCH_UP_COMMITS)
         } else {
@@ -73,7 +79,10 @@ impl BatchReader {
             ));
         }
         if is_behind && let Some(squashed) = self.squash_backlog(applier)? {
-            return Ok((vec![squashed], false));
+            return Ok(NextBatch {
+                commits: vec![squashed],
+                has_more: false,
+            });
         }
 
         let mut commits = applier
@@ -100,7 +109,10 @@ impl BatchReader {
             // `takes` refuses a commit that alters a table whose rows the batch has changed
             // already.
             if must_start_batch || !coalesce.takes(&commit) {
-                return Ok((batch, true));
+                return Ok(NextBatch {
+                    commits: batch,
+                    has_more: true,
+                });
             }
 
             // A reload replaces the pieces of earlier commits too, so do not apply those.
@@ -133,15 +145,24 @@ impl BatchReader {
             batch.push(commit);
             if is_alone {
                 let (pending_commits, _) = applier.source().pending(version, 1)?;
-                return Ok((batch, pending_commits > 0));
+                return Ok(NextBatch {
+                    commits: batch,
+                    has_more: pending_commits > 0,
+                });
             }
         }
 
         match unreadable {
             Some(error) if batch.is_empty() => Err(error),
             // Apply the readable commits first. The next call returns the error.
-            Some(_) => Ok((batch, true)),
-            None => Ok((batch, false)),
+            Some(_) => Ok(NextBatch {
+                commits: batch,
+                has_more: true,
+            }),
+            None => Ok(NextBatch {
+                commits: batch,
+                has_more: false,
+            }),
         }
     }
 

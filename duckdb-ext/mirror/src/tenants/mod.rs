@@ -5,4 +5,4 @@ mod common_type;
 mod set;
 
 pub use combined::CombinedViews;
-pub use set::{Scan, Tenant, TenantHost, TenantMirror, TenantSet};
+pub use set::{AttachMode, Scan, Tenant, TenantHost, TenantMirror, TenantSet};

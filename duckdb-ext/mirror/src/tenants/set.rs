@@ -33,8 +33,7 @@ pub trait TenantHost: Send + Sync {
     /// Fails if that is unknown.
     fn list(&self, is_linearizable: bool) -> Result<Vec<TenantAddress>>;
 
-    /// Attaches a tenant as the mirror `name`. `resync` replaces a running mirror, and reloads it.
-    /// The attaches of one scan share `cache`.
+    /// Attaches a tenant as the mirror `name`. The attaches of one scan share `cache`.
     ///
     /// # Errors
     /// Fails as `maniac_attach` does.
@@ -42,7 +41,7 @@ pub trait TenantHost: Send + Sync {
         &self,
         tenant: &TenantAddress,
         name: &str,
-        resync: bool,
+        mode: AttachMode,
         cache: &CatalogCache,
     ) -> Result<Arc<Mirror>>;
 
@@ -51,6 +50,15 @@ pub trait TenantHost: Send + Sync {
 
     /// Cancels a running `attach`, makes later ones fail, and stops all mirrors.
     fn close(&self);
+}
+
+/// The way in which a tenant is attached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttachMode {
+    /// Creates the tenant's mirror, or resumes the one that is stored.
+    Ordinary,
+    /// Replaces a running mirror, and reloads its tables.
+    Resync,
 }
 
 /// The outcome of the last attempt to attach a tenant.
@@ -314,8 +322,8 @@ impl TenantSet {
             if !is_in_time(tenant) {
                 break;
             }
-            // `attach` records a failure in the tenant's entry. The `false` asks for no resync.
-            let _ = self.attach(tenant, false, &cache);
+            // `attach` records a failure in the tenant's entry.
+            let _ = self.attach(tenant, AttachMode::Ordinary, &cache);
         }
         Ok(())
     }
@@ -347,7 +355,7 @@ impl TenantSet {
                 && let report = mirror.report()
                 && (report.state == RunState::Detached || report.has_given_up())
             {
-                drop(self.attach(&tenant, false, &CatalogCache::default()));
+                drop(self.attach(&tenant, AttachMode::Ordinary, &CatalogCache::default()));
             }
         }
     }
@@ -367,18 +375,23 @@ impl TenantSet {
         find()?;
         let _scanning = self.scanning.lock();
         let tenant = find()?;
-        Some(self.attach(&tenant, true, &CatalogCache::default()))
+        Some(self.attach(&tenant, AttachMode::Resync, &CatalogCache::default()))
     }
 
     /// Attaches a tenant, and records the outcome in its entry. The caller holds `scanning`.
-    fn attach(&self, tenant: &Tenant, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
+    fn attach(
+        &self,
+        tenant: &Tenant,
+        mode: AttachMode,
+        cache: &CatalogCache,
+    ) -> Result<Arc<Mirror>> {
         let name = &tenant.address.name;
         // Schemas ignore case, so refuse a name that differs only in case from an attached
         // tenant's.
         let attached = match self.check_name(name) {
             Ok(()) => self
                 .host
-                .attach(&tenant.address, &tenant.mirror_name, resync, cache),
+                .attach(&tenant.address, &tenant.mirror_name, mode, cache),
             Err(error) => Err(error),
         };
 

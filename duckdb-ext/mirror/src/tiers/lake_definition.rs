@@ -15,7 +15,7 @@ use maniac_views::Functions;
 use crate::applier::Applier;
 use crate::definition::Definition;
 use crate::execute;
-use crate::execute::context::Context;
+use crate::execute::context::{Context, ViewPlans};
 use crate::history;
 use crate::history::rows::ChangesSince;
 
@@ -118,13 +118,13 @@ fn adopt_partitioned_views(applier: &mut Applier, definition: &Definition) -> Re
     while !views.are_adopted_by(&applier.state().views) {
         let functions = Arc::new(Functions::read(applier.sink().session())?);
         applier.context().state.views.set_functions(functions);
-        // The empty name means that no view is required to succeed: one that fails is stopped.
-        applier.change_views("partitioned views defined", "", |cx| {
+        // No view is required to succeed: one that fails is stopped.
+        applier.change_views("partitioned views defined", None, |cx| {
             views.adopt_in(&mut cx.state.views, &mut *cx.sink)
         })?;
         let state = applier.context().state;
         state.views.reserve_names(&mut state.tables);
-        applier.recompute_stale_views(true)?;
+        applier.recompute_stale_views(ViewPlans::Renew)?;
     }
     Ok(())
 }

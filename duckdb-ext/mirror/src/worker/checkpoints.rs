@@ -6,7 +6,6 @@
 //! mirrors of the database therefore pause until the running queries have ended, and one of them
 //! requests a checkpoint. Queries never wait.
 
-use std::ops::ControlFlow;
 use std::sync::Weak;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use maniac_model::error::Result;
 use maniac_sink::{Wal, indexes};
 
 use crate::applier::Applier;
-use crate::mirror::Mirror;
+use crate::mirror::{Mirror, WorkOutcome};
 
 /// A checkpoint is overdue when the log exceeds DuckDB's threshold by this factor.
 const OVERDUE_FACTOR: u64 = 4;
@@ -60,23 +59,20 @@ pub(crate) fn run_if_overdue(
         return Ok(());
     }
     attempts.looked = Some(Instant::now());
-    // `Break` means that the database is closing.
-    let ControlFlow::Continue(threshold) =
-        mirror.with_duckdb(sessions, || Wal::threshold(session))?
+    let WorkOutcome::Done(threshold) = mirror.with_duckdb(sessions, || Wal::threshold(session))?
     else {
         return Ok(());
     };
 
     // A log that has shrunk has been checkpointed, so forget the failed attempts.
     let size = wal.size();
-    if size < attempts.size {
-        attempts.size = 0;
+    if attempts.failed_at_size.is_some_and(|failed| size < failed) {
+        attempts.failed_at_size = None;
         attempts.failures = 0;
     }
-    // `attempts.size` is the log's size at the last failed attempt, or 0.
     let overdue = threshold
         .saturating_mul(OVERDUE_FACTOR)
-        .max(2 * attempts.size);
+        .max(2 * attempts.failed_at_size.unwrap_or(0));
     // A caller that waits for a version may hold the very transaction that blocks the checkpoint,
     // so prefer a later time.
     if size <= overdue || (mirror.is_urgent() && size / 2 <= overdue) {
@@ -85,7 +81,7 @@ pub(crate) fn run_if_overdue(
 
     // Count the attempt as failed until a checkpoint succeeds.
     let deadline = Instant::now() + PAUSE.delay_after(attempts.failures);
-    attempts.size = size;
+    attempts.failed_at_size = Some(size);
     attempts.failures += 1;
     tracing::info!(
         wal_bytes = size,
@@ -94,9 +90,11 @@ pub(crate) fn run_if_overdue(
     );
     while Instant::now() < deadline && !mirror.has_request() {
         let has_checkpointed = mirror.with_duckdb(sessions, || wal.checkpoint(session))?;
-        // `Break` means that the database is closing, which also ends the pause.
-        if has_checkpointed != ControlFlow::Continue(false) {
-            attempts.size = 0;
+        if matches!(
+            has_checkpointed,
+            WorkOutcome::Done(true) | WorkOutcome::ShuttingDown
+        ) {
+            attempts.failed_at_size = None;
             attempts.failures = 0;
             break;
         }

@@ -24,7 +24,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::mirror::Mirror;
 use crate::pipeline::Pipeline;
 use crate::worker::thread::Worker;
-use crate::worker::turn::{Turn, Wakeup};
+use crate::worker::turn::{Turn, TurnEnd, Wakeup};
 
 /// The watcher polls the workers that have been parked for less than `RECENT` at this interval.
 const WATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -164,7 +164,7 @@ impl WorkerPool {
             mirror.request_stop();
         }
         for mirror in mirrors.iter() {
-            mirror.interrupting(None, || mirror.stop());
+            mirror.interrupting_views(|| mirror.stop());
         }
         // A worker's panic has been caught and reported, so ignore the result of joining.
         for thread in self.threads.lock().drain(..) {
@@ -254,8 +254,8 @@ impl Queue {
         let mut state = self.state.lock();
         while let Some((id, mut worker)) = self.next(state) {
             worker.give_session(&mut session);
-            // `None` means that the mirror has stopped.
-            let Some(wakeup) = worker.run(Some(Turn::new(self.is_contended.clone()))) else {
+            let turn = Turn::new(self.is_contended.clone());
+            let TurnEnd::Parked(wakeup) = worker.run(Some(turn)) else {
                 worker.finish(Some(&mut session));
                 // The mirror's source is closed before the queue is locked again.
                 let member = self.state.lock().members.remove(&id);

@@ -18,9 +18,9 @@ use crate::applier::Applier;
 use crate::bootstrap::reload;
 use crate::evolution::driver::Evolver;
 use crate::lake::maintenance;
-use crate::mirror::{DesiredState, Mirror};
+use crate::mirror::{DesiredState, Mirror, WorkOutcome};
 use crate::pipeline::Pipeline;
-use crate::read::batch_reader::BatchReader;
+use crate::read::batch_reader::{BatchReader, NextBatch};
 use crate::status::report::{OverdueWork, Retry, RunState, report_tables};
 use crate::tiers;
 use crate::tiers::lake_tier::InventoryTrigger;
@@ -31,7 +31,7 @@ use crate::worker::scheduler::{
     Action, LAKE_POLL_INTERVAL, MAX_POLL_INTERVAL, PendingWork, Reaction, Scheduler,
 };
 use crate::worker::tier_loads::{await_lake, with_load_source};
-use crate::worker::turn::{Turn, Wakeup};
+use crate::worker::turn::{Turn, TurnEnd, Wakeup};
 
 /// While commits accumulate, the worker counts them at most this often, so that a writer does not
 /// have to wake it for each one.
@@ -150,40 +150,38 @@ impl Worker {
         *sink.session_mut() = session;
     }
 
-    /// Runs until the turn ends, and returns the events that call for the next one. Returns `None`
-    /// when the mirror has stopped, after which the caller must call `finish`.
-    pub(crate) fn run(&mut self, turn: Option<Turn>) -> Option<Wakeup> {
+    /// Runs until the turn ends. Without a turn, it runs until the mirror stops.
+    pub(crate) fn run(&mut self, turn: Option<Turn>) -> TurnEnd {
         let _span = span(&self.mirror).entered();
         self.turn = turn;
         let outcome = threads::catch(|| self.run_until_parked());
         self.has_panicked = outcome.is_err();
-        outcome.ok().flatten()
+        outcome.unwrap_or(TurnEnd::Stopped)
     }
 
-    /// Runs commands and steps. Returns the events that end the parking, or `None` if the worker
-    /// must end.
-    fn run_until_parked(&mut self) -> Option<Wakeup> {
+    /// Runs commands and steps, until the worker parks or must end.
+    fn run_until_parked(&mut self) -> TurnEnd {
         if self.mirror.lake_tier_link().is_some() {
             lower_thread_priority();
         }
         loop {
             // A command reports its own errors to its caller, so an error here is a shutdown.
             if self.run_command().is_err() {
-                return None;
+                return TurnEnd::Stopped;
             }
             let outcome = match self.mirror.desired_state() {
                 DesiredState::Running if !self.is_paused => self.step(),
                 // `pause` also ends a pause, once the mirror is to run again.
                 DesiredState::Running | DesiredState::Paused => self.pause(),
-                DesiredState::Stopped => return None,
+                DesiredState::Stopped => return TurnEnd::Stopped,
             };
             let outcome = match outcome {
                 Err(Abort::Failed(error)) => self.handle_error(&error),
                 outcome => outcome,
             };
             match outcome {
-                Err(Abort::Parked(wakeup)) => return Some(wakeup),
-                Err(Abort::Shutdown) => return None,
+                Err(Abort::Parked(wakeup)) => return TurnEnd::Parked(wakeup),
+                Err(Abort::Shutdown) => return TurnEnd::Stopped,
                 Ok(()) | Err(Abort::Failed(_)) => {}
             }
         }
@@ -192,10 +190,13 @@ impl Worker {
     /// Runs `work` under the lake's lock, or returns `Shutdown` if DuckDB must not be called any
     /// more.
     fn with_duckdb<T>(&mut self, work: impl FnOnce(&mut Pipeline) -> Result<T>) -> ActionResult<T> {
-        self.mirror
-            .with_duckdb(&self.sessions, || work(&mut self.pipeline))?
-            .continue_value()
-            .ok_or(Abort::Shutdown)
+        let outcome = self
+            .mirror
+            .with_duckdb(&self.sessions, || work(&mut self.pipeline))?;
+        match outcome {
+            WorkOutcome::Done(value) => Ok(value),
+            WorkOutcome::ShuttingDown => Err(Abort::Shutdown),
+        }
     }
 
     /// Runs work that may load tables. If a hot tier needs a large table from its lake, this waits
@@ -353,9 +354,11 @@ impl Worker {
         if !has_failed && !lake_watch.is_due() {
             return Ok(false);
         }
-        let reason = mirror.with_duckdb(sessions, || lake_watch.check(pipeline))?;
-        // The check returns the reason for a repair, or `None` if the lake is sound.
-        let Some(reason) = reason.continue_value().ok_or(Abort::Shutdown)? else {
+        let checked = mirror.with_duckdb(sessions, || lake_watch.check(pipeline))?;
+        let WorkOutcome::Done(discontinuity) = checked else {
+            return Err(Abort::Shutdown);
+        };
+        let Some(reason) = discontinuity else {
             return Ok(false);
         };
 
@@ -490,8 +493,7 @@ impl Worker {
     fn poll(&mut self, after: Version, timeout: Duration) -> ActionResult {
         let mirror = &self.mirror.clone();
         let applier = &self.pipeline.applier;
-        // `head` is the store's newest version. A request, or rows to move between tiers, end the
-        // wait early.
+        // A request, or rows to move between tiers, end the wait early.
         let head = mirror.source.wait(after, timeout, &|| {
             mirror.has_request() || tiers::has_move(applier)
         })?;
@@ -543,7 +545,7 @@ impl Worker {
         if matches!(batch, Err(Error::Unreadable { .. })) {
             self.scheduler.record_seen(head);
         }
-        let (commits, has_more) = batch?;
+        let NextBatch { commits, has_more } = batch?;
         if commits.is_empty() {
             self.idle(head)
         } else {
@@ -772,15 +774,14 @@ impl Worker {
 
     /// Runs one step of an evolution, and reports the new tables and views after a swap.
     fn evolve(&mut self) -> ActionResult {
-        // The outer `None` means that nothing was swapped.
-        let swapped = self.with_duckdb(|pipeline| {
+        let views_after_swap = self.with_duckdb(|pipeline| {
             let has_swapped = pipeline.evolver.step(&mut pipeline.applier)?;
             if !has_swapped {
                 return Ok(None);
             }
             Ok(Some(pipeline.applier.refresh_source_views()))
         })?;
-        let Some(source_views) = swapped else {
+        let Some(source_views) = views_after_swap else {
             return Ok(());
         };
         let update_tables = report_tables(&self.pipeline.applier);

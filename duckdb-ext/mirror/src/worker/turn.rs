@@ -34,6 +34,14 @@ impl Wakeup {
     }
 }
 
+/// The way in which a worker gives its thread up.
+pub(crate) enum TurnEnd {
+    /// These events call for the worker's next turn.
+    Parked(Wakeup),
+    /// The mirror has stopped, and the caller must finish the worker.
+    Stopped,
+}
+
 /// A period in which a worker has a thread of a pool. Between its turns, the worker is *parked*.
 pub(crate) struct Turn {
     /// True while another worker is waiting for a thread.

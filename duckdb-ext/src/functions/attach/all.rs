@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
 use maniac_mirror::stored::{find_mirrors, mark_moved_sets};
-use maniac_mirror::tenants::{CombinedViews, Scan, TenantHost, TenantSet};
+use maniac_mirror::tenants::{AttachMode, CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool, overdue};
 use maniac_model::config::{Arguments, Difference, Document, Options, Scope, TenantDefinition};
 use maniac_model::error::{Error, Result};
@@ -306,14 +306,14 @@ impl InstanceHost {
         &self,
         tenant: &TenantAddress,
         name: &str,
-        resync: bool,
+        mode: AttachMode,
         cache: &CatalogCache,
     ) -> Result<Arc<Mirror>> {
         let instance = match self.instance.upgrade() {
             Some(instance) if !self.is_closed.load(Ordering::SeqCst) => instance,
             _ => return Err(Error::input("the tenants have been detached")),
         };
-        let call = self.call_for(&instance, tenant, name, resync)?;
+        let call = self.call_for(&instance, tenant, name, mode)?;
 
         let mut options = call.options();
         // The tenant is an ordinary mirror, which does not have the options of the set.
@@ -355,7 +355,7 @@ impl InstanceHost {
         instance: &Instance,
         tenant: &TenantAddress,
         name: &str,
-        resync: bool,
+        mode: AttachMode,
     ) -> Result<Call> {
         let mut arguments = Arguments {
             options: self.definition.attachment.options.clone(),
@@ -365,7 +365,7 @@ impl InstanceHost {
         if tenant.branch.is_some() {
             arguments.options.mirror.branch.clone_from(&tenant.branch);
         }
-        arguments.call.resync = Some(resync);
+        arguments.call.resync = Some(mode == AttachMode::Resync);
 
         let mut config = None;
         let own_config = self.own_config(tenant)?;
@@ -421,18 +421,17 @@ impl TenantHost for InstanceHost {
         &self,
         tenant: &TenantAddress,
         name: &str,
-        resync: bool,
+        mode: AttachMode,
         cache: &CatalogCache,
     ) -> Result<Arc<Mirror>> {
         *self.attaching.lock() = Some(name.to_owned());
-        let attached = self.attach_tenant(tenant, name, resync, cache);
+        let attached = self.attach_tenant(tenant, name, mode, cache);
         *self.attaching.lock() = None;
         attached
     }
 
     fn detach(&self, mirror: &Arc<Mirror>) {
-        // `None` interrupts the slow computation of any view, which would delay the stop.
-        mirror.interrupting(None, || mirror.stop());
+        mirror.interrupting_views(|| mirror.stop());
         if let Some(instance) = self.instance.upgrade() {
             instance.remove(mirror);
         }
