@@ -30,13 +30,10 @@
 //!
 //! These terms have no type of their own in this crate:
 //!
-//! - A *batch* is a series of consecutive commits that one transaction of the mirror applies.
-//! - A mirror's *worker* applies its batches in the background, and runs commands between them.
+//! - A mirror's *worker* applies its [batches](maniac_sink::Batch) in the background, and runs
+//!   commands between them.
 //! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, history tables
 //!   and views.
-//! - A *move* continues a mirror in another database or lake, and leaves its old schema behind. The
-//!   mirror's [generation](maniac_model::config::Attachment::generation) tells which schema is
-//!   current.
 //!
 //! `maniac_model` defines the terms for tables, such as mapping and projection. `maniac_sink`
 //! defines those for their storage, such as target, lake and tier.

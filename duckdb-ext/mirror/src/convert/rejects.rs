@@ -1,5 +1,5 @@
 //! Applies the [policy](maniac_model::schema::OnMismatch) to values that do not fit their column's
-//! type, and maintains the [`Rejects`] in `_maniac_rejects`.
+//! type, and maintains the [rejects](maniac_model::schema) in `_maniac_rejects`.
 //!
 //! That table is written in the same transactions as the data. A value stays in it only as long as
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
@@ -24,10 +24,6 @@ const RESOLVED_TABLE: &str = "_maniac_settled";
 
 /// The mirror tables that may have rejects; other tables need no statements. Names are never
 /// removed, because a transaction that deletes rejects may roll back.
-///
-/// A *reject* is a value that the mirror has replaced by NULL, because it does not fit its column's
-/// type or a mapping's expression has failed. A row in `_maniac_rejects` names its key, its column
-/// and the reason.
 #[derive(Debug, Default)]
 pub(crate) struct Rejects {
     tables: HashSet<String>,

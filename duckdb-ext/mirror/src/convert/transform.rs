@@ -1,7 +1,8 @@
 //! Evaluates a [mapping](maniac_model::schema::Mapping)'s expressions for the rows of a batch, and
 //! handles their failures.
 //!
-//! An expression that fails yields NULL, and a [reject](super::rejects::Rejects).
+//! An expression that fails yields NULL, and a row in [`_maniac_rejects`](super::rejects) that
+//! names the key, the column and the reason.
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Handle, Row};

@@ -1,5 +1,5 @@
-//! Marks the schemas that a move leaves behind, so that a later process does not resume them if it
-//! has not attached their successor.
+//! Marks the schemas that a [move](maniac_model::config::Attachment) leaves behind, so that a later
+//! process does not resume them if it has not attached their successor.
 //!
 //! The mark is [`moved_to`](maniac_model::config::Attachment::moved_to) in the options that the old
 //! schema stores.

@@ -72,8 +72,7 @@ pub enum TenantMirror {
     Failed(Kind, String),
 }
 
-/// One of the databases or branches that the pattern of a [`TenantSet`] matches. It has a mirror of
-/// its own.
+/// A [tenant](TenantAddress) of a [`TenantSet`], with its mirror.
 #[derive(Clone)]
 pub struct Tenant {
     /// The tenant's name and source.

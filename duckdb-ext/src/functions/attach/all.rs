@@ -1,5 +1,5 @@
-//! `maniac_attach_all`, which mirrors every [tenant](maniac_mirror::tenants::Tenant) that a pattern
-//! matches.
+//! `maniac_attach_all`, which mirrors every [tenant](maniac_model::source::TenantAddress) that a
+//! pattern matches.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
