@@ -3,10 +3,6 @@
 //! The query first runs at bind time, on the caller's thread, because its column types may depend
 //! on the data. Each execution runs it again, so that a prepared statement sees current rows. Only
 //! an immutable result is reused, by the first execution.
-//!
-//! DuckDB calls `bind` when it prepares a statement, `init` at the start of each execution, and
-//! `produce` for each chunk of rows. In these callbacks, `contain` turns an error or a panic into
-//! the query's error, and `watch` installs the hook that stops the extension's threads at exit.
 
 #![allow(unsafe_code)]
 
@@ -158,8 +154,7 @@ unsafe extern "C" fn bind<C: Context>(info: ffi::duckdb_bind_info) {
             }
 
             let columns = answer.columns.clone();
-            // `is_final` means that the result has all its rows and cannot change, so that the
-            // first execution can reuse it. Any other result is dropped.
+            // The first execution can reuse a final result. Any other result is dropped.
             let answer = Mutex::new(answer.is_final.then_some(answer));
             let bound = BindData {
                 query,

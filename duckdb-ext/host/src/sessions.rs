@@ -1,7 +1,4 @@
 //! The connection pool of one database instance, and the locks that coordinate its mirrors.
-//!
-//! A session is one connection, and a lake is an attached DuckLake. `busy()` returns a guard that
-//! delays the exit of the process, or `None` once it is exiting, when DuckDB must not be called.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -47,7 +44,7 @@ pub struct Checkpoints {
     /// The number of failed attempts since the last checkpoint.
     pub failures: u32,
     /// The size of the log at the last failed attempt, in bytes.
-    pub size: u64,
+    pub failed_at_size: Option<u64>,
 }
 
 /// Idle connections.

@@ -1,6 +1,4 @@
 //! Runs a mirror's transactions, and keeps its in-memory state consistent with their outcome.
-//!
-//! A transaction is *in doubt* if it has reported an error but may have committed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use maniac_views::{MaterializedView, Refresh, Refreshes};
 
 use crate::convert::rejects;
 use crate::convert::rejects::Rejects;
-use crate::execute::context::Context;
+use crate::execute::context::{Context, ViewPlans};
 use crate::execute::load::LoadObserver;
 use crate::execute::stats::{LoadedTable, WriteStats};
 use crate::execute::{self, Executed};
@@ -31,7 +29,8 @@ use crate::source_views::{SourceView, SourceViews};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 
-/// The state that a failed transaction may have changed, because its commit may have succeeded.
+/// The state that a transaction in doubt may have changed. A transaction is *in doubt* if it has
+/// reported an error but may have committed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum InDoubt {
     Nothing,
@@ -43,9 +42,10 @@ enum InDoubt {
 
 /// Identifies the contents of a mirror. It changes whenever they may have changed.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) struct Generation(u64);
+pub(crate) struct Revision(u64);
 
-/// Applies one source to one sink. Only one thread at a time uses an applier.
+/// Applies one source to one sink: it runs a mirror's transactions, and holds its state in memory.
+/// Only one thread at a time uses an applier.
 ///
 /// Between calls no transaction is open, and the state describes the sink's committed contents
 /// unless a transaction is in doubt. In that case the state is reread before the next change. For a
@@ -106,8 +106,8 @@ impl Applier {
         self.state.version
     }
 
-    pub(crate) fn generation(&self) -> Generation {
-        Generation(self.transactions)
+    pub(crate) fn revision(&self) -> Revision {
+        Revision(self.transactions)
     }
 
     /// Returns the options that are stored in the mirror's state row.
@@ -190,8 +190,8 @@ impl Applier {
         }
     }
 
-    /// Runs `work` in a transaction on a draft of the state, which becomes the state on commit.
-    /// Also returns the discarded state: the previous one on success, and the draft on failure.
+    /// Runs `work` in a transaction on a working copy of the state, which replaces it on commit.
+    /// Also returns the discarded state: the previous one on success, and the copy on failure.
     fn try_commit<T>(
         &mut self,
         mut work: impl FnMut(&mut Context) -> Result<T>,
@@ -205,17 +205,17 @@ impl Applier {
             rejects,
             source_views,
         } = self.context();
-        let mut draft = None;
+        let mut working = None;
         // `repeat_aborted` repeats a transaction that has lost to another writer of a lake. Each
         // attempt starts from a fresh copy of the state.
         let outcome = repeat_aborted(|| {
-            let draft = draft.insert(state.clone());
+            let working = working.insert(state.clone());
             sink.in_transaction(|sink| {
                 let mut cx = Context {
                     source,
                     sink,
                     options,
-                    state: draft,
+                    state: working,
                     rejects,
                     source_views,
                 };
@@ -224,36 +224,35 @@ impl Applier {
                 // The source cannot supply a history table's rows again, so the lake must protect
                 // its files during the commit.
                 sink.connection().with_continuity(|continuity| {
-                    continuity.files().histories.extend(draft.history_names())
+                    continuity.files().histories.extend(working.history_names())
                 });
                 Ok(value)
             })
         });
-        let mut draft = draft.expect("the transaction has been attempted");
+        let mut working = working.expect("the transaction has been attempted");
 
         // Even a commit that has reported an error may have changed what the lake must store.
         if let Some(tier) = downcast::<TieredSink>(&*sink)
-            && !draft.mapper.is_unchanged_since(&state.mapper)
+            && !working.mapper.is_unchanged_since(&state.mapper)
         {
             tier.link().record_definition_change();
         }
         if outcome.is_ok() {
-            std::mem::swap(state, &mut draft);
+            std::mem::swap(state, &mut working);
         }
         // DuckDB may have committed although it reports an error, so mark the outcome as unknown.
         if matches!(outcome, Err(Error::Database { .. })) {
             self.connection().with_continuity(Continuity::mark_in_doubt);
         }
-        (outcome, draft)
+        (outcome, working)
     }
 
     /// Returns true if a materialized view caused the error of a failed transaction. The applier
     /// then recomputes or stops that view.
-    fn blame_view(&mut self, mut draft: MirrorState, error: &Error) -> bool {
-        // `undo` returns the draft's views to their committed state, but remembers which one has
-        // failed.
-        let has_view_failed = draft.views.undo(&self.state.views, error);
-        self.state.views = draft.views;
+    fn blame_view(&mut self, mut discarded: MirrorState, error: &Error) -> bool {
+        // `undo` returns the views to their committed state, but remembers which one has failed.
+        let has_view_failed = discarded.views.undo(&self.state.views, error);
+        self.state.views = discarded.views;
         has_view_failed
     }
 
@@ -280,10 +279,10 @@ impl Applier {
     ) -> Result<T> {
         let mut failed_mappings = FailedMappings::default();
         loop {
-            let (outcome, draft) = self.try_commit(|cx| work(cx, &failed_mappings));
+            let (outcome, discarded) = self.try_commit(|cx| work(cx, &failed_mappings));
             let Err(error) = outcome else { return outcome };
             // If a materialized view has caused the error, this has it recomputed or stopped.
-            let has_view_failed = self.blame_view(draft, &error);
+            let has_view_failed = self.blame_view(discarded, &error);
             // `table` is the source table to stop, if the error concerns only one that may stop.
             let table = error
                 .stopped_table()
@@ -319,16 +318,16 @@ impl Applier {
         Ok(value)
     }
 
-    /// Changes materialized views in a transaction. Retries if a view other than `view` fails.
-    /// `message` labels the commit, and an empty `view` names no view.
+    /// Changes materialized views in a transaction, whose commit `message` labels. Retries if a
+    /// view other than `required_view` fails.
     pub(crate) fn change_views<T>(
         &mut self,
         message: &str,
-        view: &str,
+        required_view: Option<&str>,
         change: impl Fn(&mut Context) -> Result<T>,
     ) -> Result<T> {
         loop {
-            let (outcome, draft) = self.try_commit(|cx| {
+            let (outcome, discarded) = self.try_commit(|cx| {
                 state::check_owner(cx.sink.connection())?;
                 let value = change(cx)?;
                 cx.set_commit_message(message)?;
@@ -339,8 +338,9 @@ impl Applier {
             };
 
             self.mark_in_doubt();
-            let has_named_view_failed = draft.views.has_failed(view);
-            let has_other_failed = self.blame_view(draft, &error) && !has_named_view_failed;
+            let has_required_failed =
+                required_view.is_some_and(|view| discarded.views.has_failed(view));
+            let has_other_failed = self.blame_view(discarded, &error) && !has_required_failed;
             self.reconcile()?;
             if !has_other_failed {
                 // There is no retry, so read the views that are really stored.
@@ -356,7 +356,7 @@ impl Applier {
         self.in_doubt = self.in_doubt.max(InDoubt::Version);
     }
 
-    /// Resolves an in-doubt transaction, if there is one.
+    /// Reads the mirror's state again if a transaction is [in doubt](InDoubt).
     pub(crate) fn reconcile(&mut self) -> Result<()> {
         if self.in_doubt == InDoubt::Nothing {
             Ok(())
@@ -391,7 +391,6 @@ impl Applier {
             ))
         })?;
 
-        // `Configuration` means that the state may have changed although the version has not.
         if version != self.state.version || self.in_doubt == InDoubt::Configuration {
             tracing::info!(version = version.0, "rereading the mirror's state");
             // If one of these reads fails, the next call must repeat them all.
@@ -476,7 +475,7 @@ impl Applier {
 
         let mut recovery = Recovery::new(commits);
         loop {
-            let (outcome, draft) = self.try_commit(|cx| {
+            let (outcome, discarded) = self.try_commit(|cx| {
                 let changed = unused_changes
                     .take()
                     .unwrap_or_else(|| changed_tables(commits));
@@ -497,7 +496,7 @@ impl Applier {
             if matches!(error, Error::Starved(_) | Error::LakeBehind(_)) {
                 return Err(error);
             }
-            let has_view_failed = self.blame_view(draft, &error);
+            let has_view_failed = self.blame_view(discarded, &error);
             if self.has_committed(version)? {
                 tracing::warn!(kind = ?error.kind(), "a batch committed although its commit reported an error");
                 self.sink.refresh(&self.state.tables)?;
@@ -662,9 +661,9 @@ impl Applier {
         }
 
         // Then retry the stopped views whose delay has passed, recompute the stale ones, and start
-        // the next refreshes. The tables have kept their columns, so no view is planned again.
+        // the next refreshes.
         self.state.views.restart_due();
-        self.recompute_stale_views(false)?;
+        self.recompute_stale_views(ViewPlans::Keep)?;
         self.state.views.maintain_tables(&mut *self.sink);
         self.refreshes.start_due(
             &mut self.state.views,
@@ -678,9 +677,9 @@ impl Applier {
     fn apply_refresh(&mut self, refresh: &Refresh) -> Result<()> {
         refresh.outcome()?;
         let message = format!("view {} refreshed", refresh.view());
-        self.change_views(&message, refresh.view(), |cx| {
+        self.change_views(&message, Some(refresh.view()), |cx| {
             refresh.apply(&mut cx.state.views, &mut *cx.sink)?;
-            cx.finish_views(false)?;
+            cx.finish_views(ViewPlans::Keep)?;
             cx.state.views.write(&mut *cx.sink)
         })
     }
@@ -706,13 +705,13 @@ impl Applier {
         Ok(())
     }
 
-    /// Recomputes stale views outside a batch. `replan` says that their tables were reloaded.
-    pub(crate) fn recompute_stale_views(&mut self, replan: bool) -> Result<()> {
+    /// Recomputes stale views outside a batch.
+    pub(crate) fn recompute_stale_views(&mut self, plans: ViewPlans) -> Result<()> {
         if !self.state.views.has_pending_work() {
             return Ok(());
         }
-        self.change_views("views recomputed", "", |cx| {
-            cx.finish_views(replan).map(drop)
+        self.change_views("views recomputed", None, |cx| {
+            cx.finish_views(plans).map(drop)
         })
     }
 
@@ -741,7 +740,7 @@ impl Applier {
         }
         let repaired = outcome?.stats.repaired;
         self.sink.refresh(&self.state.tables)?;
-        self.recompute_stale_views(true)?;
+        self.recompute_stale_views(ViewPlans::Renew)?;
         Ok(repaired)
     }
 

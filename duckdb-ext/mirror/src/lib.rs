@@ -27,6 +27,16 @@
 //!
 //! `state/` describes the mirror's contents in memory, `bootstrap/` attaches it, and `worker/`
 //! decides when it works. Each other folder is a feature beside these.
+//!
+//! These terms have no type of their own in this crate:
+//!
+//! - A mirror's *worker* applies its [batches](maniac_sink::Batch) in the background, and runs
+//!   commands between them.
+//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, history tables
+//!   and views.
+//!
+//! `maniac_model` defines the terms for tables, such as mapping and projection. `maniac_sink`
+//! defines those for their storage, such as target, lake and tier.
 
 #![warn(missing_docs)]
 

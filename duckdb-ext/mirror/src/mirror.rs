@@ -1,16 +1,6 @@
 //! Shares a mirror's status and commands between its worker thread and the SQL functions.
-//!
-//! - A mirror's *worker* applies its commits in the background, several at a time in a *batch*.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - The source's *timeline* increases when it switches to a replica that may have another history.
-//!
-//! The report's `complete` is the store version up to which the mirror has all commits of its
-//! branch. A *request* is a pending command, pause or stop.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -45,10 +35,17 @@ pub enum DesiredState {
     Stopped,
 }
 
+/// The outcome of work that calls DuckDB.
+pub(crate) enum WorkOutcome<T> {
+    Done(T),
+    /// The work has not run, because the database is closing or the process is exiting.
+    ShuttingDown,
+}
+
 /// Work that a caller asks the worker to run between two batches.
 pub(crate) type Command = Box<dyn FnOnce(&mut Pipeline) + Send>;
 
-/// The role of a mirror within a tiered mirror.
+/// The role of a mirror within a [tiered mirror](maniac_sink::tiered).
 pub enum TierRole {
     /// The hot tier, which users address by name. It holds the lake tier.
     Hot(Arc<TierLink>, Arc<Mirror>),
@@ -72,7 +69,8 @@ pub struct Mirror {
     settings: BatchOptions,
     /// The mirrored branch.
     pub source: Arc<dyn Source>,
-    /// Serializes the work of this process's mirrors in one lake. `None` for native tables.
+    /// The lock that lets only one of this instance's mirrors work in a lake at a time. `None` for
+    /// native tables.
     pub lake_lock: Option<Arc<Mutex<()>>>,
     /// `None` unless the mirror is tiered.
     pub tier_role: Option<TierRole>,
@@ -228,23 +226,23 @@ impl Mirror {
         self.inner.lock().desired_state
     }
 
-    /// Runs `work` under the lake's lock. Returns `Break` without running it during shutdown.
+    /// Runs `work` under the lake's lock.
     pub(crate) fn with_duckdb<T>(
         &self,
         sessions: &Weak<Sessions>,
         work: impl FnOnce() -> Result<T>,
-    ) -> Result<ControlFlow<(), T>> {
+    ) -> Result<WorkOutcome<T>> {
         let _lake = self.lake_lock.as_ref().map(|lake_lock| lake_lock.lock());
         // The sessions are gone if the database has closed, and give no work guard if the process
         // is exiting.
         let Some(sessions) = sessions.upgrade() else {
-            return Ok(ControlFlow::Break(()));
+            return Ok(WorkOutcome::ShuttingDown);
         };
         let Some(_work) = sessions.work() else {
-            return Ok(ControlFlow::Break(()));
+            return Ok(WorkOutcome::ShuttingDown);
         };
         let _watch = self.watch_for_stalls();
-        work().map(ControlFlow::Continue)
+        work().map(WorkOutcome::Done)
     }
 
     pub(crate) fn health(&self) -> Health {
@@ -520,9 +518,9 @@ impl Mirror {
             self.confirm_report(deadline)?;
         }
 
-        // Ask the worker to reach the version without delay. `since` is the number of its latest
-        // attempt, by which earlier failures are told from later ones.
-        let since = self.expedite(version);
+        // Ask the worker to reach the version without delay. The number of its latest attempt
+        // distinguishes earlier failures from later ones.
+        let latest_attempt = self.expedite(version);
         let timeline = self.source.timeline();
         // A version of an earlier timeline may be another commit with the same number.
         let is_reached =
@@ -547,11 +545,10 @@ impl Mirror {
                     )));
                 }
                 RunState::Detached => return Err(refuse("it was detached")),
-                // `stuck` is the newest version that the worker had seen when it met an unreadable
-                // commit. It has yet to read a later one, which may make the source readable.
+                // The worker has yet to read a later commit, which may make the source readable.
                 RunState::Error if report.stuck.is_some_and(|stuck| stuck < version) => {}
                 // Wait for the outcome of the next attempt.
-                RunState::Error if report.may_have_recovered(since) => {}
+                RunState::Error if report.may_have_recovered(latest_attempt) => {}
                 RunState::Error => {
                     return Err(refuse(report.last_error.as_deref().unwrap_or("it failed")));
                 }
@@ -678,9 +675,18 @@ impl Mirror {
         self.with_pipeline(|pipeline| work(&mut pipeline.applier))
     }
 
-    /// Runs `request`, and meanwhile interrupts a slow computation of `view`, or of any view. A
-    /// computation is slow after half a second. The worker cannot serve the request until it ends.
-    pub fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
+    /// Runs `request`, and meanwhile interrupts any slow computation of a view. A computation is
+    /// slow after half a second. The worker cannot serve the request until it ends.
+    pub fn interrupting_views<T>(&self, request: impl FnOnce() -> T) -> T {
+        self.interrupting(None, request)
+    }
+
+    /// Runs `request` as [`Mirror::interrupting_views`] does, but interrupts only this view.
+    pub fn interrupting_view<T>(&self, view: &str, request: impl FnOnce() -> T) -> T {
+        self.interrupting(Some(view), request)
+    }
+
+    fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
         const GRACE: Duration = Duration::from_millis(500);
         let Some(activity) = self.activity.get() else {
             return request();

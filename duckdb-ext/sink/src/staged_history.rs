@@ -13,7 +13,7 @@ use crate::locator::{EXPECTED_NUMBER, HistoryScope, MAX_COMMITTED_ROWID};
 use crate::rows_job::register_rows;
 use crate::{Connection, KeyFilter, Locators, Target, upsert};
 
-const STAGED: &str = "temp.main._maniac_history_draft";
+const STAGED: &str = "temp.main._maniac_history_staged";
 /// Has the versions and times that the rows of `STAGED` have in the lake.
 const ORIGINAL: &str = "temp.main._maniac_history_original";
 const EXPECTED: &str = "temp.main._maniac_history_expected";

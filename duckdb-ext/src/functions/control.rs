@@ -1,14 +1,7 @@
 //! `maniac_detach`, `maniac_pause`, `maniac_resume`, `maniac_wait`.
 //!
-//! - A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//!   own. A *set* is all the tenants of one `maniac_attach_all` call.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *flush* is a batch of the lake tier.
-//! - `is_long` says whether a call is likely to be slow, and so runs on its caller's thread.
-//!
-//! Each function takes the name of a mirror or of a set. A mirror's `complete` version is the one
-//! up to which it has all commits of its branch.
+//! Each function takes the name of a mirror or of a
+//! [set of tenants](maniac_mirror::tenants::TenantSet).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,8 +46,7 @@ pub(crate) static DETACH: Function<Instance> = Function {
 
         let mirror = instance.mirror(&args.text_at(0, NAME)?)?;
         stop_in_time(std::slice::from_ref(&mirror), args)?;
-        // `None` interrupts the slow computation of any view, which would delay the stop.
-        mirror.interrupting(None, || mirror.stop());
+        mirror.interrupting_views(|| mirror.stop());
         instance.remove(&mirror);
         // Also close the store that a scan may have kept open.
         instance.close_idle(Duration::ZERO);
@@ -116,7 +108,7 @@ fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
             None if is_in_postgres => DEFAULT_TIMEOUT,
             None => continue,
         };
-        mirror.interrupting(None, || mirror.stop_before(Instant::now() + timeout))?;
+        mirror.interrupting_views(|| mirror.stop_before(Instant::now() + timeout))?;
     }
     Ok(())
 }
@@ -146,8 +138,7 @@ fn request_state(
         None => vec![instance.mirror(&args.text_at(0, NAME)?)?],
     };
     for mirror in &mirrors {
-        // `None` interrupts the slow computation of any view, which would delay the request.
-        mirror.interrupting(None, || mirror.set_desired_state(desired_state))?;
+        mirror.interrupting_views(|| mirror.set_desired_state(desired_state))?;
     }
 
     // The lake tier may have stopped after an error, so resume it too. It needs no pause, because

@@ -1,9 +1,7 @@
 //! Compares one table with the source, or one view with its query, on the mirror's connection.
 //!
 //! Other clients can write to a mirror's tables, and this is how such writes are found. A table is
-//! compared by its row count and a checksum.
-//!
-//! The *applier* runs a mirror's transactions, and holds its state in memory.
+//! compared by its [`digest`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,8 +14,10 @@ use maniac_sink::{Connection, Drift, repairs};
 use maniac_views::{Class, MaterializedView};
 
 use crate::applier::Applier;
+use crate::execute::context::ViewPlans;
 use crate::execute::copy::CopyJob;
 
+/// A table or a materialized view that is compared.
 #[derive(Debug)]
 pub(crate) enum Subject {
     /// A table, by its name in the source.
@@ -68,8 +68,7 @@ impl Subject {
             Subject::View(name) => {
                 repairs::report(applier.sink().target(), name, "it differs from its query");
                 applier.context().state.views.request_rebuild(name);
-                // The tables have kept their columns, so the view need not be planned again.
-                applier.recompute_stale_views(false)?;
+                applier.recompute_stale_views(ViewPlans::Keep)?;
                 Ok("recomputed")
             }
         }

@@ -1,27 +1,8 @@
 //! Resolves a mirror's options, and then creates or resumes it.
 //!
-//! - A *target* is the database and the schema that hold a mirror's tables.
-//! - A *lake's lock* lets only one of this instance's mirrors work in that lake at a time.
-//! - The *state row* stores a mirror's applied version, its options and its owner. A new owner
-//!   *fences* the previous one, whose transactions then fail.
-//! - The *selection* is the choice of tables that the options `tables` and `exclude_tables` make.
-//! - A *mapping* is the user's rule that selects, renames or computes a table's columns, and
-//!   filters its rows.
-//! - A *resync* reloads all tables from the source, and keeps the mirror's mappings, histories and
-//!   views.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
-//! - A *predecessor* is a mirror with the same name and branch in another database, whose mappings,
-//!   views and histories a new mirror inherits.
-//! - An *overlay* is a table that stores only the rows in which its branch differs, and reads the
-//!   others from the mirror of another branch, its *base mirror*.
-//! - The *continuity* is the evidence that a lake still has the mirror's commits, which a failover
-//!   of its catalog can lose. Native tables have none.
-//! - `with_lakes_paused` keeps mirrors out of their transactions if a lake is in use, because
-//!   DuckLake is not safe against a query over all catalogs during a schema change.
-//!
-//! Both tiers are attached by a call of their own, and share a *link*. A call is that of the lake
-//! tier if the link's lake is its target.
+//! Each tier of a [tiered mirror](maniac_sink::tiered) is attached by a call of its own, and both
+//! calls get the same [link](maniac_sink::tiered::TierLink). A call is that of the lake tier if the
+//! link's lake is its target.
 
 use maniac_base::Version;
 use maniac_duckdb_host::sessions::Lease;
@@ -41,7 +22,7 @@ use crate::audit::Audit;
 use crate::bootstrap::inherit::Start;
 use crate::bootstrap::named_tables;
 use crate::bootstrap::overlay::Overlay;
-use crate::bootstrap::salvage::Inspection;
+use crate::bootstrap::salvage::{Inspection, Occasion};
 use crate::bootstrap::succession::Succession;
 use crate::bootstrap::{inherit, reload, resume, tier_conversion};
 use crate::definition::Definition;
@@ -87,8 +68,13 @@ pub fn attach(
             Some(lake) => Some(Continuity::open(&session, lake, &source.identity())?),
             None => None,
         };
-        // The `false` says that the mirror is not running yet.
-        let inspection = Inspection::run(&session, &target, continuity.as_mut(), &options, false)?;
+        let inspection = Inspection::run(
+            &session,
+            &target,
+            continuity.as_mut(),
+            &options,
+            Occasion::Attach,
+        )?;
         Ok((continuity, inspection))
     };
     let (mut continuity, mut inspection) = inspect()?;
@@ -297,8 +283,13 @@ pub(crate) fn reattach(
     } = applier.connection();
     let inspect = |continuity: &mut Continuity| {
         continuity.restart(session)?;
-        // The `true` says that the mirror is running, and so can do without its state row.
-        let inspection = Inspection::run(session, target, Some(continuity), &options, true);
+        let inspection = Inspection::run(
+            session,
+            target,
+            Some(continuity),
+            &options,
+            Occasion::Recovery,
+        );
         if let Some(link) = link {
             let has_lost_files = inspection
                 .as_ref()
@@ -327,9 +318,8 @@ pub(crate) fn reattach(
     };
     let inspection = inspection?;
 
-    // Discard the in-memory state, and resume or load as an attach does. `Spliced` means that
-    // DuckLake has committed a batch on top of a catalog that had gone back. The stored version is
-    // then wrong, so all tables are reloaded.
+    // Discard the in-memory state, and resume or load as an attach does. After a splice the
+    // stored version is wrong, so all tables are reloaded.
     options.resync = reason == Discontinuity::Spliced;
     applier.reset()?;
     let bootstrap = Bootstrap {
@@ -345,8 +335,7 @@ pub(crate) fn reattach(
 
     // Restore the views that the lake has lost, and restart the rest of the pipeline.
     if !applier.state().views.has_same_definitions(&former.views) {
-        // The empty name singles out no view, so the change is retried if any view fails.
-        applier.change_views("views restored", "", |cx| {
+        applier.change_views("views restored", None, |cx| {
             cx.state.views.replace(&mut *cx.sink, &former.views)
         })?;
         let cx = applier.context();
@@ -428,7 +417,7 @@ impl Bootstrap<'_> {
             options.resync,
             self.progress,
         )?;
-        let transactions_before = applier.generation();
+        let revision_before = applier.revision();
         if let Some(hot) = former_hot_tier {
             lake_definition::store_last(applier, hot)?;
         }
@@ -442,7 +431,7 @@ impl Bootstrap<'_> {
         {
             resume::configure_ahead(applier, mappings, self.progress)?;
         }
-        if applier.generation() == transactions_before {
+        if applier.revision() == revision_before {
             Ok(loaded)
         } else {
             resume::row_counts(applier)

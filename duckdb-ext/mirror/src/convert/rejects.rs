@@ -1,16 +1,9 @@
-//! Handles values that do not fit their column's type, and maintains `_maniac_rejects`.
+//! Applies the [policy](maniac_model::schema::OnMismatch) to values that do not fit their column's
+//! type, and maintains the [rejects](maniac_model::schema) in `_maniac_rejects`.
 //!
 //! That table is written in the same transactions as the data. A value stays in it only as long as
 //! the source row has the value, so the mirror and its rejects together equal the source. Rejects
 //! from an earlier policy are kept up to date too. The table is created when it is needed.
-//!
-//! Such a value is a *mismatch*, and the option `on_mismatch` is the *policy* for it. A *reject* is
-//! a mismatch that the mirror has replaced by NULL, or the failure of a mapping's expression.
-//!
-//! - To *widen* a column is to give it a type that holds all its values, which needs a reload of
-//!   its table.
-//! - *Net changes* have one change for each key, which sums up all commits of a batch.
-//! - A *patch* is an update that has only the changed columns.
 
 use std::collections::{HashMap, HashSet};
 

@@ -2,15 +2,9 @@
 //! changes and reloading the table, by the sink's cost model. Changes that are too large to decode
 //! at once are left to the applier, which reads them in pieces.
 //!
-//! To *follow* a table is to decode and apply its changed rows, and to *copy* it is to reload it. A
-//! commit *leaves out* the tables that it has not decoded. To *squash* a backlog is to read it as
-//! one difference between two versions. An `Extent` estimates the size of a table's changes.
-//!
-//! - The *sink* writes the mirror's tables, either in a DuckDB database or in a DuckLake (a
-//!   *lake*).
-//! - A *history* is a table that keeps the earlier or deleted rows of a mapped table.
-//! - A *tiered* mirror consists of two mirrors: the *lake tier* has all rows in a DuckLake, and the
-//!   *hot tier* has the recent rows and changes in native DuckDB tables.
+//! A commit [leaves out](Commit::left_out) the tables that will be reloaded. A
+//! [backlog](maniac_model::source::Backlog) may be squashed, which reads it as one difference
+//! between two versions.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -40,16 +34,22 @@ pub(crate) struct BatchReader {
     copy_costs: CopyCosts,
 }
 
+/// The commits that the next transaction applies.
+pub(crate) struct NextBatch {
+    pub commits: Vec<Commit>,
+    /// True if more commits follow these.
+    pub has_more: bool,
+}
+
 impl BatchReader {
-    /// Returns the next batch, and whether more commits follow it. Unreadable commits are skipped
-    /// if a readable one follows, because that one includes their changes. `is_behind` says that
-    /// the mirror has a backlog.
+    /// Returns the next batch. Unreadable commits are skipped if a readable one follows, because
+    /// that one includes their changes. `is_behind` says that the mirror has a backlog.
     pub(crate) fn read(
         &mut self,
         applier: &Applier,
         batch_size: usize,
         is_behind: bool,
-    ) -> Result<(Vec<Commit>, bool)> {
+    ) -> Result<NextBatch> {
         let limit = if is_behind {
             batch_size.max(CATCH_UP_COMMITS)
         } else {
@@ -79,7 +79,10 @@ impl BatchReader {
             ));
         }
         if is_behind && let Some(squashed) = self.squash_backlog(applier)? {
-            return Ok((vec![squashed], false));
+            return Ok(NextBatch {
+                commits: vec![squashed],
+                has_more: false,
+            });
         }
 
         let mut commits = applier
@@ -106,7 +109,10 @@ impl BatchReader {
             // `takes` refuses a commit that alters a table whose rows the batch has changed
             // already.
             if must_start_batch || !coalesce.takes(&commit) {
-                return Ok((batch, true));
+                return Ok(NextBatch {
+                    commits: batch,
+                    has_more: true,
+                });
             }
 
             // A reload replaces the pieces of earlier commits too, so do not apply those.
@@ -139,15 +145,24 @@ impl BatchReader {
             batch.push(commit);
             if is_alone {
                 let (pending_commits, _) = applier.source().pending(version, 1)?;
-                return Ok((batch, pending_commits > 0));
+                return Ok(NextBatch {
+                    commits: batch,
+                    has_more: pending_commits > 0,
+                });
             }
         }
 
         match unreadable {
             Some(error) if batch.is_empty() => Err(error),
             // Apply the readable commits first. The next call returns the error.
-            Some(_) => Ok((batch, true)),
-            None => Ok((batch, false)),
+            Some(_) => Ok(NextBatch {
+                commits: batch,
+                has_more: true,
+            }),
+            None => Ok(NextBatch {
+                commits: batch,
+                has_more: false,
+            }),
         }
     }
 

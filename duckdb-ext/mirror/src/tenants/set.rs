@@ -1,11 +1,4 @@
 //! Attaches the tenants that appear, detaches those that disappear, and retries those that fail.
-//!
-//! A *tenant* is one of the databases or branches that a pattern matches, and has a mirror of its
-//! own. A *set* is all the tenants of one `maniac_attach_all` call. A *resync* reloads all tables
-//! from the source, and keeps the mirror's mappings, histories and views.
-//!
-//! A *scan* lists the tenants, and attaches or detaches the ones that differ. The *combined views*
-//! show each table of all tenants together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,8 +33,7 @@ pub trait TenantHost: Send + Sync {
     /// Fails if that is unknown.
     fn list(&self, is_linearizable: bool) -> Result<Vec<TenantAddress>>;
 
-    /// Attaches a tenant as the mirror `name`. `resync` replaces a running mirror, and reloads it.
-    /// The attaches of one scan share `cache`.
+    /// Attaches a tenant as the mirror `name`. The attaches of one scan share `cache`.
     ///
     /// # Errors
     /// Fails as `maniac_attach` does.
@@ -49,7 +41,7 @@ pub trait TenantHost: Send + Sync {
         &self,
         tenant: &TenantAddress,
         name: &str,
-        resync: bool,
+        mode: AttachMode,
         cache: &CatalogCache,
     ) -> Result<Arc<Mirror>>;
 
@@ -58,6 +50,15 @@ pub trait TenantHost: Send + Sync {
 
     /// Cancels a running `attach`, makes later ones fail, and stops all mirrors.
     fn close(&self);
+}
+
+/// The way in which a tenant is attached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttachMode {
+    /// Creates the tenant's mirror, or resumes the one that is stored.
+    Ordinary,
+    /// Replaces a running mirror, and reloads its tables.
+    Resync,
 }
 
 /// The outcome of the last attempt to attach a tenant.
@@ -71,7 +72,7 @@ pub enum TenantMirror {
     Failed(Kind, String),
 }
 
-/// A tenant of a set.
+/// A [tenant](TenantAddress) of a [`TenantSet`], with its mirror.
 #[derive(Clone)]
 pub struct Tenant {
     /// The tenant's name and source.
@@ -96,7 +97,8 @@ impl Tenant {
     }
 }
 
-/// Selects the attempts that a scan makes.
+/// Selects the attempts that a scan makes. A *scan* of a set lists its tenants, attaches the new
+/// ones, and detaches those that are gone.
 #[derive(Clone, Copy)]
 pub enum Scan {
     /// It attaches all new tenants, and retries failed ones that are due, for about a second.
@@ -319,8 +321,8 @@ impl TenantSet {
             if !is_in_time(tenant) {
                 break;
             }
-            // `attach` records a failure in the tenant's entry. The `false` asks for no resync.
-            let _ = self.attach(tenant, false, &cache);
+            // `attach` records a failure in the tenant's entry.
+            let _ = self.attach(tenant, AttachMode::Ordinary, &cache);
         }
         Ok(())
     }
@@ -352,7 +354,7 @@ impl TenantSet {
                 && let report = mirror.report()
                 && (report.state == RunState::Detached || report.has_given_up())
             {
-                drop(self.attach(&tenant, false, &CatalogCache::default()));
+                drop(self.attach(&tenant, AttachMode::Ordinary, &CatalogCache::default()));
             }
         }
     }
@@ -372,18 +374,23 @@ impl TenantSet {
         find()?;
         let _scanning = self.scanning.lock();
         let tenant = find()?;
-        Some(self.attach(&tenant, true, &CatalogCache::default()))
+        Some(self.attach(&tenant, AttachMode::Resync, &CatalogCache::default()))
     }
 
     /// Attaches a tenant, and records the outcome in its entry. The caller holds `scanning`.
-    fn attach(&self, tenant: &Tenant, resync: bool, cache: &CatalogCache) -> Result<Arc<Mirror>> {
+    fn attach(
+        &self,
+        tenant: &Tenant,
+        mode: AttachMode,
+        cache: &CatalogCache,
+    ) -> Result<Arc<Mirror>> {
         let name = &tenant.address.name;
         // Schemas ignore case, so refuse a name that differs only in case from an attached
         // tenant's.
         let attached = match self.check_name(name) {
             Ok(()) => self
                 .host
-                .attach(&tenant.address, &tenant.mirror_name, resync, cache),
+                .attach(&tenant.address, &tenant.mirror_name, mode, cache),
             Err(error) => Err(error),
         };
 
