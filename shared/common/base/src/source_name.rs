@@ -1,6 +1,4 @@
 //! Parses the paths and URLs that name a source. All commands and functions use this parser.
-//!
-//! A *source* is the store, plain file, bucket or cluster from which data is read.
 
 use percent_encoding::percent_decode_str;
 
@@ -40,7 +38,8 @@ pub fn scheme_of(text: &str) -> Option<&str> {
     is_valid.then_some(scheme)
 }
 
-/// The parts of a source's name.
+/// The parts of the name of a source: the store, plain file, bucket or cluster from which data is
+/// read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceName<'a> {
     /// The kind of the source.

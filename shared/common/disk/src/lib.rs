@@ -25,9 +25,6 @@
 //! assert_eq!(read_whole(&Os, &path, 4096)?, b"content");
 //! # Ok::<(), std::io::Error>(())
 //! ```
-//!
-//! A *store* is the directory that holds a database and its history. `HEAD` is the small mapped
-//! file in which the processes of a store share the end of its log.
 
 #![warn(missing_docs)]
 

@@ -1,11 +1,9 @@
 //! The layout of `HEAD`, the shared memory through which the processes of a store coordinate.
-//!
-//! A *version* numbers an entry of the store's log. A *segment* is one file of that log. A *ticket*
-//! is a number from a shared counter, which orders writers and identifies open logs.
 
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// The words of a mapped `HEAD`. Every field is changed by several processes and therefore atomic.
+/// The words of a mapped `HEAD`, the small file through which the processes of a store coordinate.
+/// Every field is changed by several processes and therefore atomic.
 #[repr(C)]
 #[derive(Default)]
 pub struct HeadWords {
@@ -57,7 +55,8 @@ pub struct HeadWords {
     pub queued: AtomicU32,
     /// A futex that identifies the holder of the append lock.
     pub append_lock: AtomicU32,
-    /// The last ticket issued to a queued writer or an open log.
+    /// The last ticket issued. Tickets are increasing numbers, which order the queued writers and
+    /// identify open logs.
     pub tickets: AtomicU64,
     /// The write queue.
     pub slots: Slots,

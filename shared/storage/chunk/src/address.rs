@@ -1,7 +1,4 @@
-//! Addresses of items in packs.
-//!
-//! A pack is a numbered, immutable file of a checkpoint. Its *items* are pages, and the nodes and
-//! chunks of the trees that lead to them.
+//! Addresses of items in [packs](crate::Pack).
 
 /// The location of an item: a pack number and a byte offset that is a multiple of 8.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

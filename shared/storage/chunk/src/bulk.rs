@@ -1,11 +1,6 @@
-//! Writes pages to new packs as they arrive, before they belong to a tree.
+//! Writes pages to new [packs](crate::Pack) as they arrive, before they belong to a tree.
 //!
-//! A transaction that is too large for memory uses this. A *slot* says where and how one page is
-//! stored, and a chunk's *record* is its list of slots in a pack.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
+//! A transaction that is too large for memory uses this.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,7 +1,5 @@
-//! Direct-mapped caches of nodes and chunks, so that a page read does not verify its tree again.
-//!
-//! Nodes and chunks are the inner levels and the leaves of a checkpoint's page tree. A pack is
-//! *subject to eviction* if it is read from a bucket through a cache of limited size.
+//! Direct-mapped caches of nodes and [chunks](crate::chunk::Chunk), so that a page read does not
+//! verify its tree again.
 
 use std::sync::Arc;
 use std::sync::OnceLock;

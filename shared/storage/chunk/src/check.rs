@@ -1,11 +1,4 @@
-//! Integrity checks of packs.
-//!
-//! A chunk may be a delta against another, its *base*. A *slot* is a chunk's record of one page.
-//! Each pack ends with an index of its chunks by *name*, which is a hash of their pages' checksums.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
+//! Integrity checks of [packs](crate::Pack).
 
 use std::ops::RangeInclusive;
 

@@ -1,9 +1,4 @@
-//! Encodes chunks, which hold the addresses of 64 consecutive pages. See docs/format.md.
-//!
-//! A full chunk lists all of its pages. A delta chunk lists only those that differ from its base,
-//! which is always a full chunk.
-//!
-//! A *slot* is a chunk's record of one page: where it is stored in a pack, and how.
+//! Encodes and decodes each [`Chunk`] and its slots. See docs/format.md.
 
 use maniac_base::{LittleEndian, checksum, strip_checksum, with_checksum};
 
@@ -46,7 +41,7 @@ mod partial {
     pub(crate) const MAX_LISTED: u32 = 24;
 }
 
-/// Describes how and where one page is stored.
+/// A chunk's record of one page: where it is stored in a pack, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
     /// The location of the page, in the chunk's own pack or an older one.
@@ -148,7 +143,11 @@ pub(crate) enum SlotLookup {
     InBase(PackAddress),
 }
 
-/// An encoded chunk. Its contents are untrusted until `check` succeeds.
+/// An encoded chunk: a leaf of a tree, with a [`Slot`] for each of 64 consecutive pages. Its
+/// contents are untrusted until `check` succeeds.
+///
+/// A *full* chunk lists all of its pages. A *delta* chunk lists only those that differ from its
+/// *base*, which is always a full chunk.
 #[derive(Clone, Copy)]
 pub(crate) struct Chunk<'a>(&'a [u8]);
 

@@ -1,11 +1,6 @@
-//! Compaction: copies live items out of obsolete packs.
+//! Compaction: copies live items out of obsolete [packs](crate::Pack).
 //!
-//! A chunk may be a *delta* against another, its *base*. A *slot* is a chunk's record of one page.
 //! The writer remembers each copy, so that items which trees share stay shared.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
 
 use crate::address::PackAddress;
 use crate::chunk::Slot;

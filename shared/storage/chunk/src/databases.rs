@@ -1,11 +1,4 @@
-//! Reads pages by number, and measures the live bytes of packs.
-//!
-//! An item is *live* if one of the given trees refers to it. A chunk may be a delta against
-//! another, its *base*.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
+//! Reads pages by number, and measures the live bytes of [packs](crate::Pack).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

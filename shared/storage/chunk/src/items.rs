@@ -1,12 +1,4 @@
-//! Reads, decrypts and verifies the items of packs: nodes, chunks and pages.
-//!
-//! A *slot* is a chunk's record of one page. A *delta* chunk lists only the slots that differ from
-//! a full one, its *base*. Bytes can be *evicted* if their pack is read from a bucket through a
-//! cache.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
+//! Reads, decrypts and verifies the items of [packs](crate::Pack): nodes, chunks and pages.
 
 use std::borrow::Cow;
 use std::ops::Deref;

@@ -53,7 +53,8 @@ pub(crate) fn length(header: &[u8]) -> Result<usize, &'static str> {
     Ok(HEADER + 8 * count as usize + 8)
 }
 
-/// An encoded node. Its contents are untrusted until `check` succeeds.
+/// An encoded node: an inner level of a tree, with the addresses of nodes or chunks. Its contents
+/// are untrusted until `check` succeeds.
 #[derive(Clone, Copy)]
 pub(crate) struct Node<'a>(&'a [u8]);
 

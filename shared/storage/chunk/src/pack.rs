@@ -1,12 +1,7 @@
-//! A pack: a file of chunks, nodes and pages that is written once, and never changed. See
-//! docs/format.md.
+//! Reads the file of a [`Pack`]. See docs/format.md.
 //!
 //! The file has a header, the items, the chunk index and a footer. The index lists each chunk by
-//! its *name*, a hash of its pages' checksums, so that a writer can find an equal chunk. A key's
-//! *mark* is its number, reduced to one nonzero byte.
-//!
-//! A *chunk* lists the addresses of 64 neighbouring pages. Chunks are the leaves of a database's
-//! tree, and *nodes* are its inner levels.
+//! its [name](crate::chunk::name), so that a writer can find an equal chunk.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -160,6 +155,10 @@ pub(crate) fn footer(mut names: Vec<(u64, u64)>) -> Vec<u8> {
 }
 
 /// A finished pack, mapped into memory.
+///
+/// A pack is a numbered, immutable file that holds pages of checkpoints. Its *items* are the pages,
+/// and the chunks and nodes that lead to them. An item is *live* while the tree of a
+/// [`Root`](crate::Root) refers to it.
 pub struct Pack {
     path: PathBuf,
     /// The file's device and inode.
@@ -344,7 +343,8 @@ impl Pack {
         self.map.release();
     }
 
-    /// Returns true if bytes that were read cannot be evicted. See `Map::is_stable`.
+    /// Returns true if bytes that were read cannot be evicted. They can be if the pack is read from
+    /// a bucket, through a cache of limited size. See `Map::is_stable`.
     pub fn is_stable(&self) -> bool {
         self.map.is_stable()
     }

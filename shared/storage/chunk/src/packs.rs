@@ -1,12 +1,7 @@
-//! Sets of open packs.
+//! Sets of open [packs](crate::Pack).
 //!
-//! A pack that is read from a bucket is not *stable*: its cached bytes can be *evicted* at any
-//! time, so they must be copied before they are verified. A chunk's *name* is a hash of its pages'
-//! checksums.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
+//! The bytes of a pack that is not [stable](crate::Pack::is_stable) must be copied before they are
+//! verified.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,9 @@
-//! Re-encrypts a pack with the newest data key after a key rotation.
+//! Re-encrypts a [pack](crate::Pack) with the newest data key after a key rotation.
 //!
 //! Live items keep their offsets, and dead items are omitted. The salt is kept, because manifests
 //! identify the pack by it. The remaining checkpoints can therefore use either file.
 //!
-//! An item is *live* if one of the store's trees refers to it. Nodes, chunks and dictionaries are
-//! encrypted with a length *prefix*, and pages without one.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *data key* encrypts
-//! the store's files. The file `KEY` holds the data keys, encrypted with the user's *master key*.
+//! Nodes, chunks and dictionaries are encrypted with a length prefix, and pages without one.
 
 use maniac_crypto::TAG;
 use maniac_disk::{File, discard_temporary};

@@ -1,11 +1,6 @@
-//! Trees of chunks.
+//! Trees of [chunks](crate::chunk::Chunk).
 //!
-//! A database is a tree of items in packs, the immutable files of checkpoints. A null address is a
-//! subtree without pages. A chunk may be a delta against another, its *base*, and a *slot* is its
-//! record of one page.
-//!
-//! A *chunk* lists the addresses of 64 neighbouring pages. Chunks are the leaves of a database's
-//! tree, and *nodes* are its inner levels.
+//! A null address is a subtree without pages.
 
 use maniac_base::PageNo;
 
@@ -17,7 +12,7 @@ use crate::items::Items;
 use crate::node::{FANOUT, LEVELS, Node};
 use crate::packs::Packs;
 
-/// A database: the root of its tree.
+/// A database: the root of the *tree* that maps its page numbers to pages in packs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Root {
     /// The address of the root node, or null if the database has no stored page.

@@ -1,12 +1,4 @@
-//! Writes new packs, with deduplication of chunks.
-//!
-//! A *slot* is a chunk's record of one page. A *delta* chunk lists only the slots that differ from
-//! a full one, its *base*. A chunk's *name* is a hash of its pages' checksums, by which an equal
-//! chunk is found.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
+//! Writes new [packs](crate::Pack), with deduplication of chunks.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

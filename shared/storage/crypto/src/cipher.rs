@@ -1,7 +1,6 @@
 //! AES-256-GCM with a separate key for each file.
 //!
-//! A *data key* is a store's random key, from which `expand` (HKDF-SHA256) derives the key of each
-//! file.
+//! The key of a file is derived from a [`DataKey`] by HKDF-SHA256.
 
 use std::fmt;
 

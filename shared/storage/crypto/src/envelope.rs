@@ -5,10 +5,6 @@
 //! encrypted: secret (32) | first key number (4) | zero (4) | unused since (8) | keys (32 each)
 //! tag (16) | handovers (112 each) | checksum (8)
 //! ```
-//!
-//! The *master key* is the user's. The *wrapping key* is derived from it and the salt, and encrypts
-//! the *data keys*, from which each file's key is derived. A *handover* is a new wrapping key,
-//! encrypted for one process that has the store open. `expand` is HKDF-SHA256.
 
 use maniac_base::{LittleEndian, Unreadable, verify_file, with_checksum};
 use zeroize::Zeroizing;
@@ -46,6 +42,9 @@ mod in_encrypted {
 }
 
 /// A `KEY` file whose checksum and length are verified, but which is not yet decrypted.
+///
+/// The file holds a store's [`DataKey`]s. They are encrypted with the *wrapping key*, which is
+/// derived from the [`MasterKey`] and the file's salt.
 pub struct Envelope<'a> {
     bytes: &'a [u8],
     /// The number of data keys.

@@ -5,9 +5,6 @@
 //!
 //! An attacker with the old master key and a copy of all files lacks the private keys. An attacker
 //! without any key cannot forge a handover, because both sides mix in the store's secret.
-//!
-//! The *wrapping key* encrypts a store's data keys in the file `KEY`. A *handover* is that key,
-//! encrypted for one process.
 
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::rand::SystemRandom;
@@ -26,7 +23,8 @@ const BOTH_KEYS: usize = 2 * PUBLIC_KEY;
 /// The length of a handover: the recipient's and sender's public keys, the key, and its tag.
 pub(crate) const HANDOVER: usize = BOTH_KEYS + KEY + TAG;
 
-/// An ephemeral key pair that can receive one handover.
+/// An ephemeral key pair that can receive one *handover*: a new wrapping key of the
+/// [`Envelope`](crate::Envelope), encrypted for one process that has the store open.
 pub struct Recipient {
     private: EphemeralPrivateKey,
     public: PublicKey,

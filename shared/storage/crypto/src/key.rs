@@ -84,7 +84,8 @@ impl PartialEq for MasterKey {
 
 impl Eq for MasterKey {}
 
-/// A random key from which file keys are derived. A store has several during a key rotation.
+/// A random key that encrypts a store: the key of each file is derived from it. A store has several
+/// during a key rotation. They are kept in its [`Envelope`](crate::Envelope).
 #[derive(Clone)]
 pub struct DataKey {
     /// Identifies the key in file headers.

@@ -5,9 +5,6 @@
 //! detect a dead holder.
 //!
 //! This is mutex 2 of Drepper's "Futexes Are Tricky". See docs/design/log.md#locks.
-//!
-//! `HEAD` is a file that all processes of a store map, and `LOCK` is the file of their byte-range
-//! locks.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,7 +1,6 @@
 //! Serialises changes to the log among threads and processes.
 //!
-//! The `Tail` writes and repairs the end of the log. The append lock is a futex in the shared file
-//! `HEAD`, which one process can hold at a time.
+//! One process at a time holds the [`AppendLock`], and with it the [`Tail`].
 
 use std::sync::Arc;
 use std::time::Duration;

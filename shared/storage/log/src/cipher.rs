@@ -6,9 +6,6 @@
 //!
 //! Checksums cover the ciphertext, so a torn tail can be distinguished from corruption without a
 //! key.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{PageNo, Version};
 use maniac_crypto::{Cipher, DecryptError, NONCE, Nonce, TAG};

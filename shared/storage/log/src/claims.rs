@@ -34,6 +34,9 @@ impl SharedFile {
 }
 
 /// The claims of one open log. They end when it is dropped, or with the process.
+///
+/// A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`, so
+/// that a replaced file is detected.
 pub(crate) struct Claims {
     locks: Box<dyn Locks>,
     directory: PathBuf,

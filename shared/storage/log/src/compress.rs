@@ -1,11 +1,6 @@
-//! Replaces closed segments with compressed ones.
+//! Replaces closed [segments](crate::Segment) with compressed ones.
 //!
 //! A compressed segment has the same contents in another order, and keeps every entry's offset.
-//!
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//!   *parts* are the schema changeset, the row changeset and the note.
-//! - *Purging* removes the oldest segments.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

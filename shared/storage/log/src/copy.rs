@@ -1,9 +1,6 @@
 //! Entries in transit: proposed to a cluster, or replicated between nodes.
 //!
 //! A copy has the layout of an unencrypted entry. The receiving log assigns its version and term.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use std::borrow::Cow;
 use std::cell::RefCell;

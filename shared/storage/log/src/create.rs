@@ -1,10 +1,4 @@
 //! Creates logs, and examines a directory without opening its log.
-//!
-//! `HEAD` is the shared file that caches the end of the log, and `KEY` holds the keys of an
-//! encrypted store.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. A *torn
-//! tail* is an incomplete write at the end of the log, which a crash has left.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +22,8 @@ pub fn log_exists(disk: &dyn Disk, path: &Path) -> bool {
 }
 
 /// Returns true if `HEAD` is missing, copied or from an earlier boot. Opening the log then rebuilds
-/// it, and may truncate a torn tail.
+/// it, and may truncate a *torn tail*: an incomplete write that a crash has left at the end of the
+/// log.
 pub fn needs_recovery(disk: &dyn Disk, path: &Path) -> bool {
     !is_of_this_boot(disk, path)
 }

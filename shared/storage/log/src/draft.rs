@@ -1,7 +1,4 @@
 //! Entries that have not been appended yet, and their encoding.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use std::borrow::Cow;
 

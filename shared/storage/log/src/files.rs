@@ -1,8 +1,4 @@
-//! The segment files of one log.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. A *data
-//! key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with the user's
-//! *master key*.
+//! The [segment](crate::Segment) files of one log.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};

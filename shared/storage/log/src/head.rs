@@ -19,15 +19,6 @@
 //!
 //! No wake-up is lost: a waiter registers, loads its futex and then tests its condition, whereas
 //! a notifier changes the condition, increments the futex and then looks for waiters.
-//!
-//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
-//!   once readers may see it.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
-//!   so that a replaced file is detected.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
@@ -111,12 +102,18 @@ pub(crate) struct Committed {
     pub unconfirmed: bool,
 }
 
-/// The number of truncations at some point in time. A truncated version's number is reused, so this
-/// count is needed to identify a version that is not yet visible.
+/// The number of truncations at some point in time.
+///
+/// A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+/// leader. Their versions are reused, so this count is needed to identify such an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TruncationCount(u64);
 
-/// The mapped `HEAD` file.
+/// The mapped `HEAD` file, in which all processes share the end of the log.
+///
+/// An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
+/// once readers may see it. To *publish* an entry is to make it visible. The entries that are
+/// written and not yet visible are the *tail*; they wait for an fsync or a quorum.
 ///
 /// `visible <= written` and `durable <= written` always hold. A version becomes visible only once
 /// all `Durability::Full` entries up to it are durable. Only the holder of the append lock changes

@@ -2,10 +2,6 @@
 //!
 //! Writers may run concurrently, so an invalid entry is read again before it is reported. A torn
 //! tail is not corruption: recovery truncates it.
-//!
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *torn tail* is an incomplete write at the end of the log, which a crash has left.
-//! - *Purging* removes the oldest segments.
 
 use std::path::Path;
 

@@ -1,11 +1,8 @@
 //! Reads and writes the file `KEY`, and propagates key rotations between processes.
 //!
-//! `KEY` holds the data keys, wrapped with the master key. Each process that has the store open for
-//! writing locks a slot in `LOCK`, and stores a public key there. A rotation adds the new wrapping
-//! key to `KEY`, encrypted for each of these public keys.
-//!
-//! The *master key* is the user's. The *wrapping key* is derived from it, and encrypts the *data
-//! keys*, from which each file's key is derived. An *envelope* is the parsed `KEY` file.
+//! `KEY` holds the [data keys](maniac_crypto::DataKey), wrapped with the master key. Each process
+//! that has the store open for writing locks a slot in `LOCK`, and stores a public key there. A
+//! rotation adds the new wrapping key to `KEY`, encrypted for each of these public keys.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,4 @@
-//! Creates segments atomically, by renaming a temporary file.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. A *data
-//! key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with the user's
-//! *master key*.
+//! Creates [segments](crate::Segment) atomically, by renaming a temporary file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,15 +1,9 @@
 //! Crash recovery: finds the end of the log if there is no valid `HEAD`.
 //!
-//! The last segment is verified entry by entry. Anything after the last valid entry is a torn tail,
-//! and is truncated. However, if the old `HEAD` or a later entry shows that more was durable, the
-//! log is reported as corrupt. A copied store is exempt if the entry is missing rather than
-//! altered, because it may have been written during the copy.
-//!
-//! - `HEAD` is the mapped file in which all processes share the end of the log.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
-//!   so that a replaced file is detected.
-//! - An *atomic group* is a run of entries that commit together, one for each branch.
+//! The last [segment](crate::Segment) is verified entry by entry. Anything after the last valid
+//! entry is a torn tail, and is truncated. However, if the old `HEAD` or a later entry shows that
+//! more was durable, the log is reported as corrupt. A copied store is exempt if the entry is
+//! missing rather than altered, because it may have been written during the copy.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,12 +1,7 @@
-//! Rotates the keys of a log, and re-encrypts its segments.
+//! Rotates the keys of a log, and re-encrypts its [segments](crate::Segment).
 //!
 //! A re-encrypted segment keeps every entry's offset, and atomically replaces the old file. Cursors
 //! are therefore valid in both files.
-//!
-//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
-//!   the user's *master key*.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - *Purging* removes the oldest segments.
 
 use std::sync::Arc;
 

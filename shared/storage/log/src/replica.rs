@@ -3,11 +3,7 @@
 //! Committed entries are visible to readers. Later entries may be truncated and replaced. Only Raft
 //! appends and publishes: entries that a killed process left are not known to be committed.
 //!
-//! A *replica* is a log that belongs to a cluster. The file `RAFT` holds its node's state. To
-//! *publish* an entry is to make it visible.
-//!
-//! `HEAD` is the mapped file in which all processes share the end of the log. A *segment* is one
-//! file of the log. It is named after the version of its first entry.
+//! The node's other state is in [`ReplicaState`].
 
 use maniac_base::{Term, Version};
 use maniac_disk::replace_whole;

@@ -1,6 +1,4 @@
 //! The file `RAFT`, which marks a log as part of a cluster and holds the node's persistent state.
-//!
-//! A *membership* is the set of the cluster's nodes, in an encoding that the Raft crate defines.
 
 use std::path::{Path, PathBuf};
 
@@ -65,7 +63,8 @@ pub struct Ballot {
     pub elected: bool,
 }
 
-/// An encoded membership, with the id of the entry that established it.
+/// The set of the cluster's nodes, in an encoding that the Raft crate defines, with the id of the
+/// entry that established it.
 pub type MembershipAt = (LogPoint, Vec<u8>);
 
 /// The persistent Raft state of a node, apart from its entries.

@@ -2,10 +2,6 @@
 //!
 //! Zeroes may follow the last entry: overwriting preallocated space makes fsync cheaper than
 //! extending the file does.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note. A *data key* encrypts the
-//! store's files. The file `KEY` holds the data keys, encrypted with the user's *master key*.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -95,6 +91,10 @@ pub(crate) fn remove(disk: &dyn Disk, store: &Path, first: Version) -> Result<()
 }
 
 /// An open segment file, mapped for reading. Offsets always refer to the uncompressed segment.
+///
+/// A segment is one file of the log, and is named after the version of its first entry. Entries are
+/// appended to the last one, the *active* segment. [`Log::purge`](crate::Log::purge) removes the
+/// oldest ones.
 pub struct Segment {
     /// The version of the first entry, which is also the file's name.
     pub first: Version,

@@ -1,12 +1,7 @@
 //! Log shipping: exports ranges of entries, and appends them to a byte-identical copy of the log.
 //!
 //! The copy receives whole entries in order. If the entries that it needs next have been purged, it
-//! skips to a later segment, and a checkpoint covers the gap.
-//!
-//! The `Tail` writes and repairs the end of the log, under the append lock.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. *Purging*
-//! removes the oldest segments.
+//! skips to a later [segment](crate::Segment), and a checkpoint covers the gap.
 
 use std::ops::Range;
 use std::path::Path;

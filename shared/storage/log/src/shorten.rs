@@ -1,7 +1,5 @@
-//! Examines and truncates segments of a log that is not open, as for a point-in-time restore.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. An *atomic
-//! group* is a run of entries that commit together, one for each branch.
+//! Examines and truncates [segments](crate::Segment) of a log that is not open, as for a
+//! point-in-time restore.
 
 use std::path::Path;
 use std::sync::Arc;

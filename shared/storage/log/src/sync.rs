@@ -1,11 +1,6 @@
 //! Group commit, and the background flush for commits that do not wait for an fsync.
 //!
-//! One thread of each process syncs for the others, and the lock `Sync` selects one process. The
-//! *active* segment is the log file to which entries are appended.
-//!
-//! `HEAD` is the mapped file in which all processes share the end of the log. A *truncation*
-//! removes entries that are not visible yet, after a failed fsync or a change of leader. Their
-//! versions are reused, so the count of truncations identifies which entry is meant.
+//! One thread of each process syncs for the others, and the lock `Sync` selects one process.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

@@ -5,14 +5,6 @@
 //! - An entry is written before `HEAD.written` advances.
 //! - A `Durability::Full` entry is synced before `HEAD.visible` advances. Other entries are visible
 //!   at once, unless they follow such an entry that is not yet synced.
-//!
-//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
-//!   once readers may see it.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An *atomic group* is a run of entries that commit together, one for each branch.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
 
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -2,16 +2,6 @@
 //!
 //! No other file of this crate calls these methods, so the imports of each part show all of its
 //! dependencies.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
 
 use std::sync::Arc;
 

@@ -1,12 +1,7 @@
 //! Reads the retained history that only a store's bucket has. See
 //! docs/design/buckets.md#older-history.
 //!
-//! The *archive* is the part of the history that has been pruned from the disk, but is still in the
-//! bucket. This crate has no network code, so a higher layer supplies the `ArchiveReader`.
-//!
-//! A *checkpoint* is a copy of all branches at one version, from which the log continues. An
-//! *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries after
-//! it.
+//! This crate has no network code, so a higher layer supplies the [`ArchiveReader`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -69,7 +64,8 @@ struct ReportedStart {
     time_ms: i64,
 }
 
-/// The source of archived epochs, and the ones that were downloaded last.
+/// The source of archived epochs, and the ones that were downloaded last. The *archive* is the part
+/// of the history that has been pruned from the disk, but is still in the bucket.
 #[derive(Default)]
 pub(crate) struct Archive {
     reader: OnceLock<ArchiveReader>,

@@ -7,14 +7,6 @@
 //! The backup ends at the head, because later entries can still be truncated. If the start of the
 //! log has been pruned, the checkpoints that replace it are copied first. New checkpoints are
 //! blocked during the backup.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -2,8 +2,6 @@
 //!
 //! The thread holds no reference to the store, so closing never waits for it. It stops within one
 //! block after the log has been dropped.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,11 +1,4 @@
 //! Iterates over the log entries of a branch and its ancestors, in version order.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
 
 use std::sync::Arc;
 

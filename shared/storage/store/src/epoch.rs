@@ -1,4 +1,4 @@
-//! An epoch: the in-memory index of the log between two checkpoints.
+//! Loads an [`Epoch`] from its checkpoint, and reads the later log into its index.
 //!
 //! ```text
 //!   log        1 2 3 4 5 6 7 8 9 10 11 12 13        checkpoints at 4 and 9
@@ -6,13 +6,6 @@
 //! ```
 //!
 //! A store opens with the epoch after its newest checkpoint. Earlier epochs are read on demand.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -30,7 +23,7 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::tail_cache::TailCache;
 
-/// A checkpoint, or the start of the log, together with the entries after it.
+/// A checkpoint, or the start of the log, with an in-memory [`Index`] of the entries after it.
 ///
 /// `cursor` always points just after the last entry of `index`, and is locked before `index` and
 /// `tail`. `assembled` is locked after `index`.

@@ -1,15 +1,5 @@
-//! Keeps the current epoch up to date, and finds the epoch for a version or a time.
-//!
-//! An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//! after it. The current one follows the newest checkpoint that this process knows. An index covers
-//! the versions after `start()`, up to `last()`.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
-//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
+//! Keeps the current [epoch](crate::epoch::Epoch) up to date, and finds the epoch for a version or
+//! a time.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::AtomicU64;
@@ -42,7 +32,8 @@ pub trait SnapshotHolder: Send + Sync {
     fn release_outdated(&self);
 }
 
-/// The in-memory view of a log: the current epoch, and a cache of earlier ones.
+/// The in-memory view of a log: the current [`Epoch`], which follows the newest checkpoint that
+/// this process knows, and a cache of earlier ones.
 ///
 /// The current epoch is only replaced by one that has read at least as far, so a process never goes
 /// back in time. Snapshots keep the epoch in which they were taken.

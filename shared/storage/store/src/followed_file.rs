@@ -1,7 +1,4 @@
 //! The file `SOURCE`, which names the plain SQLite file that the main branch follows.
-//!
-//! To *follow* a file is to record its transactions in the store, while an application keeps using
-//! the file. The *capture* is the task that does so.
 
 use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
@@ -19,7 +16,10 @@ const MAX_PATH_BYTES: u64 = 1 << 16;
 const UNDONE: &str = "UNDONE";
 const MAX_UNDONE_BYTES: u64 = 1 << 30;
 
-/// Reads and sets the followed file. While a store has one, only its capture writes to `main`.
+/// Reads and sets the *followed file*: the plain SQLite file whose transactions the store records,
+/// while an application keeps using it.
+///
+/// While a store has one, only the task that records them, the *capture*, writes to `main`.
 pub struct FollowedFile<'a> {
     log: &'a Log,
 }

@@ -7,15 +7,6 @@
 //!
 //! Checkpoints are blocked during the check, so that no file is pruned. The check continues after
 //! it finds an issue.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -8,12 +8,6 @@
 //!
 //! Each file is rewritten under a temporary name, synced and renamed. Offsets do not change, so
 //! readers can use either file. After a crash, another process resumes with the remaining files.
-//!
-//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
-//!   the user's *master key*.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

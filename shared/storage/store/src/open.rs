@@ -1,8 +1,7 @@
 //! Opens and creates stores, and connects their parts.
 //!
-//! An *idle* store is one that was closed recently, and whose files and indexes the process still
-//! has (see `idle`). A store is *in place* if its directory has not been deleted, moved or replaced
-//! since it was opened.
+//! A store that was closed recently is taken from the [idle stores](crate::idle), if it is still
+//! [in place](Store::is_in_place).
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -1,14 +1,5 @@
-//! Repairs the catalog. A manifest is restored from its copy next to the packs. A corrupt
-//! checkpoint is rebuilt from an older one and the log after it.
-//!
-//! The *catalog* is the set of manifests, each of which describes one checkpoint. Its pages are in
-//! packs.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
+//! Repairs the catalog. A [manifest](crate::manifests::manifest::Manifest) is restored from its
+//! copy next to the packs. A corrupt checkpoint is rebuilt from an older one and the log after it.
 
 use std::sync::Arc;
 

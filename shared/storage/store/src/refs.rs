@@ -1,16 +1,4 @@
 //! Branches and tags.
-//!
-//! A `Reach` says whether a read may download history that only the bucket has.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - *Pruning* removes the history that is older than the retention.
-//! - A *control entry* has no pages: it changes a branch, a tag or a setting.
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::cell::Cell;
 use std::sync::Arc;

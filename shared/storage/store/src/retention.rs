@@ -33,8 +33,9 @@ const KIND_VERSIONS: u8 = 1;
 pub(crate) const STEPS: u64 = 8;
 
 impl Retention {
-    /// Returns the interval at which history is pruned, in milliseconds. For a time, it is an
-    /// eighth of the retention, capped at a day and then raised to `min_ms`. Otherwise it is a day.
+    /// Returns the *retention step* in milliseconds: the interval at which history is pruned. For a
+    /// time, it is an eighth of the retention, capped at a day and then raised to `min_ms`.
+    /// Otherwise it is a day.
     pub fn step_ms(self, min_ms: u64) -> u64 {
         match self {
             Retention::Time(ms) => (ms / STEPS).min(DAY_MS).max(min_ms),

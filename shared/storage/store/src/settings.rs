@@ -1,6 +1,6 @@
 //! Store-wide settings. Each change is one log entry, and applies from the next checkpoint.
 //!
-//! A setting is stored in the *note* of its entry, which is recorded on the branch `main`.
+//! A setting is stored in the note of its entry, which is recorded on the branch `main`.
 
 use std::sync::Arc;
 

@@ -1,9 +1,5 @@
 //! Admits writes that leave `min_free` on the disk, and prunes history to make them fit.
 //! See docs/design/capture.md#free-space-and-corruption.
-//!
-//! `min_free` is the store's setting for the free space that it leaves on its file system. A
-//! *shortfall* is the number of bytes by which a write would go below that. `borrowable` is what a
-//! task may write if it then removes older files: the free space, less at most half of `min_free`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +53,8 @@ impl Drop for SpaceClaim {
     }
 }
 
-/// Enforces `min_free` for a writer that must leave the last space to another program.
+/// Enforces `min_free`, the free space that a store leaves on its file system, for a writer that
+/// must leave the last space to another program.
 pub struct SpaceGuard<'a> {
     store: &'a Arc<Store>,
     log: &'a Arc<Log>,

@@ -1,14 +1,6 @@
 //! The state of an open store, which all connections of a process share, and the `Cluster` trait.
 //!
 //! `Cluster` is implemented by the Raft crate.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - A *lease* is the leader's permission for one node to write to a branch.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::any::Any;
 use std::path::Path;
@@ -34,7 +26,7 @@ use crate::retention::Retention;
 use crate::scheduler::{CheckpointScheduler, ReencryptionScheduler};
 use crate::wait::wait_until;
 
-/// A node's right to write to a branch. Dropping it releases the lease.
+/// The leader's permission for one node to write to a branch. Dropping it releases the lease.
 pub type Lease = Box<dyn Send>;
 
 /// A callback that receives the version of a proposed entry in the local log, and returns true if

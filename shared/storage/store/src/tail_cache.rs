@@ -2,9 +2,6 @@
 //!
 //! Each writer reads all in-flight commits several times. With many writers, verifying their
 //! headers and assembling their pages each time would take much of the time under the write lock.
-//!
-//! A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//! leader. Their versions are reused, so the count of truncations identifies which entry is meant.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reads the tail: the entries that are written, but wait for an fsync or a quorum.
+//! Reads the [tail](maniac_log::Head) of the log, on which writers build.
 //!
 //! ```text
 //!   entries   1 2 3 4 5 | 6 7 8          5 is visible: readers and the index end there
@@ -8,11 +8,6 @@
 //! A writer builds on its branch's newest entry as soon as that is written, so that commits of one
 //! branch can share an fsync. Readers never see the tail. A disk failure or a new cluster leader
 //! can truncate it, and transactions that built on it then fail.
-//!
-//! An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//! after it. `refresh` indexes the visible entries, and returns the newest version. A
-//! *fast-forward* is a commit that takes all pages of another version or of a checkpoint, without
-//! copying them.
 
 use std::sync::Arc;
 
@@ -63,7 +58,8 @@ pub(crate) struct Visited<T> {
     pub end: Version,
 }
 
-/// Reads the entries that are written but not yet in the index.
+/// Reads the [tail](maniac_log::Head), and any other entries that are written but not yet in the
+/// index.
 pub(crate) struct TailReader<'a> {
     log: &'a Arc<Log>,
     epochs: &'a EpochSet,

@@ -3,10 +3,6 @@
 //!
 //! They belong to the directory and are not in the log, because a backup or a restored store must
 //! not start writing to the same bucket.
-//!
-//! A *diverged history* is a separate copy in the bucket, with commits that its main history lacks:
-//! those of a replaced writer, or those that a restore has abandoned. `with_reserve` retries a
-//! write with preallocated blocks if the disk is full.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -150,6 +146,9 @@ impl UploadRecord {
 
 /// The number of diverged histories in a store's bucket that no operator has acknowledged. It has a
 /// file of its own, because the holder of the lease records it without opening the store.
+///
+/// A *diverged history* is a separate copy in the bucket, with commits that its main history lacks:
+/// those of a replaced writer, or those that a restore has abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DivergedCount(pub u64);
 

@@ -1,7 +1,5 @@
-//! Mapped files.
-//!
-//! A *pack* is an immutable file of database pages. `HEAD` is the file whose mapping the processes
-//! of a store use as shared memory. A *region* is the unit of read-ahead.
+//! Maps files into memory: segments and packs for reading, and `HEAD` as shared
+//! [`Words`].
 
 use std::fs::File;
 use std::io;

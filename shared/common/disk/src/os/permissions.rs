@@ -3,10 +3,6 @@
 //! The top directory of a copy decides who may read it, so the files inside have ordinary modes.
 //! What root creates inside gets the owner of its directory. Owners change only through open
 //! descriptors and never through links, because another user may control the names.
-//!
-//! An `Access` is an owner, a group and a mode. Its `forbidden_for` returns the mode bits of the
-//! classes of users (group, others) that may not read a copy with a given group. Its `inside`
-//! removes the permissions of those who cannot enter a directory.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;

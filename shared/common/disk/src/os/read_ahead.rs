@@ -8,7 +8,7 @@
 use std::cell::Cell;
 use std::ops::Range;
 
-/// The unit of read-ahead, which is also the default of Linux.
+/// The size of a region: the unit of read-ahead, which is also the default of Linux.
 pub(crate) const REGION_BYTES: usize = 128 << 10;
 const PAGE_BYTES: usize = REGION_BYTES / u32::BITS as usize;
 /// A region belongs to a scan once this many of its 32 pages have been read.

@@ -1,9 +1,5 @@
-//! Derives the positions of entries, parts and frames from the heads of a compressed segment.
-//!
-//! The *content* is the segment's decompressed stream: all heads, then all parts, then all frames.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
+//! Derives the positions of entries, parts and frames from the heads of a compressed
+//! [segment](crate::Segment).
 
 use maniac_base::PageNo;
 

@@ -1,7 +1,4 @@
-//! The end of a compressed segment: the table of its blocks, and the footer.
-//!
-//! The *content* is the decompressed stream of the segment's entries. It starts with their *heads*:
-//! the headers and page lists.
+//! The end of a compressed [segment](crate::Segment): the table of its blocks, and the footer.
 
 use maniac_base::{LittleEndian, Version, checksum, with_checksum};
 

@@ -1,4 +1,4 @@
-//! Compressed segments. See docs/design/checkpoints.md#compressed-history.
+//! Compressed [segments](crate::Segment). See docs/design/checkpoints.md#compressed-history.
 //!
 //! ```text
 //!   file      header | block | block | ... | block table | footer
@@ -8,9 +8,6 @@
 //! The content has no padding, checksums or authentication tags of single items, because each block
 //! has its own. All of them can be computed again, so a compressed segment keeps the offsets of its
 //! entries and can reproduce the original file byte for byte.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 pub(crate) mod blocks;
 pub(crate) mod directory;
@@ -27,7 +24,7 @@ use blocks::{BlockCache, BlockCipher, BlockReader};
 use directory::Directory;
 use footer::Footer;
 
-/// Reads the entries of a compressed segment.
+/// Reads the entries of a compressed segment from its *content*, the decompressed stream.
 pub(crate) struct CompressedEntries {
     footer: Footer,
     blocks: BlockReader,

@@ -1,7 +1,4 @@
 //! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{Checksum, LittleEndian, checksum};
 

@@ -1,7 +1,4 @@
-//! Frames, each of which stores one page of an entry.
-//!
-//! The *frame list* follows an entry's header, and has the page number and the `Stored` of each
-//! frame.
+//! Describes how and where an entry stores each of its pages.
 
 use maniac_base::{LittleEndian, PageNo, strip_checksum};
 use maniac_crypto::TAG;
@@ -112,7 +109,8 @@ impl Stored {
     }
 }
 
-/// Locates one page in an entry.
+/// Locates a frame: one page in one entry, stored as a full image or as a difference from the
+/// page's previous frame.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameRef {
     /// The page number.

@@ -1,10 +1,4 @@
 //! The fixed part of an entry.
-//!
-//! A *form* says how a page or a part is stored, for example encrypted.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note. An *atomic group* is a run of
-//! entries that commit together, one for each branch.
 
 use maniac_base::{BranchId, LittleEndian, PageNo, Term, Version, with_checksum};
 use maniac_crypto::{NONCE, Nonce, TAG};
@@ -96,7 +90,8 @@ pub struct Header {
     pub derived: bool,
     /// True if the transaction's pages apply to the version that it merges, and not to its base.
     pub fast_forward: bool,
-    /// True if the next entry belongs to the same atomic group.
+    /// True if the next entry belongs to the same *atomic group*: a run of entries that commit
+    /// together, one for each branch.
     pub more: bool,
     /// The number of versions, including this one, that were not yet durable when the entry was
     /// written; 0 if unknown. A log that lacks any earlier version is corrupt, not torn.

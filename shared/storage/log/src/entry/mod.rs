@@ -10,9 +10,7 @@
 //! reading pages. The body checksum covers the frames' checksums and the rest of the body. Integers
 //! are little-endian. The header of an encrypted entry has 128 bytes.
 //!
-//! The first line is the *head*, and its list of pages is the *frame list*. The rest is the *body*:
-//! the *frames*, which hold the pages, and the three *parts*. In a compressed segment, the body is
-//! *detached* from the head.
+//! The first line is the head, and the rest is the body. [`EntryRef`] describes both.
 
 mod check;
 mod frame;
@@ -47,6 +45,11 @@ pub(crate) fn length(bytes: &[u8]) -> Result<u64, Defect> {
 }
 
 /// A view of one entry of a segment.
+///
+/// An entry's *head* is its [`Header`] and its *frame list*, which has the page number and the
+/// [`Stored`] of each frame. Its *body* is the frames ([`FrameRef`]) and three *parts*: the schema
+/// changeset, the row changeset and the note. The *note* is metadata whose meaning depends on the
+/// [`EntryKind`]. In a compressed segment, the body is *detached* from the head.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'a> {
     /// The verified header.

@@ -1,7 +1,4 @@
 //! Encodes notes: the metadata that is specific to each kind of entry.
-//!
-//! A *resync* brings a store up to date with the plain file that it records, after commits to that
-//! file were missed. A *bulk transaction* has its pages in a checkpoint instead of the log.
 
 use maniac_base::{BranchId, Version};
 
@@ -15,8 +12,8 @@ const RESTORED: u8 = 2;
 pub struct TransactionNote {
     /// The source branch (u32) and its version (u64), if the transaction is a merge.
     pub merged: Option<(BranchId, Version)>,
-    /// True if the transaction is the net effect of commits to a followed file that were not read
-    /// one by one. It is stored as the byte 1, and excludes `merged` and `identity`.
+    /// True for a *resync*: the net effect of commits to a followed file that were not read one by
+    /// one. It is stored as the byte 1, and excludes `merged` and `identity`.
     pub is_resync: bool,
     /// The earlier version (u64) of the same branch from which an undo or a reset takes the rows
     /// that it writes. It is stored after the byte 2, and excludes `merged` and `is_resync`.

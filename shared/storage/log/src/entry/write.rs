@@ -1,7 +1,4 @@
 //! Writes the body of an entry.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{Checksum, checksum};
 

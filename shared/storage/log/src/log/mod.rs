@@ -1,14 +1,4 @@
 //! An open log: its state, appending, and purging.
-//!
-//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
-//!   once readers may see it.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - *Purging* removes the oldest segments.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
-//!   the user's *master key*.
 
 mod open;
 pub(crate) mod reader;
@@ -260,7 +250,8 @@ impl Log {
         self.syncer.release_segment();
     }
 
-    /// Returns true if the log belongs to a cluster. This costs one atomic load.
+    /// Returns true if the log belongs to a cluster, as that of a node or of a read replica. This
+    /// costs one atomic load.
     pub fn is_replica(&self) -> bool {
         self.head.is_replica()
     }

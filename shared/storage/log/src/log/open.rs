@@ -1,11 +1,4 @@
 //! Opens a log and assembles its parts.
-//!
-//! - `HEAD` is the mapped file in which all processes share the end of the log.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
-//!   so that a replaced file is detected.
-//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
-//!   the user's *master key*.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,7 +1,4 @@
 //! Reads entries sequentially.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. *Purging*
-//! removes the oldest segments.
 
 use std::sync::Arc;
 

@@ -1,12 +1,8 @@
 //! Keeps the files of an unused log open, so that it can be resumed cheaply.
 //!
-//! To other processes, a suspended log looks closed: it is synced, and has no claims. Its files may
-//! therefore be deleted, replaced or overwritten, and nothing reads their mappings until `resume`
-//! has validated them.
-//!
-//! `HEAD` is the mapped file in which all processes share the end of the log. A *claim* is a shared
-//! lock by which an open log announces the inode of its `LOCK` or `HEAD`, so that a replaced file
-//! is detected.
+//! To other processes, a suspended log looks closed: it is synced, and has no
+//! [claims](crate::claims::Claims). Its files may therefore be deleted, replaced or overwritten,
+//! and nothing reads their mappings until `resume` has validated them.
 
 use std::sync::Arc;
 

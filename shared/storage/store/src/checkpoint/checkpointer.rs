@@ -4,23 +4,8 @@
 //!   log ──pages that changed since the last one──> chunks/*.pack ──then──> catalog/*.manifest
 //! ```
 //!
-//! A checkpoint takes effect when its manifest is renamed into place. The next checkpoint removes
-//! the files that an interrupted one has left.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *followed file* is a plain SQLite file whose transactions the store records.
-//! - A *retention step* is the interval at which history is pruned: an eighth of the retention,
-//!   but at most a day.
+//! A checkpoint takes effect when its [manifest](crate::manifests::manifest::Manifest) is renamed
+//! into place. The next checkpoint removes the files that an interrupted one has left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -142,6 +127,9 @@ impl BulkTree<'_> {
 }
 
 /// Writes checkpoints, on request or automatically.
+///
+/// A *checkpoint* is a copy of all branches at one version, from which the log continues. Its pages
+/// are in [packs](maniac_chunk::Pack), and a manifest describes it.
 ///
 /// The checkpoint lock allows one checkpoint at a time across all processes. Readers and writers
 /// continue while it runs.

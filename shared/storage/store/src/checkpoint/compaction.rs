@@ -1,8 +1,4 @@
 //! Measures the live bytes of packs, and rewrites the sparse ones.
-//!
-//! Packs are the immutable files that hold the pages of checkpoints. Their *live* bytes are those
-//! that a manifest's page trees still refer to, and a pack is *sparse* if less than four fifths of
-//! it are live. `dictionary` is the number of the pack with the current Zstandard dictionary, or 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +77,8 @@ impl PackUsage {
         Ok(())
     }
 
-    /// Returns true if less than four fifths of a pack are live, or it must be rewritten.
+    /// Returns true if a pack is *sparse*: less than four fifths of it are live, or it must be
+    /// rewritten.
     pub(crate) fn is_sparse(&self, pack: u32) -> bool {
         let is_mostly_live = self
             .packs

@@ -1,7 +1,7 @@
 //! Trains the Zstandard dictionary that checkpointed pages share.
 //!
 //! Pages are compressed one by one, so a dictionary supplies what they have in common. It is stored
-//! in a pack (a file of a checkpoint) of its own.
+//! in a pack of its own.
 
 use std::sync::Arc;
 

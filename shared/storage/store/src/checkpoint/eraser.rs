@@ -7,16 +7,6 @@
 //!
 //! Each step leaves a valid store that has all the kept versions, and only the last one removes
 //! any.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

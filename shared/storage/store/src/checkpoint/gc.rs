@@ -2,12 +2,6 @@
 //!
 //! Pruning after an ordinary checkpoint tolerates some waste in packs and keeps the checkpoints of
 //! the last minute. An explicit collection removes those too.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *followed file* is a plain SQLite file whose transactions the store records.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! Allocates the numbers of new packs. The caller must hold the checkpoint lock.
 //!
-//! A pack is an immutable file of a checkpoint, named `<number>.pack`. A transaction that is too
-//! large for memory (a *bulk* transaction) writes packs without that lock. It reserves a range of
-//! numbers, and keeps its packs in the directory `<first number>.bulk` until it commits.
+//! A [bulk transaction](crate::commit::bulk::BulkWrite) writes packs without that lock. It takes a
+//! [`Reservation`], and keeps its packs in the directory `<first number>.bulk` until it commits.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -5,21 +5,10 @@
 //!                        └ base         └ now            kept: what was current from version 7 on
 //! ```
 //!
-//! The *base* is the newest checkpoint from which all retained versions can be read. Files before
-//! it are removed; current readers keep them open. Most checkpoints between the base and the newest
-//! are removed too, because the log covers them. A store that is younger than its retention has no
-//! base and keeps its whole log. If the history exceeds its size limits, a newer checkpoint becomes
-//! the base.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
+//! Files before the [base](PruningPlan::base) are removed; current readers keep them open. Most
+//! checkpoints between the base and the newest are removed too, because the log covers them. A
+//! store that is younger than its retention has no base and keeps its whole log. If the history
+//! exceeds its size limits, a newer checkpoint becomes the base.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -66,7 +55,8 @@ pub(crate) enum Pruning {
 
 /// The checkpoints to keep, before references to older versions are considered.
 pub(crate) struct PruningPlan {
-    /// The index of the base checkpoint, if there is one.
+    /// The index of the *base*, if there is one: the newest checkpoint from which all retained
+    /// versions can be read.
     base: Option<usize>,
     /// The checkpoints to keep after the base.
     intermediate: BTreeSet<Version>,

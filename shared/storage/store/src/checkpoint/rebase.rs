@@ -8,12 +8,6 @@
 //!
 //! The result is uploaded to a bucket that already has the other node's packs. It does not become a
 //! checkpoint of this store. See docs/design/buckets.md#a-new-leader.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
 
 use std::sync::Arc;
 

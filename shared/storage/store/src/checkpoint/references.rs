@@ -1,7 +1,6 @@
 //! Finds entries that reference an older version: forks, tags and merges. The checkpoint before
-//! such an entry may lack that version; the next checkpoint pins it.
-//!
-//! To *pin* a version is to store its pages in the checkpoint, so that it outlives the log.
+//! such an entry may lack that version; the next checkpoint [pins](crate::manifests::manifest::Pin)
+//! it.
 
 use std::sync::Arc;
 

@@ -2,13 +2,6 @@
 //!
 //! Compaction is not enough for an erasure: it keeps dense packs, and the dictionaries of the pages
 //! that it copies.
-//!
-//! The *relatives* of a tree are the trees that are likely to have the same pages, such as those of
-//! its branch's earlier versions.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -5,16 +5,7 @@
 //!   dev                       └──> head                    before it, so write the oldest first
 //! ```
 //!
-//! A `Pin` here is any stored tree, with the branch and the version that it shows. A *page lineage*
-//! lists the branches and versions in which a snapshot's pages are, nearest first.
-//!
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
-//!   version.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
+//! Any stored tree is described by a [`Pin`] here, even that of a head.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -102,7 +93,8 @@ impl StoredTrees {
         self.trees.get(&index.owner(commit)).map(|tree| tree.root)
     }
 
-    /// Returns the trees that are likely to have pages of `point`, the most likely one first.
+    /// Returns the *relatives* of `point`: the trees that are likely to have its pages, such as
+    /// those of its branch's earlier versions. The most likely one comes first.
     pub(crate) fn relatives(&self, index: &Index, point: Point) -> Vec<Pin> {
         let (branch, at) = index.owner(point);
         // The sources of the branch's recent merges may have supplied its pages.

@@ -1,8 +1,5 @@
 //! Measures the disk space of a store's history: the log, and the packs that only older checkpoints
 //! need.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *segment* is one file
-//! of the log. It is named after the version of its first entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

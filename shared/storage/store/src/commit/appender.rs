@@ -1,16 +1,4 @@
 //! Appends entries after checking them under the append lock, and publishes them.
-//!
-//! To *publish* an entry is to make it visible to readers.
-//!
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *control entry* has no pages: it changes a branch, a tag or a setting.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::cell::Cell;
 use std::sync::Arc;

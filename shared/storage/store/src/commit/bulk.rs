@@ -5,13 +5,8 @@
 //!   pages ──> chunks/N.bulk/*.pack ──rename──> a checkpoint with one more tree <── log entry
 //! ```
 //!
-//! The checkpoint changes no branch. The transaction commits with the entry, which has no frames.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
-//!   the user's *master key*.
+//! The checkpoint changes no branch. The transaction commits with the entry, which has no
+//! [frames](maniac_log::FrameRef).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +22,10 @@ use crate::lock::{CheckpointLock, reload_keys};
 use crate::settings::Settings;
 use crate::store::Store;
 
-/// The packs of an open transaction.
+/// The packs of an open bulk transaction.
+///
+/// A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra tree
+/// of a checkpoint, the *bulk tree*.
 pub(crate) struct BulkWrite {
     pub pages: BulkPages,
     _reservation: Reservation,

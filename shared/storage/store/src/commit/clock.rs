@@ -1,7 +1,7 @@
 //! Chooses commit times, also when the system clock is wrong. See docs/design/log.md#wrong-clocks.
 //!
-//! A commit whose clock reading is earlier than the last commit normally gets that commit's time:
-//! it is *raised*.
+//! If the clock reads earlier than the last commit, a commit's time is normally raised to that
+//! one's.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;

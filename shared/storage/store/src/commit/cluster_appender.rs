@@ -10,15 +10,6 @@
 //! If the base is not committed yet, the entry carries the term in which the base was written. Only
 //! the leader of that term may accept it, because another leader may have a different entry under
 //! the base's version.
-//!
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - A *control entry* has no pages: it changes a branch, a tag or a setting.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
 
 use std::borrow::Cow;
 use std::sync::Arc;

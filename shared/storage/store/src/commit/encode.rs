@@ -1,17 +1,6 @@
 //! Turns transactions into log entries, storing each page as an image or a difference.
 //!
-//! A transaction's *base* is the snapshot on which it started. A page that is stored as a
-//! difference must be *assembled* from its earlier frames when it is read.
-//!
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - An *atomic group* is a run of entries that commit together, one for each branch.
+//! A page that is stored as a difference must be assembled from its earlier frames when it is read.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -3,8 +3,7 @@
 //! A process that dies leaves its record behind. The next writer of that branch replaces it, and a
 //! listing asks the lock itself.
 //!
-//! `HEAD` is a file that all processes map. It has `HOLDERS` slots, and a slot is free if its
-//! `since` is 0.
+//! `HEAD` has room for a fixed number of records, each a [`HolderSlot`].
 
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;

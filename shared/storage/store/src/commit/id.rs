@@ -1,7 +1,4 @@
 //! Identifies transactions that are proposed to a cluster.
-//!
-//! A transaction's *identity* is a random number in its log entry. Its *base* is the version on
-//! which it was built.
 
 use std::fmt;
 
@@ -17,7 +14,9 @@ const IDENTITY_DIGITS: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommitId {
     pub(crate) branch: BranchId,
+    /// The version on which the transaction was built.
     pub(crate) base: Version,
+    /// A random number in the transaction's log entry.
     pub(crate) identity: u128,
 }
 

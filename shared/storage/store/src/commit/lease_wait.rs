@@ -2,8 +2,6 @@
 //!
 //! SQLite's busy handler reads no clock: it adds up the sleeps that it has asked for. A request
 //! takes the place of such a sleep. If it lasts longer, later sleeps are skipped to make up for it.
-//!
-//! A *lease* is the leader's permission for one node to write to a branch.
 
 use std::time::Duration;
 

@@ -1,13 +1,4 @@
 //! The input and the result of an append, with or without a cluster.
-//!
-//! The *index* describes the visible entries.
-//!
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - A *note* is the metadata of a log entry, whose meaning depends on the entry's kind.
 
 use std::borrow::Cow;
 
@@ -41,7 +32,7 @@ pub(crate) struct Appended {
     pub pending: Option<PendingCommit>,
 }
 
-/// An entry without pages, such as a change to a branch, a tag or a setting.
+/// An entry without pages, which changes a branch, a tag or a setting.
 pub(crate) struct ControlEntry {
     pub kind: EntryKind,
     branch: BranchId,

@@ -1,8 +1,7 @@
 //! Buffers the pages of an open transaction.
 //!
-//! The *base* is the snapshot on which the transaction started. Pages that exceed the memory limit
-//! go to *packs*, the immutable files of checkpoints, so that the commit need not write them again.
-//! A *spill file* is a temporary file for the pages that cannot go there.
+//! Pages that exceed the memory limit go to packs, so that the commit need not write them again.
+//! Those that cannot go there go to a [`SpillFile`].
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -128,7 +127,8 @@ struct Compared {
     difference: Option<Vec<u8>>,
 }
 
-/// Uncommitted page writes on top of a snapshot. Dropping the transaction discards them.
+/// Uncommitted page writes on top of a snapshot, the transaction's *base*. Dropping the transaction
+/// discards them.
 ///
 /// The first pages stay in memory, and further ones go to packs. A page that is written again moves
 /// from there to a spill file, in which it can be overwritten. A page is in only one of the three.

@@ -1,12 +1,9 @@
 //! The per-branch lock that serializes writers across processes and cluster nodes.
 //!
-//! A writer may release the lock *early*, when its entry is written but not yet durable, so that
-//! the next writer shares its fsync. Until the entry is visible, it then shares the branch's
-//! *pending lock*, which shows that the entry has not been abandoned. Waiting writers stand in a
-//! queue, in which `ticket` is this connection's place.
-//!
-//! A *lease* is the leader's permission for one node to write to a branch. A *replica*
-//! (`is_replica`) is a node or a read replica of a cluster.
+//! A writer may release the lock early, when its entry is written but not yet durable, so that the
+//! next writer shares its fsync. Until the entry is visible, it then shares the branch's pending
+//! lock, which shows that the entry has not been abandoned. Waiting writers stand in the
+//! [write queue](crate::commit::write_queue).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -131,7 +128,7 @@ impl WriteLock {
     /// the lease for longer than the attempt may last. Without a cluster, returns true.
     ///
     /// # Errors
-    /// The errors of [`Cluster::lease`](crate::Cluster::lease).
+    /// The errors of [`Cluster::lease`].
     pub fn extend_to_cluster(&mut self, attempt: LeaseAttempt) -> Result<bool, StoreError> {
         let Some(cluster) = cluster_of_node(&self.store) else {
             return Ok(true);

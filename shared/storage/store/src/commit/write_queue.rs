@@ -8,10 +8,6 @@
 //! The queue is a table in the mapped `HEAD` file. It provides only fairness and prompt wake-ups;
 //! the write lock provides mutual exclusion. If a queued process dies, the others skip its slot
 //! once it is stale. A writer with a [`TimeSlice`] keeps its slot between its commits.
-//!
-//! A *ticket* is an increasing number that gives the order of the queue. Ticket 0 marks a free
-//! slot, and `u64::MAX` stands for a writer after all others. A slot's `since` is its writer's last
-//! sign of life.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -67,6 +63,9 @@ const MAX_POLLING_NS: u64 = 1_000_000_000;
 const ABANDONED_NS: u64 = 10_000_000_000;
 
 /// A connection's position in the write queue of a branch.
+///
+/// Tickets are increasing numbers, which give the order of the queue. Ticket 0 marks a free slot,
+/// and `u64::MAX` stands for a writer after all others.
 pub struct QueueTicket {
     store: Arc<Store>,
     branch: BranchId,

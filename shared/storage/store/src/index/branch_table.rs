@@ -6,8 +6,10 @@ use maniac_base::BranchId;
 
 use super::BranchState;
 
-/// Ids are given in order, and never reused. A lower id than the next one that has no state
-/// belongs to a *forgotten* branch, which was dropped before the retention.
+/// The states of an index's branches, by id.
+///
+/// Ids are given in order, and never reused. A lower id than the next one that has no state belongs
+/// to a *forgotten* branch, which was dropped before the retention began.
 pub(crate) struct BranchTable {
     states: BTreeMap<BranchId, BranchState>,
     next: BranchId,

@@ -1,9 +1,6 @@
 //! The state of a branch in the index.
 //!
 //! An index covers the log after one checkpoint.
-//!
-//! A *fast-forward* is a commit that takes all pages of another version or of a checkpoint, without
-//! copying them. A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 use maniac_base::{BranchId, Version};
 use maniac_chunk::Root;
@@ -34,7 +31,8 @@ pub(crate) struct BranchState {
     pub(super) heads: Heads,
 }
 
-/// The pages that a fast-forward takes.
+/// The pages that a fast-forward takes. A *fast-forward* is a commit that takes all pages of
+/// another version or of a checkpoint, without copying them.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum FastForward {
     Merged(BranchId, Version),

@@ -3,14 +3,12 @@
 //!
 //! A dropped branch has *expired* if it was dropped before the oldest checkpoint, and its last
 //! commit precedes the retention. Its record, and the merges from it, are kept only while they
-//! decide a *merge base*: the newest common ancestor of two versions.
+//! decide a [merge base](crate::MergeBases).
 //!
-//! The *tips* are the versions through which anything that is still readable reaches the expired
-//! history. The *anchors* are the versions whose ancestry must be preserved: the tips and their
-//! merge bases. A merge is *neutral* if both of its sides include the same anchors, so that
+//! The search starts from the tips: the versions through which anything that is still readable
+//! reaches the expired history. It preserves the ancestry of the *anchors*, which are the tips and
+//! their merge bases. A merge is *neutral* if both of its sides include the same anchors, so that
 //! removing it changes no anchor's descendants.
-//!
-//! A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
 
 use std::collections::BTreeSet;
 

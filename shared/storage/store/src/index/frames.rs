@@ -4,9 +4,6 @@
 //! laid out as a skew-binary list (Myers 1983, "An applicative random-access stack"). Finding the
 //! newest frame as of a version therefore takes O(log n) steps, even for page 1, which every
 //! transaction writes. A frame costs 24 bytes, and the head of a chain 4.
-//!
-//! A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//! previous frame.
 
 use maniac_base::PageNo;
 use maniac_log::{FrameRef, Stored};

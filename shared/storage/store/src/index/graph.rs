@@ -1,11 +1,5 @@
 //! Answers questions about all branches at once, by passes over their forks and merges. See
 //! docs/design/merges.md#merge-bases.
-//!
-//! A *tip* is a version whose merge bases (newest common ancestors) with the other tips are wanted.
-//! A version *includes* all its ancestors, through forks and merges.
-//!
-//! A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
-//! version.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +26,9 @@ impl Node {
 }
 
 /// The fork points, the merges and their sources, and some given points. Parents come first.
+///
+/// A version *includes* all its ancestors, through forks and merges. A *tip* is a version whose
+/// merge bases with the other tips are wanted.
 pub(crate) struct VersionGraph<'i> {
     index: &'i Index,
     nodes: Vec<Node>,

@@ -1,15 +1,4 @@
-//! Queries on lineages. A lineage is a branch and its ancestors, each up to a version.
-//!
-//! A page lineage lists where a snapshot's pages are. At a fast-forward, it continues with the
-//! source of that merge instead of the parent, so it can name a branch several times.
-//!
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
+//! Follows a branch to its ancestors, and answers queries on the resulting [`Lineage`].
 
 use maniac_base::{BranchId, PageNo, Version};
 use maniac_chunk::Root;
@@ -73,6 +62,9 @@ impl Index {
     }
 
     /// Returns the branches and versions in which a snapshot's pages are, in the order of a lookup.
+    ///
+    /// At a fast-forward, this *page lineage* continues with the source of that merge instead of
+    /// the parent, so it can name a branch several times.
     pub(crate) fn page_lineage(&self, branch: BranchId, at: Version) -> Lineage {
         let step = |&(id, limit): &(BranchId, Version)| {
             let state = &self.branches[id];

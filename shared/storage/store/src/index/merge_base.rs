@@ -1,14 +1,10 @@
-//! Finds the merge bases of two branches: their common ancestors that no other one includes.
+//! Finds the [merge bases](crate::MergeBases) of two branches.
 //!
 //! The search follows forks and merges from both sides, newest version first, and marks each branch
 //! with the sides that have reached it. A version that both have reached is a base. Its ancestors
 //! are marked as superseded, and the search ends when a side has no other versions left.
 //!
-//! The *superseded* versions are those that a base includes, so they cannot be bases themselves. A
-//! merge is recorded as its own version, the source branch and the source's version.
-//!
-//! A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
-//! version.
+//! A merge is recorded as its own version, the source branch and the source's version.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 

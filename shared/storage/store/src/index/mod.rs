@@ -1,4 +1,4 @@
-//! The in-memory index of an epoch.
+//! The in-memory index of an [epoch](crate::epoch::Epoch).
 //!
 //! - `frames` locates pages in the log.
 //! - `branches` holds the state of each branch, and `branch_table` finds it.
@@ -7,18 +7,6 @@
 //! - `expiry` forgets dropped branches.
 //!
 //! An entry costs 32 bytes, and each page in it 24.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *note* is the metadata of a log entry, whose meaning depends on the entry's kind.
-//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 mod branch_table;
 mod branches;
@@ -246,8 +234,8 @@ impl Index {
         self.bulk_root.is_some() && self.branches.iter().any(|(_, branch)| is_replaced(branch))
     }
 
-    /// Returns true if the entries span a retention step: the interval at which history is pruned,
-    /// which is at least `min_ms`.
+    /// Returns true if the entries span a [retention step](Retention::step_ms) of at least
+    /// `min_ms`.
     pub(crate) fn spans_step(&self, min_ms: u64) -> bool {
         let span = self
             .entries

@@ -1,6 +1,4 @@
 //! Manifest files. They are named by version and stored in `catalog/`, with copies in `chunks/`.
-//!
-//! A manifest describes one checkpoint. The *catalog* is the set of all manifests of a store.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -6,9 +6,6 @@
 //! | manifest, salts of its packs, encrypted (n) | tag (16) | checksum (8)
 //! encrypted: length of the manifest (8) | manifest | salt of each pack (16)
 //! ```
-//!
-//! A manifest describes a checkpoint, and packs are the files with its pages. A *salt* is the
-//! random value in a file's header from which that file's own key is derived.
 
 use std::path::{Path, PathBuf};
 

@@ -1,12 +1,4 @@
-//! The manifest: the immutable description of a checkpoint. See docs/format.md.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
+//! Encodes, reads and writes a [`Manifest`]. See docs/format.md.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -118,8 +110,8 @@ mod bulk_root_at {
 /// Returns the next bytes of a manifest that is being decoded, given their length.
 type TakeBytes<'t, 'a> = &'t mut dyn FnMut(usize) -> Result<&'a [u8], &'static str>;
 
-/// The description of a checkpoint: the store's branches, tags and settings at one version, the
-/// roots of their page trees, and the place at which the log continues.
+/// The immutable description of a checkpoint: the store's branches, tags and settings at one
+/// version, the roots of their page trees, their packs, and the place at which the log continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     /// The newest version in the checkpoint.
@@ -152,6 +144,9 @@ pub(crate) struct Manifest {
 }
 
 /// The page tree of a branch at a version.
+///
+/// A checkpoint *pins* each older version that a tag, a fork or a merge needs: it stores that
+/// version's tree, which thus outlives the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pin {
     pub branch: BranchId,

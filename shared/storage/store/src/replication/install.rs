@@ -7,13 +7,8 @@
 //! The store is unchanged until `arrived/` exists. After that, an interrupted installation is
 //! completed by the next process that opens the store. Current readers keep their files open.
 //!
-//! An *image* is a checkpoint whose files are open. It is received into `incoming/` and verified,
-//! before it is copied into the store.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
+//! A [`CheckpointImage`] is received into `incoming/` and verified, before it is copied into the
+//! store.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,14 +1,5 @@
 //! The sending side of replication. Durable entries and checkpoints can be read while other
 //! processes write.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::path::PathBuf;
 use std::sync::Arc;

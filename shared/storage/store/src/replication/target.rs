@@ -1,9 +1,4 @@
 //! The receiving side of replication: a store that follows a leader or a bucket.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *replica* (`is_replica`) is a node or a read replica of a cluster.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,4 @@
 //! Relates snapshots through forks and merges.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
-//! - A *point* is a branch at a version. `owner` moves it to the ancestor that committed that
-//!   version.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
 //! Edits a copy of a snapshot without committing anything.
 //!
-//! A *draft* holds the pages in which the copy differs from its base. A *spill file* is a temporary
-//! file for those that exceed the memory limit.
+//! The pages of a [`Draft`] that exceed the memory limit go to a [`SpillFile`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

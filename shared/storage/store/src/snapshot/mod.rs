@@ -1,20 +1,9 @@
 //! Takes and compares snapshots.
 //!
-//! A page is looked up first in the *overlay*, a writer's view of the commits that are not visible
-//! yet (the *tail*). Next come the frames in the epoch's index, along the *page lineage*: the
-//! branches and versions that supply the snapshot's pages, nearest first. The remaining pages come
-//! from the *origin*, which is a checkpoint's tree or a snapshot in an earlier epoch. A *draft* is
-//! an edited copy of a snapshot that is never committed.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - A *lineage* is a branch and its ancestors, each with the newest version that is included.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
+//! A page is looked up first in the [overlay](crate::snapshot::overlay::TailOverlay), if the
+//! snapshot is a writer's. Next come the frames in the epoch's index, along the
+//! [page lineage](crate::index::Index::page_lineage). The remaining pages come from a checkpoint's
+//! tree, or from a snapshot in an earlier epoch.
 
 mod ancestry;
 pub(crate) mod delta;
@@ -82,7 +71,8 @@ enum DraftPage {
     Spilled(u64),
 }
 
-/// The pages in which a private copy differs from a snapshot. It takes no lock, and leaves no file.
+/// An edited copy of a snapshot that is never committed. It holds the pages in which the copy
+/// differs, takes no lock, and leaves no file.
 pub struct Draft {
     base: Snapshot,
     pages: BTreeMap<PageNo, DraftPage>,

@@ -1,17 +1,7 @@
-//! Reads the pages of a snapshot from the tail, the log or a checkpoint.
+//! Reads the pages of a snapshot from the [tail](maniac_log::Head), the log or a checkpoint.
 //!
-//! A page is looked up first in the *overlay*, which holds a writer's commits from the tail, then
-//! in the epoch's index, and finally in the `Backing` from before the epoch.
-//!
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
+//! A page is looked up first in the [overlay](crate::snapshot::overlay::TailOverlay), then in the
+//! epoch's index, and finally in the `Backing` from before the epoch.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,7 +1,4 @@
 //! The facilities that have no portable equivalent. Their types have no values.
-//!
-//! A *capture* records the transactions of a plain SQLite file. A *parked* descriptor is kept open
-//! after use, because closing it would release the POSIX locks of the process.
 
 use std::ffi::OsStr;
 use std::fs::File;
