@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use maniac_base::{BranchId, Term, Version};
-use maniac_log::{Draft, EntryKind};
+use maniac_log::{EntryKind, NewEntry};
 
 use crate::edit::Input;
 
@@ -37,7 +37,7 @@ pub fn message(data: &[u8]) {
 
 /// Encodes a membership entry with this note.
 fn entry(note: &[u8]) -> Vec<u8> {
-    let draft = Draft {
+    let new_entry = NewEntry {
         kind: EntryKind::Membership,
         term: Term(1),
         branch: BranchId::MAIN,
@@ -52,7 +52,7 @@ fn entry(note: &[u8]) -> Vec<u8> {
         fast_forward: false,
         note: Cow::Borrowed(note),
     };
-    draft
+    new_entry
         .copy(0)
         .expect("nothing of it can fail")
         .bytes()

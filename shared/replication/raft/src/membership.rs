@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_log::{Draft, EntryCopy, EntryKind};
+use maniac_log::{EntryCopy, EntryKind, NewEntry};
 use openraft::Membership;
 
 /// What the cluster's log records about a member, beside its id.
@@ -59,7 +59,7 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
 
 /// Builds an entry without pages for Raft's own use. It inherits the previous entry's commit time.
 pub(crate) fn entry(kind: EntryKind, note: &[u8]) -> EntryCopy {
-    Draft::of_note(kind, Cow::Borrowed(note))
+    NewEntry::of_note(kind, Cow::Borrowed(note))
         .copy(0)
         .expect("encoding an entry without pages cannot fail")
 }

@@ -1,6 +1,6 @@
 //! Serialises changes to the log among threads and processes.
 //!
-//! One process at a time holds the [`AppendLock`], and with it the [`Tail`].
+//! One process at a time holds the [`AppendLock`], and with it the [`TailWriter`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::Head;
 use crate::lock::LockFile;
-use crate::tail::Tail;
+use crate::tail::TailWriter;
 
 /// A writer waits for the lock at least this long, even without a busy handler. The holder may be
 /// writing a large entry.
@@ -26,21 +26,21 @@ const SHORT_ATTEMPT: Duration = Duration::from_millis(1);
 /// contract of SQLite's busy handler.
 pub type BusyHandler<'a> = &'a dyn Fn() -> bool;
 
-/// Grants exclusive access to the `Tail`: by a mutex among threads, then by the `AppendLock`.
+/// Grants exclusive access to the `TailWriter`: by a mutex among threads, then by the `AppendLock`.
 pub(crate) struct Appender {
     files: Arc<LogFiles>,
     head: Arc<Head>,
     /// `Disk::forks` when the log was opened. Locks and threads do not survive a fork.
     forks: u64,
     /// `None` if the log is read-only.
-    writer: Mutex<Option<(AppendLock, Tail)>>,
+    writer: Mutex<Option<(AppendLock, TailWriter)>>,
 }
 
 impl Appender {
     pub(crate) fn new(
         files: Arc<LogFiles>,
         head: Arc<Head>,
-        writer: Option<(AppendLock, Tail)>,
+        writer: Option<(AppendLock, TailWriter)>,
     ) -> Appender {
         Appender {
             forks: files.disk().forks(),
@@ -79,7 +79,7 @@ impl Appender {
     /// Runs a closure under the append lock, for which it waits without a limit.
     pub(crate) fn with_lock<T, E: From<LogError>>(
         &self,
-        run: impl FnOnce(&Tail) -> Result<T, E>,
+        run: impl FnOnce(&TailWriter) -> Result<T, E>,
     ) -> Result<T, E> {
         // This busy handler never gives up.
         self.with_lock_or_busy(&|| true, run)
@@ -90,7 +90,7 @@ impl Appender {
     pub(crate) fn with_lock_or_busy<T, E: From<LogError>>(
         &self,
         busy_handler: BusyHandler<'_>,
-        run: impl FnOnce(&Tail) -> Result<T, E>,
+        run: impl FnOnce(&TailWriter) -> Result<T, E>,
     ) -> Result<T, E> {
         // Refuse a forked child, which would take the lock under its parent's number.
         self.check_process()?;

@@ -26,12 +26,9 @@ pub(crate) struct EntryContext<'a> {
 impl<'a> EntryContext<'a> {
     /// Returns the tag that authenticates an entry's header, frame list and position.
     pub(crate) fn head_tag(&self, nonce: Nonce, header: &[u8], frames: &[u8]) -> [u8; TAG] {
-        // Nothing is encrypted: the head is only associated data. It is the piece at offset 0.
-        self.cipher.encrypt(
-            piece_nonce(nonce, 0),
-            &self.context(header, frames),
-            &mut [],
-        )
+        // Nothing is encrypted: the head is only associated data. It is the item at offset 0.
+        self.cipher
+            .encrypt(item_nonce(nonce, 0), &self.context(header, frames), &mut [])
     }
 
     /// Verifies a tag that `head_tag` has computed.
@@ -45,7 +42,7 @@ impl<'a> EntryContext<'a> {
         let mut tag: [u8; TAG] = tag.try_into().expect("sixteen bytes");
         // The ciphertext is empty, so the buffer has only the tag.
         self.cipher.decrypt_in_place(
-            piece_nonce(nonce, 0),
+            item_nonce(nonce, 0),
             &self.context(header, frames),
             &mut tag,
         )?;
@@ -63,27 +60,27 @@ impl<'a> EntryContext<'a> {
     }
 }
 
-/// Encrypts and decrypts the pieces of one entry.
+/// Encrypts and decrypts the items of one entry.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryCipher<'a> {
     pub cipher: &'a Cipher,
     pub nonce: Nonce,
 }
 
-/// A separately encrypted piece of an entry.
+/// A separately encrypted item of an entry.
 #[derive(Clone, Copy)]
-pub(crate) enum Piece {
+pub(crate) enum BodyItem {
     Page(PageNo),
     /// A changeset or the note, by its index.
     Part(usize),
 }
 
-impl Piece {
-    /// Returns the associated data of the piece: one byte for its kind, and then its number.
+impl BodyItem {
+    /// Returns the associated data of the item: one byte for its kind, and then its number.
     fn context(self) -> [u8; 5] {
         let (kind, number) = match self {
-            Piece::Page(no) => (1, no.0),
-            Piece::Part(part) => (2, part as u32),
+            BodyItem::Page(no) => (1, no.0),
+            BodyItem::Part(part) => (2, part as u32),
         };
         let mut context = [kind; 5];
         context[1..].copy_from_slice(&number.to_le_bytes());
@@ -92,29 +89,29 @@ impl Piece {
 }
 
 impl EntryCipher<'_> {
-    /// Appends the encrypted piece to `buffer`. `offset` is its position in the entry.
-    pub(crate) fn append(&self, buffer: &mut Vec<u8>, piece: Piece, offset: u64, bytes: &[u8]) {
+    /// Appends the encrypted item to `buffer`. `offset` is its position in the entry.
+    pub(crate) fn append(&self, buffer: &mut Vec<u8>, item: BodyItem, offset: u64, bytes: &[u8]) {
         let start = buffer.len();
         buffer.extend_from_slice(bytes);
         let tag = self.cipher.encrypt(
-            piece_nonce(self.nonce, offset),
-            &piece.context(),
+            item_nonce(self.nonce, offset),
+            &item.context(),
             &mut buffer[start..],
         );
         buffer.extend_from_slice(&tag);
     }
 
-    /// Decrypts a piece into `out`, which must have the plaintext's length.
+    /// Decrypts an item into `out`, which must have the plaintext's length.
     pub(crate) fn decrypt_into(
         &self,
-        piece: Piece,
+        item: BodyItem,
         offset: u64,
         encrypted: &[u8],
         out: &mut [u8],
     ) -> Result<(), DecryptError> {
         self.cipher.decrypt_into(
-            piece_nonce(self.nonce, offset),
-            &piece.context(),
+            item_nonce(self.nonce, offset),
+            &item.context(),
             encrypted,
             out,
         )
@@ -122,18 +119,18 @@ impl EntryCipher<'_> {
 
     pub(crate) fn decrypt(
         &self,
-        piece: Piece,
+        item: BodyItem,
         offset: u64,
         encrypted: &[u8],
     ) -> Result<Vec<u8>, DecryptError> {
         self.cipher
-            .decrypt(piece_nonce(self.nonce, offset), &piece.context(), encrypted)
+            .decrypt(item_nonce(self.nonce, offset), &item.context(), encrypted)
     }
 }
 
-/// Returns the nonce of the piece at `offset`. It is unique within the entry. Between entries, a
+/// Returns the nonce of the item at `offset`. It is unique within the entry. Between entries, a
 /// collision is as unlikely as for random nonces.
-fn piece_nonce(mut nonce: Nonce, offset: u64) -> Nonce {
+fn item_nonce(mut nonce: Nonce, offset: u64) -> Nonce {
     for (byte, offset) in nonce[NONCE - 8..].iter_mut().zip(offset.to_le_bytes()) {
         *byte ^= offset;
     }

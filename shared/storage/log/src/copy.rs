@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use maniac_base::{PageNo, Term, Version};
 
-use crate::draft::Draft;
 use crate::entry::{Defect, EntryRef, FrameRef, Header, Stored};
 use crate::error::LogError;
+use crate::new_entry::NewEntry;
 
 /// A commit time that is up to this much before the previous one is raised to it.
 pub const CLOCK_TOLERANCE_MS: i64 = 60_000;
@@ -93,15 +93,15 @@ impl EntryCopy {
             .header
             .kind
             .ok_or_else(|| corrupt(Defect::Corrupt("its kind is unknown")))?;
-        let fields = Draft::of_header(kind, &entry.header, entry.note().map_err(corrupt)?);
-        let draft = Draft {
+        let fields = NewEntry::of_header(kind, &entry.header, entry.note().map_err(corrupt)?);
+        let new_entry = NewEntry {
             pages: &pages,
             stored: Box::new(stored),
             schema: &schema,
             changeset: &changeset,
             ..fields
         };
-        draft.copy(entry.header.time_ms)
+        new_entry.copy(entry.header.time_ms)
     }
 
     /// Returns a copy with another term.
@@ -109,9 +109,9 @@ impl EntryCopy {
     /// # Errors
     /// Does not fail in practice, because the pages are in memory.
     pub fn in_term(&self, term: Term) -> Result<EntryCopy, LogError> {
-        Draft {
+        NewEntry {
             term,
-            ..self.draft()
+            ..self.new_entry()
         }
         .copy(self.0.header.time_ms)
     }
@@ -121,7 +121,7 @@ impl EntryCopy {
     /// # Errors
     /// Does not fail in practice, because the pages are in memory.
     pub fn at_time(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
-        self.draft().copy(time_ms)
+        self.new_entry().copy(time_ms)
     }
 
     /// Returns its time in a log whose last entry has `last_ms`. Raft's own entries have no time.
@@ -157,8 +157,8 @@ impl EntryCopy {
         self.0.header.stored_parts(&self.0.bytes)
     }
 
-    /// Returns a draft for appending this entry to a log.
-    pub(crate) fn draft(&self) -> Draft<'_> {
+    /// Returns this entry in the form in which a log appends it.
+    pub(crate) fn new_entry(&self) -> NewEntry<'_> {
         let [schema, changeset, note] = self.parts();
         let header = &self.0.header;
         let stored = |page: PageNo| {
@@ -167,12 +167,12 @@ impl EntryCopy {
                 &self.0.bytes[frame.offset as usize..][..frame.stored.bytes() as usize],
             ))
         };
-        let fields = Draft::of_header(
+        let fields = NewEntry::of_header(
             header.kind.expect("the kind of a copy is known"),
             header,
             Cow::Borrowed(note),
         );
-        Draft {
+        NewEntry {
             pages: &self.0.pages,
             stored: Box::new(stored),
             schema,
@@ -207,11 +207,11 @@ impl PartialEq for EntryCopy {
     }
 }
 
-impl Draft<'_> {
-    /// Encodes the draft for proposing it to a cluster. See also [`EntryCopy::time_after`].
+impl NewEntry<'_> {
+    /// Encodes the entry for proposing it to a cluster. See also [`EntryCopy::time_after`].
     ///
     /// # Errors
-    /// Passes on errors of [`Draft::stored`].
+    /// Passes on errors of [`NewEntry::stored`].
     pub fn copy(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
         // The receiving log assigns the version, so that and the durable version are 0. The entry
         // is not part of a group, and is not encrypted.

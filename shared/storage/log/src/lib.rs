@@ -1,12 +1,13 @@
 //! The write-ahead log: entries in segment files, shared by processes through the file `HEAD`.
 //!
 //! [`Log`] is the entry point. It consists of `LogFiles` (segment files), `Syncer` (group commit)
-//! and `Appender` (the append lock), which guards the `Tail` (writes and repairs). [`ReplicaLog`],
-//! [`LogRekeying`] and [`LogShipping`] build on these parts for Raft, key rotation and buckets.
+//! and `Appender` (the append lock), which guards the `TailWriter` (writes and repairs).
+//! [`ReplicaLog`], [`LogRekeying`] and [`LogShipping`] build on these parts for Raft, key rotation
+//! and buckets.
 //!
 //! The log stores branch ids and pages, but does not interpret them: `maniac-store` builds
 //! snapshots, branches and checkpoints from the entries. The documentation of [`Log`] has an
-//! example that appends a [`Draft`], publishes it, and reads it back with a [`LogReader`].
+//! example that appends a [`NewEntry`], publishes it, and reads it back with a [`LogReader`].
 
 #![warn(missing_docs)]
 
@@ -18,7 +19,6 @@ mod compress;
 mod compressed;
 mod copy;
 mod create;
-mod draft;
 mod entry;
 mod error;
 mod files;
@@ -27,6 +27,7 @@ mod inspect;
 mod key;
 mod lock;
 mod log;
+mod new_entry;
 mod new_segment;
 mod recover;
 mod reencrypt;
@@ -45,7 +46,6 @@ pub use compress::{ClosedSegment, SegmentCompressor};
 pub use compressed::footer::Footer;
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
 pub use create::{create_joining_log, create_log, create_log_copy, log_exists, needs_recovery};
-pub use draft::{Draft, Prepared, StoredBytes};
 pub use entry::{
     BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote,
     TransactionNote,
@@ -59,6 +59,7 @@ pub use log::Log;
 pub use log::reader::{Cursor, LogReader};
 pub use log::suspend::SuspendedLog;
 pub use maniac_base::StoreId;
+pub use new_entry::{NewEntry, Prepared, StoredBytes};
 pub use reencrypt::LogRekeying;
 pub use replica::ReplicaLog;
 pub use replica_state::{Adopted, Ballot, LogPoint, MembershipAt, ReplicaState};

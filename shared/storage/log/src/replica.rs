@@ -10,11 +10,11 @@ use maniac_disk::replace_whole;
 
 use crate::appender::Appender;
 use crate::copy::EntryCopy;
-use crate::draft::Draft;
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
+use crate::new_entry::NewEntry;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{HEADER, sync_dir};
 use crate::sync::Syncer;
@@ -174,14 +174,14 @@ impl<'a> ReplicaLog<'a> {
             let mut entries = Vec::new();
             let mut bytes = 0;
             for (term, copy) in copies {
-                let draft = Draft {
+                let new_entry = NewEntry {
                     term: *term,
-                    ..copy.draft()
+                    ..copy.new_entry()
                 };
                 version = version.next();
                 time_ms = copy.time_after(time_ms);
                 // Each entry commits by itself (`false`). The durable version 0 is a placeholder.
-                let header = draft.header(
+                let header = new_entry.header(
                     version,
                     time_ms,
                     Version(0),
@@ -201,7 +201,7 @@ impl<'a> ReplicaLog<'a> {
                 };
                 entries.push(PendingEntry {
                     header,
-                    draft,
+                    new_entry,
                     prepared: None,
                 });
             }

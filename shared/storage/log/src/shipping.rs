@@ -17,7 +17,7 @@ use crate::head::{Head, LogEnd};
 use crate::segment::{self, HEADER, Segment, log_dir, segment_path};
 use crate::segment_key::SegmentKey;
 use crate::sync::Syncer;
-use crate::tail::Tail;
+use crate::tail::TailWriter;
 
 /// Copies raw segment bytes between a log and its copy in a bucket. See `Log::shipping`.
 pub struct LogShipping<'a> {
@@ -201,7 +201,7 @@ impl<'a> LogShipping<'a> {
     /// Closes the active segment, downloads the next one to a temporary file, and renames it.
     fn download_segment<E: From<LogError>>(
         &self,
-        tail: &Tail,
+        tail: &TailWriter,
         first: Version,
         start: LogEnd,
         download: impl FnOnce(&Path) -> Result<(), E>,
@@ -223,7 +223,7 @@ impl<'a> LogShipping<'a> {
     /// are incomplete or invalid.
     fn finish_download<E: From<LogError>>(
         &self,
-        tail: &Tail,
+        tail: &TailWriter,
         downloaded: Result<(), E>,
         first: Version,
         start: LogEnd,

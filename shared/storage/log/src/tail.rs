@@ -13,11 +13,11 @@ use maniac_base::Version;
 
 use crate::cipher::EntryCipher;
 use crate::claims::{Claims, SharedFile};
-use crate::draft::{Draft, Prepared};
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
+use crate::new_entry::{NewEntry, Prepared};
 use crate::recover::has_entry_after;
 use crate::segment::{self, Segment, TARGET_BYTES};
 use crate::sync::Syncer;
@@ -41,7 +41,7 @@ pub(crate) const SMALL: u64 = 256 << 10;
 /// A group of entries to append atomically.
 pub struct Proposal<'a> {
     /// The entries, each with the result of `Log::prepare` if that was called.
-    pub drafts: Vec<(Draft<'a>, Option<Box<Prepared>>)>,
+    pub entries: Vec<(NewEntry<'a>, Option<Box<Prepared>>)>,
     /// The commit time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
 }
@@ -49,7 +49,7 @@ pub struct Proposal<'a> {
 /// An entry whose header is assigned, and that is about to be written.
 pub(crate) struct PendingEntry<'a> {
     pub header: Header,
-    pub draft: Draft<'a>,
+    pub new_entry: NewEntry<'a>,
     pub prepared: Option<Box<Prepared>>,
 }
 
@@ -67,21 +67,21 @@ pub struct AppendedRange {
 }
 
 /// Writes and repairs the end of the log. It is reachable only while the append lock is held.
-pub(crate) struct Tail {
+pub(crate) struct TailWriter {
     files: Arc<LogFiles>,
     head: Arc<Head>,
     claims: Arc<Claims>,
     syncer: Arc<Syncer>,
 }
 
-impl Tail {
+impl TailWriter {
     pub(crate) fn new(
         files: Arc<LogFiles>,
         head: Arc<Head>,
         claims: Arc<Claims>,
         syncer: Arc<Syncer>,
     ) -> Self {
-        Tail {
+        TailWriter {
             files,
             head,
             claims,
@@ -121,16 +121,16 @@ impl Tail {
         let start = self.head.end();
         let time_ms = proposal.time_ms;
         let durable = self.head.durable();
-        let count = proposal.drafts.len();
+        let count = proposal.entries.len();
         let is_encrypted = self.files.keys().is_some();
         let mut entries = Vec::with_capacity(count);
-        for (n, (draft, prepared)) in proposal.drafts.into_iter().enumerate() {
+        for (n, (new_entry, prepared)) in proposal.entries.into_iter().enumerate() {
             let version = Version(start.version.0 + 1 + n as u64);
             let has_successor = n + 1 < count;
-            let header = draft.header(version, time_ms, durable, has_successor, is_encrypted);
+            let header = new_entry.header(version, time_ms, durable, has_successor, is_encrypted);
             entries.push(PendingEntry {
                 header,
-                draft,
+                new_entry,
                 prepared,
             });
         }
@@ -219,7 +219,7 @@ impl Tail {
             .then(|| RefCell::new(Vec::with_capacity(bytes as usize)));
         for PendingEntry {
             header,
-            draft,
+            new_entry,
             prepared,
         } in entries
         {
@@ -231,7 +231,7 @@ impl Tail {
             if end == start && (needs_new_segment || prepared.is_some()) {
                 self.close_segment(&segment, start)?;
                 if let Some(prepared) = prepared {
-                    return self.finish_prepared(*prepared, &header, &draft);
+                    return self.finish_prepared(*prepared, &header, &new_entry);
                 }
                 end = LogEnd {
                     version: start.version,
@@ -253,12 +253,12 @@ impl Tail {
             // Both are `None` if the store is not encrypted.
             let context = segment.context_at(end.position);
             let nonce = self.files.nonce_for(&header)?;
-            let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
+            let head = header.head(new_entry.frames(header.encrypted), context.zip(nonce));
             let cipher = context.zip(nonce).map(|(context, nonce)| EntryCipher {
                 cipher: context.cipher,
                 nonce,
             });
-            end.position = draft.write_body(header, cipher, head, end.position, &write)?;
+            end.position = new_entry.write_body(header, cipher, head, end.position, &write)?;
             end.version = header.version;
         }
         if let Some(gathered) = gathered {
@@ -272,12 +272,12 @@ impl Tail {
         &self,
         prepared: Prepared,
         header: &Header,
-        draft: &Draft<'_>,
+        new_entry: &NewEntry<'_>,
     ) -> Result<LogEnd, LogError> {
         let Prepared { segment, nonce } = prepared;
         let context = segment.context_at(header.version, header.time_ms, segment::HEADER);
-        // The *head* is the entry's header and page list, for which the body has left a gap.
-        let head = header.head(draft.frames(header.encrypted), context.zip(nonce));
+        // The body has left a gap for the entry's head.
+        let head = header.head(new_entry.frames(header.encrypted), context.zip(nonce));
         segment.write(&head, segment::HEADER)?;
         segment.finish(self.files.id(), header.version, header.time_ms)?;
         Ok(LogEnd {

@@ -13,7 +13,7 @@ use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_log::{
-    AppendedRange, Draft, Durability, EntryKind, Form, Log, LogError, Proposal, Stored,
+    AppendedRange, Durability, EntryKind, Form, Log, LogError, NewEntry, Proposal, Stored,
 };
 
 /// Creates a store's directory with an empty log, and returns its path.
@@ -37,7 +37,7 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
         .map(|no| (PageNo(no), Stored::new(Form::Image, 65536)))
         .collect();
     log.append::<LogError>(Durability::Full, || {
-        let draft = Draft {
+        let new_entry = NewEntry {
             kind: EntryKind::Transaction,
             term: Term(term),
             branch: BranchId::MAIN,
@@ -53,7 +53,7 @@ fn append(log: &Arc<Log>, term: u64, pages: u32, fill: u8) -> AppendedRange {
             note: Cow::Borrowed(&[]),
         };
         Ok(Proposal {
-            drafts: vec![(draft, None)],
+            entries: vec![(new_entry, None)],
             time_ms: 0,
         })
     })

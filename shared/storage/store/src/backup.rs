@@ -35,7 +35,7 @@ use crate::store::Store;
 /// The suffix of an incomplete backup's directory.
 const PARTIAL: &str = ".partial";
 /// Bytes that are written at a time.
-const PIECE: usize = 1 << 20;
+const BLOCK_BYTES: usize = 1 << 20;
 
 /// Copies a whole store, with its branches and history, to a new directory.
 pub struct Backup<'a> {
@@ -299,14 +299,14 @@ impl<'a> Backup<'a> {
                 .open(&to, Open::CreateNew)
                 .map_err(StoreError::io(&to, "create"))?;
             let length = packs.length(number)?;
-            for at in (0..length).step_by(PIECE) {
-                let mut piece = vec![0; (length - at).min(PIECE as u64) as usize];
+            for at in (0..length).step_by(BLOCK_BYTES) {
+                let mut block = vec![0; (length - at).min(BLOCK_BYTES as u64) as usize];
                 source
-                    .read_exact_at(&mut piece, at)
+                    .read_exact_at(&mut block, at)
                     .map_err(StoreError::io(&from, "read"))?;
-                file.write_all_at(&piece, at)
+                file.write_all_at(&block, at)
                     .map_err(StoreError::io(&to, "write"))?;
-                copied += piece.len() as u64;
+                copied += block.len() as u64;
                 if !should_continue(copied, total) {
                     return Err(StoreError::Interrupted { what: "the backup" });
                 }
@@ -371,8 +371,8 @@ impl<'a> Backup<'a> {
             }
             // A compressed segment is copied as a whole, and the cursor skips to its end.
             if let Some((footer, file)) = segment.compressed_file() {
-                for piece in file.chunks(PIECE) {
-                    copy.write(piece)?;
+                for block in file.chunks(BLOCK_BYTES) {
+                    copy.write(block)?;
                     report(copied + copy.written)?;
                 }
                 version = footer.last;
@@ -533,10 +533,10 @@ struct SegmentCopy<'a> {
 
 impl SegmentCopy<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        // An entry may be larger than memory, so buffer it in pieces.
-        for piece in bytes.chunks(PIECE) {
-            self.buffer.extend_from_slice(piece);
-            if self.buffer.len() >= PIECE {
+        // An entry may be larger than memory, so buffer it in blocks.
+        for block in bytes.chunks(BLOCK_BYTES) {
+            self.buffer.extend_from_slice(block);
+            if self.buffer.len() >= BLOCK_BYTES {
                 self.flush()?;
             }
         }

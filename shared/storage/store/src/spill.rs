@@ -69,7 +69,7 @@ impl SpillFile {
         let mut blocks = blocks.lock();
         let mut done = 0;
         while done < out.len() {
-            let (n, at, length) = piece(offset + done as u64, out.len() - done);
+            let (n, at, length) = locate_block(offset + done as u64, out.len() - done);
             blocks.load(&*self.file, n, true)?;
             out[done..done + length].copy_from_slice(&blocks.bytes[at..at + length]);
             done += length;
@@ -88,7 +88,7 @@ impl SpillFile {
         let mut blocks = blocks.lock();
         let mut done = 0;
         while done < bytes.len() {
-            let (n, at, length) = piece(offset + done as u64, bytes.len() - done);
+            let (n, at, length) = locate_block(offset + done as u64, bytes.len() - done);
             blocks.load(&*self.file, n, length < BLOCK)?;
             blocks.bytes[at..at + length].copy_from_slice(&bytes[done..done + length]);
             blocks.changed = true;
@@ -99,7 +99,7 @@ impl SpillFile {
 }
 
 /// Returns the block of `offset`, the offset within it, and how many of `left` bytes fit there.
-fn piece(offset: u64, left: usize) -> (usize, usize, usize) {
+fn locate_block(offset: u64, left: usize) -> (usize, usize, usize) {
     let n = (offset / BLOCK as u64) as usize;
     let at = (offset % BLOCK as u64) as usize;
     (n, at, left.min(BLOCK - at))

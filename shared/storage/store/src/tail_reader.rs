@@ -24,7 +24,7 @@ use crate::tail_cache::TailEntry;
 
 /// A summary of the tail, against which new entries are checked.
 #[derive(Default)]
-pub(crate) struct Tail {
+pub(crate) struct TailSummary {
     /// The newest transaction of each branch that has one there.
     heads: FxHashMap<BranchId, LogPoint>,
     /// True if the tail changes a branch, a tag or a setting.
@@ -35,7 +35,7 @@ pub(crate) struct Tail {
     pub page_size: u32,
 }
 
-impl Tail {
+impl TailSummary {
     pub(crate) fn head(&self, branch: BranchId) -> Option<LogPoint> {
         self.heads.get(&branch).copied()
     }
@@ -176,8 +176,8 @@ impl<'a> TailReader<'a> {
     }
 
     /// Summarizes the tail. The result stays current only while the caller holds the append lock.
-    pub(crate) fn summary(&self) -> Result<Tail, StoreError> {
-        let visited = self.visit(|tail: &mut Tail, item| {
+    pub(crate) fn summary(&self) -> Result<TailSummary, StoreError> {
+        let visited = self.visit(|tail: &mut TailSummary, item| {
             let header = &item.entry.header;
             tail.time_ms = Some(header.time_ms);
             tail.changes_branches |= item.changes_branches;

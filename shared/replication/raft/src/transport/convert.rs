@@ -485,7 +485,7 @@ impl SnapshotHeader {
 #[cfg(test)]
 mod tests {
     use maniac_base::{BranchId, PageNo};
-    use maniac_log::{Draft, Form, Stored};
+    use maniac_log::{Form, NewEntry, Stored};
 
     use super::*;
 
@@ -550,7 +550,7 @@ mod tests {
     fn formatting_a_request_reveals_no_page_or_row_bytes() {
         let formatted = |byte: u8| {
             let bytes = [byte; 512];
-            let draft = Draft {
+            let new_entry = NewEntry {
                 kind: EntryKind::Transaction,
                 term: Term(0),
                 branch: BranchId::MAIN,
@@ -565,7 +565,7 @@ mod tests {
                 fast_forward: false,
                 note: Default::default(),
             };
-            let request = append_request(draft.copy(0).unwrap());
+            let request = append_request(new_entry.copy(0).unwrap());
             format!("{request} {request:?} {0} {0:?}", request.entries[0])
         };
         assert_eq!(formatted(b'a'), formatted(b'b'));

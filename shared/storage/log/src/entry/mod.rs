@@ -25,7 +25,7 @@ use std::borrow::Cow;
 use maniac_base::{Checksum, LittleEndian, PageNo, checksum};
 use maniac_crypto::{Cipher, NONCE, Nonce};
 
-use crate::cipher::{EntryCipher, EntryContext, Piece};
+use crate::cipher::{BodyItem, EntryCipher, EntryContext};
 
 pub(crate) use check::{Checked, check};
 pub use frame::{Form, FrameRef, Stored};
@@ -244,7 +244,7 @@ impl<'a> EntryRef<'a> {
         sink: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.check_body().map_err(to_error)?;
-        let pieces = cipher.map(|(context, nonce)| EntryCipher {
+        let entry_cipher = cipher.map(|(context, nonce)| EntryCipher {
             cipher: context.cipher,
             nonce,
         });
@@ -254,13 +254,19 @@ impl<'a> EntryRef<'a> {
         let mut writer = BodyWriter::new(head, sink);
         for frame in self.frames() {
             let page = self.frame(&frame).map_err(to_error)?;
-            writer.page(|buffer| match pieces {
-                Some(pieces) => pieces.append(buffer, Piece::Page(frame.page), frame.offset, &page),
+            writer.page(|buffer| match entry_cipher {
+                Some(entry_cipher) => {
+                    entry_cipher.append(buffer, BodyItem::Page(frame.page), frame.offset, &page)
+                }
                 None => buffer.extend_from_slice(&page),
             })?;
         }
         let parts = self.parts().map_err(to_error)?;
-        writer.finish(&self.header, parts.each_ref().map(|part| &**part), pieces)
+        writer.finish(
+            &self.header,
+            parts.each_ref().map(|part| &**part),
+            entry_cipher,
+        )
     }
 
     /// Returns the schema changeset, the row changeset and the note.
@@ -268,8 +274,8 @@ impl<'a> EntryRef<'a> {
         Ok([self.schema()?, self.changeset()?, self.note()?])
     }
 
-    /// Returns the cipher for the pieces of an entry whose body is inline and encrypted.
-    fn pieces(&self) -> Option<EntryCipher<'a>> {
+    /// Returns the cipher for the items of an entry whose body is inline and encrypted.
+    fn entry_cipher(&self) -> Option<EntryCipher<'a>> {
         let Body::Inline(Some(cipher)) = self.body else {
             return None;
         };
@@ -304,8 +310,8 @@ impl<'a> EntryRef<'a> {
             &self.bytes[frame.offset as usize..][..frame.bytes() as usize],
             frame.stored,
         )?;
-        match self.pieces() {
-            Some(pieces) => decrypt_frame(&pieces, frame, stored).map(Cow::Owned),
+        match self.entry_cipher() {
+            Some(entry_cipher) => decrypt_frame(&entry_cipher, frame, stored).map(Cow::Owned),
             None => Ok(Cow::Borrowed(stored)),
         }
     }
@@ -357,9 +363,9 @@ impl<'a> EntryRef<'a> {
         }
         let (start, length) = self.header.part(part);
         let stored = &self.bytes[start as usize..][..length as usize];
-        match self.pieces() {
-            Some(pieces) if length > 0 => {
-                let decrypted = pieces.decrypt(Piece::Part(part as usize), start, stored);
+        match self.entry_cipher() {
+            Some(entry_cipher) if length > 0 => {
+                let decrypted = entry_cipher.decrypt(BodyItem::Part(part as usize), start, stored);
                 decrypted
                     .map(Cow::Owned)
                     .map_err(|_| Defect::Corrupt("a part of an entry has been altered"))
@@ -375,13 +381,13 @@ pub(crate) const NONCE_AT: (u64, u64) = (HEADER as u64, NONCE as u64);
 
 /// Decrypts a full page into `page`.
 pub(crate) fn decrypt_image(
-    pieces: &EntryCipher<'_>,
+    entry_cipher: &EntryCipher<'_>,
     frame: &FrameRef,
     encrypted: &[u8],
     page: &mut [u8],
 ) -> Result<(), Defect> {
-    pieces
-        .decrypt_into(Piece::Page(frame.page), frame.offset, encrypted, page)
+    entry_cipher
+        .decrypt_into(BodyItem::Page(frame.page), frame.offset, encrypted, page)
         .map_err(|_| ALTERED)
 }
 
@@ -390,10 +396,10 @@ const ALTERED: Defect = Defect::Corrupt("a page has been altered, or belongs els
 
 /// Decrypts a frame whose checksum has been verified.
 pub(crate) fn decrypt_frame(
-    pieces: &EntryCipher<'_>,
+    entry_cipher: &EntryCipher<'_>,
     frame: &FrameRef,
     stored: &[u8],
 ) -> Result<Vec<u8>, Defect> {
-    let decrypted = pieces.decrypt(Piece::Page(frame.page), frame.offset, stored);
+    let decrypted = entry_cipher.decrypt(BodyItem::Page(frame.page), frame.offset, stored);
     decrypted.map_err(|_| ALTERED)
 }

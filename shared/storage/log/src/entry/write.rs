@@ -4,7 +4,7 @@ use maniac_base::{Checksum, checksum};
 
 use super::header::Header;
 use super::layout::{CHECKSUM, Part};
-use crate::cipher::{EntryCipher, Piece};
+use crate::cipher::{BodyItem, EntryCipher};
 
 /// The size of each write. Linux caches a write as one folio if it can, and large folios come from
 /// cold memory: a 90 MB commit took 80 to 260 ms of CPU time with 1 MiB writes, and 61 ms with
@@ -69,7 +69,12 @@ impl<'a, E> BodyWriter<'a, E> {
                 // An empty part is stored without an authentication tag.
                 Some(cipher) if !bytes.is_empty() => {
                     let (offset, _) = header.part(part);
-                    cipher.append(&mut self.buffer, Piece::Part(part as usize), offset, bytes);
+                    cipher.append(
+                        &mut self.buffer,
+                        BodyItem::Part(part as usize),
+                        offset,
+                        bytes,
+                    );
                 }
                 _ => self.buffer.extend_from_slice(bytes),
             }

@@ -16,12 +16,12 @@ use crate::appender::{Appender, BusyHandler};
 use crate::cipher::EntryCipher;
 use crate::claims::Claims;
 use crate::compress::SegmentCompressor;
-use crate::draft::{Draft, Prepared};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
 use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
+use crate::new_entry::{NewEntry, Prepared};
 use crate::reencrypt::LogRekeying;
 use crate::replica::ReplicaLog;
 use crate::segment::{self, HEADER, segment_path};
@@ -60,7 +60,7 @@ const PURGE_BATCH: usize = 16;
 /// let log = Arc::new(Log::open(disk, directory.path().to_owned(), None)?);
 ///
 /// let pages = [(PageNo(1), Stored::new(Form::Image, 512))];
-/// let draft = Draft {
+/// let new_entry = NewEntry {
 ///     kind: EntryKind::Transaction,
 ///     term: Term(0),
 ///     branch: BranchId::MAIN,
@@ -75,7 +75,7 @@ const PURGE_BATCH: usize = 16;
 ///     fast_forward: false,
 ///     note: Cow::Borrowed(&[]),
 /// };
-/// let proposal = Proposal { drafts: vec![(draft, None)], time_ms: log.disk().now_ms() };
+/// let proposal = Proposal { entries: vec![(new_entry, None)], time_ms: log.disk().now_ms() };
 /// let appended = log.append(Durability::Full, || Ok::<_, LogError>(proposal))?;
 /// assert_eq!(log.visible(), Version(0));
 /// log.publish(Durability::Full, &appended)?;
@@ -260,8 +260,8 @@ impl Log {
     /// the active segment is empty.
     ///
     /// # Errors
-    /// `Io` if writing fails, or an error of [`Draft::stored`]. The log is unchanged.
-    pub fn prepare(&self, draft: &Draft<'_>) -> Result<Option<Box<Prepared>>, LogError> {
+    /// `Io` if writing fails, or an error of [`NewEntry::stored`]. The log is unchanged.
+    pub fn prepare(&self, new_entry: &NewEntry<'_>) -> Result<Option<Box<Prepared>>, LogError> {
         if self.head.end().position == segment::HEADER {
             // A new segment would have the same name as the empty one.
             return Ok(None);
@@ -269,7 +269,7 @@ impl Log {
         let segment = self.files.begin_segment()?;
         // Only the layout matters here. The version, the time and the durable version are assigned
         // when the entry is appended.
-        let header = draft.header(Version(0), 0, Version(0), false, segment.cipher().is_some());
+        let header = new_entry.header(Version(0), 0, Version(0), false, segment.cipher().is_some());
         let start = segment::HEADER + header.frames_start();
         let nonce = self.files.nonce_for(&header)?;
         let cipher = segment
@@ -277,7 +277,7 @@ impl Log {
             .zip(nonce)
             .map(|(cipher, nonce)| EntryCipher { cipher, nonce });
         // Leave a gap for the head, which is written at the append.
-        draft.write_body(header, cipher, Vec::new(), start, &|bytes, offset| {
+        new_entry.write_body(header, cipher, Vec::new(), start, &|bytes, offset| {
             segment.write(bytes, offset)
         })?;
         segment.sync()?;

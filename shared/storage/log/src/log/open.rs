@@ -21,7 +21,7 @@ use crate::recover::open_head;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{self, Segment};
 use crate::sync::Syncer;
-use crate::tail::Tail;
+use crate::tail::TailWriter;
 
 impl Log {
     /// Opens an existing log, and recovers it if necessary. It is read-only if the directory is.
@@ -151,7 +151,8 @@ impl Log {
         let writer = match lock {
             Some(lock) => {
                 let lock = AppendLock::new(lock, &head)?;
-                let tail = Tail::new(files.clone(), head.clone(), claims.clone(), syncer.clone());
+                let tail =
+                    TailWriter::new(files.clone(), head.clone(), claims.clone(), syncer.clone());
                 Some((lock, tail))
             }
             None => None,

@@ -632,19 +632,19 @@ impl<'a> Checkpointer<'a> {
         // Write the trees into one new pack.
         let compression = effective_compression(self.log, &epoch.index.read());
         let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
-        let mut draft = self.draft(&epoch, &mut writer)?;
+        let mut manifest = self.manifest_with_trees(&epoch, &mut writer)?;
         if let Some(snapshot) = archived {
             let branch = snapshot.branch();
             let at = snapshot.version();
             // The relatives are the stored trees that are likely to share pages with this version.
             let relatives = {
                 let index = epoch.index.read();
-                StoredTrees::new(&index, draft.trees()).relatives(&index, (branch, at))
+                StoredTrees::new(&index, manifest.trees()).relatives(&index, (branch, at))
             };
             let update =
                 Update::of_all_pages(snapshot, relatives.iter().map(|tree| tree.root).collect());
             let root = update.write(snapshot, &mut writer)?;
-            draft.pins.push(Pin {
+            manifest.pins.push(Pin {
                 branch,
                 at,
                 version: at,
@@ -652,14 +652,14 @@ impl<'a> Checkpointer<'a> {
             });
         }
         let bulk_root = match bulk {
-            Some(bulk) => Some(bulk.write(&draft.branches[&bulk.branch].root, &mut writer)?),
+            Some(bulk) => Some(bulk.write(&manifest.branches[&bulk.branch].root, &mut writer)?),
             None => None,
         };
         // Drop the records of branches that were dropped before the retained history begins.
-        if draft.branches.values().any(|branch| branch.dropped)
+        if manifest.branches.values().any(|branch| branch.dropped)
             && let Some(oldest) = self.start_of_history()?
         {
-            epoch.index.read().forget_expired(&mut draft, &oldest);
+            epoch.index.read().forget_expired(&mut manifest, &oldest);
         }
         let bytes = if writer.is_empty() {
             0
@@ -679,7 +679,7 @@ impl<'a> Checkpointer<'a> {
             // The list may shrink again in the compaction below.
             packs: packs.sorted_numbers(),
             last_pack: number,
-            ..draft
+            ..manifest
         };
         let is_full = trigger == Trigger::GarbageCollection;
         let copied = match bulk {
@@ -723,7 +723,7 @@ impl<'a> Checkpointer<'a> {
 
     /// Writes the trees at the end of a private epoch, and returns their manifest without its
     /// packs.
-    pub(crate) fn draft(
+    pub(crate) fn manifest_with_trees(
         &self,
         epoch: &Arc<Epoch>,
         writer: &mut Writer,

@@ -329,7 +329,8 @@ impl<'a> Eraser<'a> {
         let mut writer = Writer::begin(&old, scratch, compression, 0)?;
         for (version, epoch) in [(self.first, &base), (head, &newest)] {
             if let Entry::Vacant(vacant) = kept.entry(version) {
-                vacant.insert(Checkpointer::new(self.store).draft(epoch, &mut writer)?);
+                vacant
+                    .insert(Checkpointer::new(self.store).manifest_with_trees(epoch, &mut writer)?);
             }
         }
         self.pin_references(plan, &mut kept, &mut writer)?;

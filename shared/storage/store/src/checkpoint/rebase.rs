@@ -28,7 +28,7 @@ use crate::store::Store;
 use crate::upload_state::UploadState;
 
 /// The number of pages between two checks for cancellation.
-const PIECE: usize = 1 << 14;
+const BATCH_PAGES: usize = 1 << 14;
 
 /// Rewrites a checkpoint so that it reuses the packs that another node has uploaded.
 pub struct Rebaser<'a> {
@@ -97,7 +97,7 @@ impl<'a> Rebaser<'a> {
         for (tree, root) in manifest.trees_by_age() {
             let snapshot = Snapshot::from_epoch(self.store, &epoch, tree.branch, tree.at)?;
             // `None` keeps the plan from building on our own trees, whose packs the bucket lacks.
-            *root = write_in_pieces(
+            *root = write_in_batches(
                 stored.plan(&epoch, &snapshot, None)?,
                 &snapshot,
                 &mut writer,
@@ -137,8 +137,8 @@ impl<'a> Rebaser<'a> {
     }
 }
 
-/// Writes a tree in pieces, so that cancellation is prompt.
-fn write_in_pieces(
+/// Writes a tree in batches, so that cancellation is prompt.
+fn write_in_batches(
     mut update: Update,
     snapshot: &Snapshot,
     writer: &mut Writer,
@@ -146,8 +146,8 @@ fn write_in_pieces(
 ) -> Result<Root, StoreError> {
     let mut rest = std::mem::take(&mut update.changed).into_iter();
     loop {
-        update.changed = rest.by_ref().take(PIECE).collect();
-        // Each piece is an update of the tree that the previous piece has produced.
+        update.changed = rest.by_ref().take(BATCH_PAGES).collect();
+        // Each batch is an update of the tree that the previous batch has produced.
         update.base = update.write(snapshot, writer)?;
         if rest.len() == 0 {
             return Ok(update.base);

@@ -12,7 +12,7 @@ use maniac_log::{
 use crate::checkpoint::checkpointer::Checkpointer;
 use crate::cluster_node::ClusterNode;
 use crate::commit::cluster_appender::ClusterAppender;
-use crate::commit::request::{AppendRequest, Appended, ControlEntry, MakeDraft};
+use crate::commit::request::{AppendRequest, Appended, BuildEntry, ControlEntry};
 use crate::conflict;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -22,7 +22,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::overlay::TailOverlay;
 use crate::store::Store;
 use crate::tail_cache::TailEntry;
-use crate::tail_reader::{Tail, TailReader, Visited};
+use crate::tail_reader::{TailReader, TailSummary, Visited};
 
 /// Checks entries for conflicts, appends them to the log and makes them visible.
 ///
@@ -80,7 +80,7 @@ impl<'a> Appender<'a> {
         })
     }
 
-    /// Checks the requests against the index and the tail, and drafts their entries. Runs under the
+    /// Checks the requests against the index and the tail, and builds their entries. Runs under the
     /// append lock.
     fn propose<'e>(&self, requests: Vec<AppendRequest<'e>>) -> Result<Proposal<'e>, StoreError> {
         // A request has a truncation count only if it was built on the tail. Refuse it if that base
@@ -99,7 +99,7 @@ impl<'a> Appender<'a> {
         let mut tail = if has_tail {
             TailReader::new(self.epochs).summary()?
         } else {
-            Tail::default()
+            TailSummary::default()
         };
         // Control entries are checked against the index only, so publish a tail that affects them.
         let depends_on_tail =
@@ -108,7 +108,7 @@ impl<'a> Appender<'a> {
         // know before any further entry can be checked.
         if tail.changes_branches || requests.iter().any(depends_on_tail) {
             self.publish_up_to(self.log.head().written(), self.log.truncations())?;
-            tail = Tail::default();
+            tail = TailSummary::default();
         }
 
         // The new time must not precede that of the newest entry, whether that is visible or not.
@@ -116,12 +116,12 @@ impl<'a> Appender<'a> {
         let time_ms = ClusterNode::new(self.store).commit_time(last_ms);
         let epoch = self.epochs.current();
         let index = epoch.index.read();
-        let mut drafts = Vec::with_capacity(requests.len());
+        let mut entries = Vec::with_capacity(requests.len());
         for request in requests {
-            let draft = (request.draft)(&index, &tail)?;
-            drafts.push((draft, request.prepared));
+            let new_entry = (request.build)(&index, &tail)?;
+            entries.push((new_entry, request.prepared));
         }
-        Ok(Proposal { drafts, time_ms })
+        Ok(Proposal { entries, time_ms })
     }
 
     /// Publishes the commits of a writer that died between writing and publishing them. Otherwise
@@ -267,32 +267,32 @@ impl<'a> Appender<'a> {
         Ok(snapshot.with(newest.version, newest.page_count, newest.page_size, overlay))
     }
 
-    /// Appends a control entry. In a cluster, a branch change is drafted again if it loses a
+    /// Appends a control entry. In a cluster, a branch change is built again if it loses a
     /// conflict with another node's entry.
-    /// `draft` builds the entry from the latest index and tail, or refuses the change.
+    /// `build` makes the entry from the latest index and tail, or refuses the change.
     pub(crate) fn append_control(
         &self,
         branch: BranchId,
-        draft: impl Fn(&Index, &Tail) -> Result<ControlEntry, StoreError>,
+        build: impl Fn(&Index, &TailSummary) -> Result<ControlEntry, StoreError>,
     ) -> Result<Version, StoreError> {
         let may_lose = Cell::new(false);
         loop {
-            let draft: MakeDraft<'_> = Box::new(|index, tail| {
-                let draft = draft(index, tail)?;
+            let build: BuildEntry<'_> = Box::new(|index, tail| {
+                let entry = build(index, tail)?;
                 let branch_changes = [
                     EntryKind::BranchCreated,
                     EntryKind::BranchDropped,
                     EntryKind::BranchRenamed,
                 ];
-                may_lose.set(self.log.is_replica() && branch_changes.contains(&draft.kind));
-                Ok(draft.into_draft())
+                may_lose.set(self.log.is_replica() && branch_changes.contains(&entry.kind));
+                Ok(entry.into_new_entry())
             });
             let request = AppendRequest {
                 branch,
                 is_control: true,
                 truncations: None,
                 prepared: None,
-                draft,
+                build,
             };
             // There is no busy handler, and no write lock to pass on when the entry is written.
             let version = self

@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Kind, Term, Version};
-use maniac_log::{Draft, Durability, EntryCopy, EntryKind, Log, TruncationCount};
+use maniac_log::{Durability, EntryCopy, EntryKind, Log, NewEntry, TruncationCount};
 
 use crate::checkpoint::checkpointer::Checkpointer;
 use crate::cluster_node::ClusterNode;
@@ -25,7 +25,7 @@ use crate::conflict;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::store::{Acknowledged, Store};
-use crate::tail_reader::{Tail, TailReader};
+use crate::tail_reader::{TailReader, TailSummary};
 
 /// Proposes an entry to the cluster and determines its outcome.
 pub(crate) struct ClusterAppender<'a> {
@@ -184,7 +184,7 @@ impl<'a> ClusterAppender<'a> {
         self.epochs.refresh()?;
         // A control entry is checked against the visible state only.
         let tail = if request.is_control {
-            Tail::default()
+            TailSummary::default()
         } else {
             TailReader::new(self.epochs).summary()?
         };
@@ -194,29 +194,31 @@ impl<'a> ClusterAppender<'a> {
             return Err(self.store.lost(version).into());
         }
         let epoch = self.epochs.current();
-        let draft = (request.draft)(&epoch.index.read(), &tail)?;
+        let new_entry = (request.build)(&epoch.index.read(), &tail)?;
         // Term 0 means that the base is committed, so any leader may accept the entry.
-        let term = tail.head(draft.branch).map_or(Term(0), |head| head.term);
+        let term = tail
+            .head(new_entry.branch)
+            .map_or(Term(0), |head| head.term);
         // A transaction gets a random identity, by which its outcome can be looked up.
-        let note = match draft.kind {
+        let note = match new_entry.kind {
             EntryKind::Transaction => {
                 let identity = self
                     .log
                     .disk()
                     .random()
                     .map_err(StoreError::io(self.log.path(), "find a random number for"))?;
-                let note = [&draft.note[..], &identity.to_le_bytes()].concat();
+                let note = [&new_entry.note[..], &identity.to_le_bytes()].concat();
                 Cow::Owned(note)
             }
-            _ => draft.note.clone(),
+            _ => new_entry.note.clone(),
         };
-        let draft = Draft {
+        let new_entry = NewEntry {
             note,
             term,
-            ..draft
+            ..new_entry
         };
         let time_ms = ClusterNode::new(self.store).commit_time(self.store.last_time_ms());
-        Ok(draft.copy(time_ms)?)
+        Ok(new_entry.copy(time_ms)?)
     }
 
     /// Returns the version of a transaction after the cluster has replied, or the reason why it had

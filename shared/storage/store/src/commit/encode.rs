@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource, Term, Version};
-use maniac_log::{Draft, EntryKind, Form, LogError, Stored, TransactionNote};
+use maniac_log::{EntryKind, Form, LogError, NewEntry, Stored, TransactionNote};
 use smallvec::SmallVec;
 
 use crate::commit::request::AppendRequest;
@@ -17,7 +17,7 @@ use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::index::Index;
 use crate::manifests::catalog;
-use crate::tail_reader::Tail;
+use crate::tail_reader::TailSummary;
 
 /// Larger transactions do not cache their page images, which would evict other pages.
 const MAX_CACHED_IMAGES: usize = 16;
@@ -104,9 +104,9 @@ impl<'a> EncodedTransaction<'a> {
     }
 
     /// Describes the log entry. A cluster sets its term and its identity later.
-    fn draft(&self) -> Draft<'_> {
+    fn new_entry(&self) -> NewEntry<'_> {
         let base = self.transaction.base();
-        Draft {
+        NewEntry {
             kind: EntryKind::Transaction,
             term: Term(0),
             branch: base.branch(),
@@ -141,7 +141,7 @@ impl<'a> EncodedTransaction<'a> {
         // Write a large entry to a file of its own now, so that the append lock is held only
         // briefly.
         let prepared = if is_large {
-            store.log().prepare(&self.draft())?
+            store.log().prepare(&self.new_entry())?
         } else {
             None
         };
@@ -157,15 +157,15 @@ impl<'a> EncodedTransaction<'a> {
             is_control: false,
             prepared,
             truncations: base_truncations,
-            draft: Box::new(|index, tail| {
+            build: Box::new(|index, tail| {
                 self.check(index, tail)?;
-                Ok(self.draft())
+                Ok(self.new_entry())
             }),
         })
     }
 
     /// Checks that the base is still the head of the branch, and that the page size matches.
-    fn check(&self, index: &Index, tail: &Tail) -> Result<(), StoreError> {
+    fn check(&self, index: &Index, tail: &TailSummary) -> Result<(), StoreError> {
         let base = self.transaction.base();
         let state = base.store().epochs().known_branch(index, base.branch())?;
         let head = tail

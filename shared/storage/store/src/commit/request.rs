@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 
 use maniac_base::{BranchId, Version};
-use maniac_log::{Draft, EntryKind, Prepared, TruncationCount};
+use maniac_log::{EntryKind, NewEntry, Prepared, TruncationCount};
 
 use crate::commit::id::PendingCommit;
 use crate::error::StoreError;
 use crate::index::Index;
-use crate::tail_reader::Tail;
+use crate::tail_reader::TailSummary;
 
-pub(crate) type MakeDraft<'a> =
-    Box<dyn FnOnce(&Index, &Tail) -> Result<Draft<'a>, StoreError> + 'a>;
+pub(crate) type BuildEntry<'a> =
+    Box<dyn FnOnce(&Index, &TailSummary) -> Result<NewEntry<'a>, StoreError> + 'a>;
 
-/// A request to append one entry. `draft` builds or refuses it, given the latest index and tail.
+/// A request to append one entry. `build` makes or refuses it, given the latest index and tail.
 pub(crate) struct AppendRequest<'a> {
     pub branch: BranchId,
     /// True for a [`ControlEntry`], false for a transaction.
@@ -22,7 +22,7 @@ pub(crate) struct AppendRequest<'a> {
     pub truncations: Option<(Version, TruncationCount)>,
     /// The body of a large entry, if it has been written to a file of its own in advance.
     pub prepared: Option<Box<Prepared>>,
-    pub draft: MakeDraft<'a>,
+    pub build: BuildEntry<'a>,
 }
 
 pub(crate) struct Appended {
@@ -56,11 +56,11 @@ pub(crate) fn control_entry(
 }
 
 impl ControlEntry {
-    pub(crate) fn into_draft<'a>(self) -> Draft<'a> {
-        Draft {
+    pub(crate) fn into_new_entry<'a>(self) -> NewEntry<'a> {
+        NewEntry {
             branch: self.branch,
             base: self.base,
-            ..Draft::of_note(self.kind, Cow::Owned(self.note))
+            ..NewEntry::of_note(self.kind, Cow::Owned(self.note))
         }
     }
 }

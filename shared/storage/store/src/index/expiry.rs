@@ -20,9 +20,9 @@ use crate::manifests::manifest::Manifest;
 use crate::refs::{RESERVED_PREFIX, STAGING_BRANCH};
 
 impl Index {
-    /// Removes the records that no merge can need from `draft`, the manifest of this index's last
+    /// Removes the records that no merge can need from `manifest`, which is that of this index's last
     /// version. The local history starts at `oldest`.
-    pub(crate) fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
+    pub(crate) fn forget_expired(&self, manifest: &mut Manifest, oldest: &Manifest) {
         // Neither the disk nor a bucket retains history before this version.
         let horizon = self.horizon(oldest);
         let is_expired = |id: BranchId| {
@@ -32,19 +32,24 @@ impl Index {
                 && oldest.branches.get(&id).is_none_or(|record| record.dropped)
                 && self.branches[id].head() <= horizon
         };
-        let pins = Vec::from_iter(draft.pins.iter().map(|pin| (pin.branch, pin.at)));
+        let pins = Vec::from_iter(manifest.pins.iter().map(|pin| (pin.branch, pin.at)));
         let obsolete = self.obsolete_merges(horizon, &is_expired, &pins);
 
         // Keep the records that are reachable from an unexpired branch, a pin or a tag, through
         // parents and the remaining merges.
-        let mut pending =
-            Vec::from_iter(draft.branches.keys().copied().filter(|id| !is_expired(*id)));
+        let mut pending = Vec::from_iter(
+            manifest
+                .branches
+                .keys()
+                .copied()
+                .filter(|id| !is_expired(*id)),
+        );
         pending.extend(
             pins.iter()
                 .map(|(branch, _)| *branch)
-                .chain(draft.tags.iter().map(|tag| tag.branch)),
+                .chain(manifest.tags.iter().map(|tag| tag.branch)),
         );
-        let mut unreached = std::mem::take(&mut draft.branches);
+        let mut unreached = std::mem::take(&mut manifest.branches);
         while let Some(id) = pending.pop() {
             // The record has been visited already, or does not exist.
             let Some(mut record) = unreached.remove(&id) else {
@@ -60,7 +65,7 @@ impl Index {
                     .map(|(_, source, _)| *source)
                     .chain(record.parent),
             );
-            draft.branches.insert(id, record);
+            manifest.branches.insert(id, record);
         }
     }
 

@@ -163,7 +163,7 @@ impl FrameLocation {
 }
 
 /// The frames that make up a page, from the newest back to the last full image.
-pub(crate) type Pieces = Vec<FrameLocation>;
+pub(crate) type FrameChain = Vec<FrameLocation>;
 
 /// The newest frame of each page, as a table of tables, because a branch may write few of many
 /// pages.

@@ -36,7 +36,7 @@ use branches::FastForward;
 use frames::Frames;
 
 pub(crate) use branches::{BranchState, Point};
-pub(crate) use frames::{FrameId, FrameLocation, OFFSET_UNIT, Pieces};
+pub(crate) use frames::{FrameChain, FrameId, FrameLocation, OFFSET_UNIT};
 pub use graph::MAX_BASE_DEPTH;
 pub use lineage::MergedBranch;
 pub(crate) use lineage::{Lineage, Origin};
@@ -432,7 +432,7 @@ impl Index {
             ));
         }
         // In a cluster, another node's entry may have taken the id or the name, or dropped the
-        // parent, since this one was drafted. The entry then has no effect.
+        // parent, since this one was built. The entry then has no effect.
         let takes_effect = header.branch == self.next_branch()
             && self.branch(note.parent).is_some()
             && !self.is_taken(&note.name, header.branch);
@@ -680,17 +680,17 @@ impl Index {
 
     /// Returns the frames that make up a page, newest first. If the last one is a difference, it
     /// applies to the page from before the index.
-    pub(crate) fn pieces(&self, id: FrameId) -> Pieces {
-        let mut pieces = Pieces::new();
+    pub(crate) fn chain(&self, id: FrameId) -> FrameChain {
+        let mut chain = FrameChain::new();
         let mut next = Some(id);
         while let Some(id) = next {
-            let piece = self.location(id);
-            pieces.push(piece);
-            if piece.stored.is_image() {
+            let location = self.location(id);
+            chain.push(location);
+            if location.stored.is_image() {
                 break;
             }
             next = self.frames.older(id);
         }
-        pieces
+        chain
     }
 }

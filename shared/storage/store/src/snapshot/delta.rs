@@ -107,11 +107,11 @@ fn decode_head(head: &[u8; HEAD]) -> (usize, usize) {
 pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
     let mut reach: Option<Range<usize>> = None;
     let mut rest = difference;
-    while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
+    while let Some((head, payload)) = rest.split_first_chunk::<HEAD>() {
         let (start, length) = decode_head(head);
         let first_start = reach.map_or(start, |reach| reach.start);
         reach = Some(first_start..start + length);
-        rest = tail.get(length..)?;
+        rest = payload.get(length..)?;
     }
     reach
 }
@@ -119,15 +119,15 @@ pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
 /// Applies a difference to a page in place.
 pub(crate) fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
     let mut rest = difference;
-    while let Some((head, tail)) = rest.split_first_chunk::<HEAD>() {
+    while let Some((head, payload)) = rest.split_first_chunk::<HEAD>() {
         let (start, length) = decode_head(head);
         let target = page
             .get_mut(start..start + length)
             .ok_or(Defect::Corrupt("a difference reaches beyond its page"))?;
-        if length > tail.len() {
+        if length > payload.len() {
             return Err(Defect::Corrupt("a difference ends inside a run"));
         }
-        let (bytes, after) = tail.split_at(length);
+        let (bytes, after) = payload.split_at(length);
         target.copy_from_slice(bytes);
         rest = after;
     }

@@ -23,7 +23,7 @@ pub(crate) struct TailOverlay {
 
 impl TailOverlay {
     /// Returns the entries that wrote a page, with the locations of their frames, newest first.
-    pub(crate) fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, FrameLocation)> {
+    pub(crate) fn chain(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, FrameLocation)> {
         self.entries
             .iter()
             .rev()

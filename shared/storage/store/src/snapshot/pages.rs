@@ -206,7 +206,7 @@ impl Snapshot {
         if no.0 == 0 || no.0 > self.page_count {
             return Ok(None);
         }
-        let Some((entry, newest)) = overlay.pieces(no).next() else {
+        let Some((entry, newest)) = overlay.chain(no).next() else {
             return Ok(None);
         };
         if let Some(page) = entry.assembled.lock().get(&no) {
@@ -217,11 +217,11 @@ impl Snapshot {
         }
 
         // Apply the differences to the overlay's last full image, or else to the visible page.
-        let pieces = || overlay.pieces(no).map(|(_, piece)| piece);
-        let differences: Vec<FrameLocation> = pieces()
-            .take_while(|piece| !piece.stored.is_image())
+        let chain = || overlay.chain(no).map(|(_, location)| location);
+        let differences: Vec<FrameLocation> = chain()
+            .take_while(|location| !location.stored.is_image())
             .collect();
-        let mut image = match pieces().nth(differences.len()) {
+        let mut image = match chain().nth(differences.len()) {
             Some(image) => self.stored(&overlay.epoch, no, &image)?.into_owned(),
             None => self
                 .load_page(no, self.locate(no))?
@@ -277,8 +277,8 @@ impl Snapshot {
     fn overlay_differences(&self, no: PageNo) -> usize {
         let mut differences = 0;
         if let Some(overlay) = &self.overlay {
-            for (_, piece) in overlay.pieces(no) {
-                if piece.stored.is_image() {
+            for (_, location) in overlay.chain(no) {
+                if location.stored.is_image() {
                     return differences;
                 }
                 differences += 1;
@@ -400,15 +400,15 @@ impl Snapshot {
         if newest.stored.is_image() {
             return Ok(self.stored(&self.epoch, no, &newest)?.into());
         }
-        let pieces = self.epoch.index.read().pieces(frame);
-        // The differences apply to the oldest piece if that is a full image, and otherwise to the
+        let chain = self.epoch.index.read().chain(frame);
+        // The differences apply to the oldest frame if that is a full image, and otherwise to the
         // page from before the epoch.
-        let (mut page, differences) = match pieces.split_last() {
+        let (mut page, differences) = match chain.split_last() {
             Some((image, differences)) if image.stored.is_image() => (
                 self.stored(&self.epoch, no, image)?.into_owned(),
                 differences,
             ),
-            _ => (self.backing_page(no)?.into_vec(self.page_size), &pieces[..]),
+            _ => (self.backing_page(no)?.into_vec(self.page_size), &chain[..]),
         };
         self.apply(&self.epoch, no, differences, &mut page)?;
         let page: Arc<[u8]> = page.into();

@@ -71,16 +71,16 @@ impl ChangeQueue {
                 Err(error) => return is_complete && error == Errno::AGAIN,
             };
             let mut rest = &buffer[..length];
-            while let Some((header, tail)) = rest.split_first_chunk::<EVENT_HEADER>() {
+            while let Some((header, payload)) = rest.split_first_chunk::<EVENT_HEADER>() {
                 // The header has the watch, the event's mask, a cookie that pairs renames, and the
                 // length of the name with its padding of NULs.
                 let [watch, mask, _, padded] =
                     std::array::from_fn(|n| u32::from_ne_bytes(header.as_chunks().0[n]));
-                let name = tail[..padded as usize]
+                let name = payload[..padded as usize]
                     .split(|byte| *byte == 0)
                     .next()
                     .unwrap_or_default();
-                rest = &tail[padded as usize..];
+                rest = &payload[padded as usize..];
                 if mask & libc::IN_Q_OVERFLOW != 0 {
                     is_complete = false;
                 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_crypto::{Nonce, TAG};
 
-use crate::cipher::{EntryCipher, Piece};
+use crate::cipher::{BodyItem, EntryCipher};
 use crate::entry::{BodyWriter, EntryKind, Header, Stored, frame_bytes};
 use crate::error::LogError;
 use crate::new_segment::NewSegment;
@@ -14,7 +14,7 @@ use crate::new_segment::NewSegment;
 pub type StoredBytes<'a> = Box<dyn Fn(PageNo) -> Result<Cow<'a, [u8]>, LogError> + 'a>;
 
 /// The contents of a new entry. Its version and time are assigned when it is appended.
-pub struct Draft<'a> {
+pub struct NewEntry<'a> {
     /// The kind of entry.
     pub kind: EntryKind,
     /// The proposer's Raft term, or 0 outside a cluster.
@@ -46,10 +46,10 @@ pub struct Draft<'a> {
 /// Writes bytes at an offset.
 type WriteAt<'a> = dyn Fn(&[u8], u64) -> Result<(), LogError> + 'a;
 
-impl<'a> Draft<'a> {
+impl<'a> NewEntry<'a> {
     /// Returns an entry of the main branch that has only a note.
-    pub fn of_note(kind: EntryKind, note: Cow<'a, [u8]>) -> Draft<'a> {
-        Draft {
+    pub fn of_note(kind: EntryKind, note: Cow<'a, [u8]>) -> NewEntry<'a> {
+        NewEntry {
             kind,
             term: Term(0),
             branch: BranchId::MAIN,
@@ -67,7 +67,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns an entry with the fields of `header`, but without its pages and changesets.
-    pub(crate) fn of_header(kind: EntryKind, header: &Header, note: Cow<'a, [u8]>) -> Draft<'a> {
+    pub(crate) fn of_header(kind: EntryKind, header: &Header, note: Cow<'a, [u8]>) -> NewEntry<'a> {
         let Header {
             term,
             branch,
@@ -78,7 +78,7 @@ impl<'a> Draft<'a> {
             fast_forward,
             ..
         } = *header;
-        Draft {
+        NewEntry {
             term,
             branch,
             base,
@@ -86,7 +86,7 @@ impl<'a> Draft<'a> {
             page_count,
             derived,
             fast_forward,
-            ..Draft::of_note(kind, note)
+            ..NewEntry::of_note(kind, note)
         }
     }
 
@@ -170,7 +170,7 @@ impl<'a> Draft<'a> {
         for (page, stored) in self.frames(header.encrypted) {
             let bytes = (self.stored)(page)?;
             writer.page(|buffer| match cipher {
-                Some(cipher) => cipher.append(buffer, Piece::Page(page), offset, &bytes),
+                Some(cipher) => cipher.append(buffer, BodyItem::Page(page), offset, &bytes),
                 None => buffer.extend_from_slice(&bytes),
             })?;
             offset += frame_bytes(stored);
