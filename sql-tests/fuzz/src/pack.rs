@@ -36,7 +36,7 @@ fn valid(method: Method) -> Valid {
     let mut root = Root::EMPTY;
     for (number, every, other) in [(2, 1, 0), (3, 40, 1)] {
         let packs = open(directory.path(), 1..number);
-        let mut writer = Writer::begin(&packs, number, Compression::new(method), 1)
+        let mut writer = Writer::begin(&packs, number, Compression::new(method), Some(1))
             .expect("disk space for a pack");
         let numbers: Vec<PageNo> = (1..=PAGES)
             .filter(|no| no % 3 != 0)
@@ -106,7 +106,7 @@ pub fn pack(data: &[u8]) {
         &packs,
     );
     let mut writer =
-        Writer::begin(&packs, 4, Compression::default(), 0).expect("disk space for a pack");
+        Writer::begin(&packs, 4, Compression::default(), None).expect("disk space for a pack");
     let _ = writer.copy_out_of(&root, &|pack| pack == 2);
 }
 

@@ -128,24 +128,24 @@ impl BulkPages {
                 .collect(),
         };
 
-        // A dictionary has the first pack to itself. The number 0 means that there is none.
-        let mut dictionary_pack = 0;
+        // A dictionary has the first pack to itself.
+        let mut dictionary_pack = None;
         if let Some(dictionary) = dictionary {
-            dictionary_pack = pages.numbers.start;
-            Writer::write_dictionary(&pages.packs, dictionary_pack, dictionary)?;
+            dictionary_pack = Some(pages.numbers.start);
+            Writer::write_dictionary(&pages.packs, pages.numbers.start, dictionary)?;
             pages.open_finished()?;
         }
         pages.begin_pack(dictionary_pack)?;
         Ok(pages)
     }
 
-    /// Starts the next pack. `dictionary` is the number of the dictionary's pack, or 0.
-    fn begin_pack(&mut self, dictionary: u32) -> Result<(), ChunkError> {
+    /// Starts the next pack.
+    fn begin_pack(&mut self, dictionary_pack: Option<u32>) -> Result<(), ChunkError> {
         self.writer = Some(Writer::begin(
             &self.packs,
             self.numbers.start,
             self.compression,
-            dictionary,
+            dictionary_pack,
         )?);
         Ok(())
     }
@@ -221,9 +221,9 @@ impl BulkPages {
             && full.length() >= max_bytes
             && self.numbers.len() > 1
         {
-            let dictionary = full.dictionary;
+            let dictionary_pack = full.dictionary_pack;
             self.finish_pack()?;
-            self.begin_pack(dictionary)?;
+            self.begin_pack(dictionary_pack)?;
         }
 
         let Some(writer) = &mut self.writer else {

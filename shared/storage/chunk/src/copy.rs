@@ -107,7 +107,7 @@ impl Writer {
         let page = self.slot_page(slot)?.into_owned();
         // Keep the compressed bytes, unless the method has changed or a dictionary now exists.
         let lacks_dictionary =
-            slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary != 0;
+            slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary_pack.is_some();
         let copied = if slot.form == self.encoder.form() && !lacks_dictionary {
             let stored = self.decrypted(slot)?.into_owned();
             Slot {

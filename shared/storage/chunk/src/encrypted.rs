@@ -8,14 +8,32 @@
 
 use maniac_crypto::{Cipher, DecryptError, TAG, counter_nonce};
 
-/// The size of the length prefix. Pages have none, because their slots record their length.
+/// The size of the length prefix.
 pub(crate) const PREFIX: usize = 8;
 /// The maximum length of an item with a prefix.
 const MAX_BYTES: u64 = 64 << 10;
 
+/// Whether an encrypted item begins with its length.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Framing {
+    /// A page has no prefix, because its slot records its length.
+    Bare,
+    /// Nodes, chunks and dictionaries have one.
+    Prefixed,
+}
+
+impl Framing {
+    fn prefix_bytes(self) -> usize {
+        match self {
+            Framing::Bare => 0,
+            Framing::Prefixed => PREFIX,
+        }
+    }
+}
+
 /// Encrypts an item that will be written at `offset`.
-pub(crate) fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], has_prefix: bool) -> Vec<u8> {
-    let prefix = if has_prefix { PREFIX } else { 0 };
+pub(crate) fn encrypt(cipher: &Cipher, offset: u64, item: &[u8], framing: Framing) -> Vec<u8> {
+    let prefix = framing.prefix_bytes();
     let mut out = Vec::with_capacity(prefix + item.len() + TAG);
     // Without a prefix, this slice is empty.
     out.extend_from_slice(&(item.len() as u64).to_le_bytes()[..prefix]);
@@ -38,9 +56,9 @@ pub(crate) fn decrypt(
     cipher: &Cipher,
     offset: u64,
     encrypted: &[u8],
-    has_prefix: bool,
+    framing: Framing,
 ) -> Result<Vec<u8>, DecryptError> {
-    let (length, bytes) = encrypted.split_at(if has_prefix { PREFIX } else { 0 });
+    let (length, bytes) = encrypted.split_at(framing.prefix_bytes());
     cipher.decrypt(counter_nonce(offset), length, bytes)
 }
 

@@ -12,7 +12,7 @@ use crate::address::PackAddress;
 use crate::chunk::{self, Chunk, Slot, SlotLookup, Slots};
 use crate::codec::{self, Form};
 use crate::dictionary::Dictionary;
-use crate::encrypted::{self, PREFIX};
+use crate::encrypted::{self, Framing, PREFIX};
 use crate::error::ChunkError;
 use crate::node::{self, Node};
 
@@ -97,9 +97,9 @@ pub(crate) trait Items {
                 let length = encrypted::length(&self.stored(address, PREFIX)?)
                     .ok_or_else(|| self.corrupt(address, "there is no item here"))?;
                 let stored = self.stored(address, length)?;
-                // Nodes and chunks are stored with a length prefix (`true`).
-                let decrypted = encrypted::decrypt(cipher, address.offset(), &stored, true)
-                    .map_err(|error| self.corrupt(address, &error.to_string()))?;
+                let decrypted =
+                    encrypted::decrypt(cipher, address.offset(), &stored, Framing::Prefixed)
+                        .map_err(|error| self.corrupt(address, &error.to_string()))?;
                 Bytes::Copied(decrypted.into())
             }
         };
@@ -162,8 +162,7 @@ pub(crate) trait Items {
             return self.stored(address, length);
         };
         let stored = self.stored(address, length + TAG)?;
-        // A page has no length prefix (`false`), because its slot has the length.
-        encrypted::decrypt(cipher, address.offset(), &stored, false)
+        encrypted::decrypt(cipher, address.offset(), &stored, Framing::Bare)
             .map(Cow::Owned)
             .map_err(|error| self.corrupt(address, &error.to_string()))
     }

@@ -26,7 +26,7 @@
 //! // Write a database of one page to pack number 1, without a dictionary.
 //! let page = [7; 512];
 //! let mut read = |_: PageNo| Ok::<_, ChunkError>(Cow::Borrowed(&page[..]));
-//! let mut writer = Writer::begin(&packs, 1, Compression::default(), 0)?;
+//! let mut writer = Writer::begin(&packs, 1, Compression::default(), None)?;
 //! let root = writer.update(&Root::EMPTY, 1, &[PageNo(1)], &mut read)?;
 //! writer.finish()?;
 //!

@@ -12,7 +12,7 @@ use maniac_disk::{Disk, Map, Open, Stat};
 
 use crate::compression::Compression;
 use crate::dictionary::{self, Dictionary};
-use crate::encrypted::{self, PREFIX};
+use crate::encrypted::{self, Framing, PREFIX};
 use crate::error::ChunkError;
 
 /// The format that this build reads and writes.
@@ -315,8 +315,7 @@ impl Pack {
                 let length = encrypted::length(self.bytes(HEADER, PREFIX)?)
                     .ok_or_else(|| corrupt("there is no dictionary here"))?;
                 let stored = self.bytes(HEADER, length)?;
-                // A dictionary is stored with a length prefix (`true`).
-                encrypted::decrypt(cipher, HEADER, stored, true)
+                encrypted::decrypt(cipher, HEADER, stored, Framing::Prefixed)
                     .map_err(|error| corrupt(&error.to_string()))?
             }
         };

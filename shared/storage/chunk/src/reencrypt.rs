@@ -2,8 +2,6 @@
 //!
 //! Live items keep their offsets, and dead items are omitted. The salt is kept, because manifests
 //! identify the pack by it. The remaining checkpoints can therefore use either file.
-//!
-//! Nodes, chunks and dictionaries are encrypted with a length prefix, and pages without one.
 
 use maniac_crypto::TAG;
 use maniac_disk::{File, discard_temporary};
@@ -11,7 +9,7 @@ use rustc_hash::FxHashSet;
 
 use crate::address::PackAddress;
 use crate::chunk::Chunk;
-use crate::encrypted::{self, PREFIX};
+use crate::encrypted::{self, Framing, PREFIX};
 use crate::error::ChunkError;
 use crate::pack::{self, HEADER, Header, Pack, pack_path};
 use crate::packs::{Packs, stored_name};
@@ -27,7 +25,7 @@ struct LiveItem {
     offset: u64,
     /// The encrypted length in bytes.
     length: u32,
-    has_prefix: bool,
+    framing: Framing,
     is_chunk: bool,
 }
 
@@ -67,18 +65,18 @@ impl Packs {
             for LiveItem {
                 offset,
                 length,
-                has_prefix,
+                framing,
                 is_chunk,
             } in needed
             {
                 let stored = old.bytes(offset, length as usize)?;
-                let item = encrypted::decrypt(old_cipher, offset, stored, has_prefix)
+                let item = encrypted::decrypt(old_cipher, offset, stored, framing)
                     .map_err(|error| ChunkError::corrupt(&path, offset, error.to_string()))?;
                 if is_chunk {
                     // The index has a keyed hash of each chunk's name, which changes with the key.
                     names.push((stored_name(Chunk::new(&item).name(), Some(&key)), offset));
                 }
-                let reencrypted = encrypted::encrypt(&cipher, offset, &item, has_prefix);
+                let reencrypted = encrypted::encrypt(&cipher, offset, &item, framing);
                 out.put(offset, &reencrypted).map_err(write_error())?;
             }
 
@@ -109,19 +107,19 @@ impl Packs {
         number: u32,
         roots: &[Root],
     ) -> Result<Vec<LiveItem>, ChunkError> {
-        let prefixed = |offset: u64, bytes: u32, is_chunk: bool| {
+        let prefixed = |offset: u64, bytes: u32| {
             let length = bytes + (PREFIX + TAG) as u32;
             LiveItem {
                 offset,
                 length,
-                has_prefix: true,
-                is_chunk,
+                framing: Framing::Prefixed,
+                is_chunk: false,
             }
         };
-        // A dictionary is the only item of its pack, and is not a chunk (`false`).
+        // A dictionary is the only item of its pack.
         if pack.header().has_dictionary {
             let bytes = pack.dictionary()?.item().len() as u32;
-            return Ok(vec![prefixed(HEADER, bytes, false)]);
+            return Ok(vec![prefixed(HEADER, bytes)]);
         }
         let mut needed = Vec::new();
         let mut nodes = FxHashSet::default();
@@ -132,13 +130,16 @@ impl Packs {
                 Visit::Node { address, bytes } => {
                     let is_new = nodes.insert(address);
                     if is_new && is_in_pack(address) {
-                        needed.push(prefixed(address.offset(), bytes, false));
+                        needed.push(prefixed(address.offset(), bytes));
                     }
                     is_new
                 }
                 Visit::Chunk { address, bytes } | Visit::Base { address, bytes } => {
                     if is_in_pack(address) {
-                        needed.push(prefixed(address.offset(), bytes, true));
+                        needed.push(LiveItem {
+                            is_chunk: true,
+                            ..prefixed(address.offset(), bytes)
+                        });
                     }
                     true
                 }
@@ -147,7 +148,7 @@ impl Packs {
                         needed.push(LiveItem {
                             offset: slot.address.offset(),
                             length: slot.bytes + TAG as u32,
-                            has_prefix: false,
+                            framing: Framing::Bare,
                             is_chunk: false,
                         });
                     }

@@ -15,7 +15,7 @@ use crate::chunk::{self, Chunk, Slot, Slots};
 use crate::codec::{Encoder, Form};
 use crate::compression::{Compression, Method};
 use crate::dictionary::Dictionary;
-use crate::encrypted;
+use crate::encrypted::{self, Framing};
 use crate::error::ChunkError;
 use crate::items::{Bytes, Items, Kind};
 use crate::node;
@@ -45,8 +45,7 @@ pub struct Writer {
     key: Option<DataKey>,
     header: Header,
     pub(crate) encoder: Encoder,
-    /// The number of the dictionary's pack, or 0 for none.
-    pub(crate) dictionary: u32,
+    pub(crate) dictionary_pack: Option<u32>,
     path: PathBuf,
     file: Box<dyn File>,
     /// The number of bytes written to the file.
@@ -67,7 +66,7 @@ pub struct Writer {
 
 impl Writer {
     /// Starts a pack that may reference `packs`. The caller ensures that no other writer uses
-    /// `number`. `dictionary` is the pack number of a Zstandard dictionary, or 0.
+    /// `number`. Only Zstandard uses the dictionary in `dictionary_pack`.
     ///
     /// # Errors
     /// `Corrupt` if the dictionary is invalid; `Io` if the file cannot be created.
@@ -75,17 +74,12 @@ impl Writer {
         packs: &Packs,
         number: u32,
         compression: Compression,
-        dictionary: u32,
+        dictionary_pack: Option<u32>,
     ) -> Result<Writer, ChunkError> {
-        let dictionary = if compression.method == Method::Zstd {
-            dictionary
-        } else {
-            0
-        };
-        let trained = if dictionary == 0 {
-            None
-        } else {
-            Some(packs.dictionary(dictionary)?)
+        let dictionary_pack = dictionary_pack.filter(|_| compression.method == Method::Zstd);
+        let trained = match dictionary_pack {
+            Some(pack) => Some(packs.dictionary(pack)?),
+            None => None,
         };
         let created = packs.disk.create_temporary(&packs.dir, "pack-", UNFINISHED);
         let (path, file) = created.map_err(ChunkError::io(&packs.dir, "create a file in"))?;
@@ -116,7 +110,7 @@ impl Writer {
             },
             key,
             encoder: Encoder::new(compression, trained),
-            dictionary,
+            dictionary_pack,
             path,
             file,
             written: 0,
@@ -140,8 +134,7 @@ impl Writer {
         number: u32,
         dictionary: &Dictionary,
     ) -> Result<u64, ChunkError> {
-        // A dictionary's own pack refers to no dictionary (0).
-        let mut writer = Writer::begin(packs, number, Compression::new(Method::Zstd), 0)?;
+        let mut writer = Writer::begin(packs, number, Compression::new(Method::Zstd), None)?;
         writer.header.has_dictionary = true;
         writer.append(dictionary.item())?;
         writer.finish()
@@ -352,10 +345,9 @@ impl Writer {
     ) -> Result<Slot, ChunkError> {
         let address = self.append_stored_page(stored)?;
         let bytes = stored.len() as u32;
-        let dictionary = if form == Form::Zstd {
-            self.dictionary
-        } else {
-            0
+        let dictionary = match self.dictionary_pack {
+            Some(pack) if form == Form::Zstd => pack,
+            _ => 0,
         };
         Ok(Slot {
             address,
@@ -368,8 +360,7 @@ impl Writer {
 
     pub(crate) fn append_stored_page(&mut self, stored: &[u8]) -> Result<PackAddress, ChunkError> {
         self.header.pages += 1;
-        // A page needs no length prefix (`false`), because its slot has the length.
-        self.append_item(stored, false)
+        self.append_item(stored, Framing::Bare)
     }
 
     /// Returns the address of a chunk with these slots, reusing an equal chunk if there is one.
@@ -512,16 +503,15 @@ impl Writer {
     pub(crate) fn append(&mut self, item: &[u8]) -> Result<PackAddress, ChunkError> {
         let sum = u64::from_le_bytes(*item.last_chunk().expect("an item ends with its checksum"));
         self.digest = self.digest.rotate_left(7).wrapping_add(sum);
-        // These items get a length prefix (`true`) if they are encrypted.
-        self.append_item(item, true)
+        self.append_item(item, Framing::Prefixed)
     }
 
     /// Appends an item, encrypted if the pack is. Its offset serves as the nonce.
-    fn append_item(&mut self, item: &[u8], has_prefix: bool) -> Result<PackAddress, ChunkError> {
+    fn append_item(&mut self, item: &[u8], framing: Framing) -> Result<PackAddress, ChunkError> {
         let encrypted = self
             .cipher
             .as_ref()
-            .map(|cipher| encrypted::encrypt(cipher, self.length(), item, has_prefix));
+            .map(|cipher| encrypted::encrypt(cipher, self.length(), item, framing));
         self.append_stored(encrypted.as_deref().unwrap_or(item))
     }
 
@@ -666,7 +656,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let packs = Packs::new(Arc::new(Os), directory.path().to_owned(), 1, 512, []);
         let [one, other] = [64, 72].map(|offset| {
-            let mut writer = Writer::begin(&packs, 2, Compression::default(), 0).unwrap();
+            let mut writer = Writer::begin(&packs, 2, Compression::default(), None).unwrap();
             writer
                 .append(&node::encode(1, &[PackAddress::new(1, offset)]))
                 .unwrap();

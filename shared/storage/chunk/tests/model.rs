@@ -74,7 +74,7 @@ fn write(
     changed: &[(u32, Vec<u8>)],
     compression: Compression,
 ) -> Result<(Root, u64), ChunkError> {
-    let mut writer = Writer::begin(packs, number, compression, 0)?;
+    let mut writer = Writer::begin(packs, number, compression, None)?;
     let numbers: Vec<PageNo> = changed.iter().map(|(no, _)| PageNo(*no)).collect();
     let root = writer.update::<ChunkError>(root, pages, &numbers, &mut |no| {
         Ok(Cow::Borrowed(
@@ -246,7 +246,7 @@ fn compare_with_model(steps: Vec<Step>, encrypted: bool) -> Result<(), TestCaseE
             }
             Step::Compact { leave, method } => {
                 let mut writer =
-                    Writer::begin(&pack_set, number, Compression::new(method), 0).unwrap();
+                    Writer::begin(&pack_set, number, Compression::new(method), None).unwrap();
                 let left = |pack: u32| pack <= leave && pack < number;
                 let roots: Vec<Root> = databases
                     .iter()
@@ -407,7 +407,8 @@ fn pages_share_a_dictionary() {
         );
 
         let numbers: Vec<PageNo> = (1..=640).map(PageNo).collect();
-        let mut writer = Writer::begin(&pack_set, 2, Compression::new(Method::Zstd), 1).unwrap();
+        let mut writer =
+            Writer::begin(&pack_set, 2, Compression::new(Method::Zstd), Some(1)).unwrap();
         let mut read = |no: PageNo| Ok::<_, ChunkError>(Cow::Owned(alike(no.0)));
         let root = writer
             .update(&Root::EMPTY, 640, &numbers, &mut read)
@@ -422,7 +423,8 @@ fn pages_share_a_dictionary() {
 
         // Copied pages still need the dictionary, unless the compression method changes.
         for (number, method, needed) in [(3, Method::Zstd, true), (4, Method::Lz4, false)] {
-            let mut writer = Writer::begin(&pack_set, number, Compression::new(method), 1).unwrap();
+            let mut writer =
+                Writer::begin(&pack_set, number, Compression::new(method), Some(1)).unwrap();
             let copied = writer.copy_out_of(&root, &|pack| pack == 2).unwrap();
             writer.finish().unwrap();
             let copy = packs(dir.path(), [1, number]).with_keys(keys(encrypted));
@@ -457,7 +459,7 @@ fn chunks_are_stored_as_differences() {
 
     // Deltas whose base is compacted away get a new shared base.
     let pack_set = pack_set.with([1, 2]);
-    let mut writer = Writer::begin(&pack_set, 3, PLAIN, 0).unwrap();
+    let mut writer = Writer::begin(&pack_set, 3, PLAIN, None).unwrap();
     let copies = [root, branch].map(|root| writer.copy_out_of(&root, &|_| true).unwrap());
     let all = writer.finish().unwrap();
     assert!(all < 6500 * (PAGE as u64 + 30), "{all} bytes");
@@ -528,7 +530,7 @@ fn chunks_whose_pages_are_gone_are_not_used() {
 
     // The chunk of `third` is still there, and pages that it lists are not.
     let all = pack_set.with([1, 2, 3]);
-    let mut writer = Writer::begin(&all, 4, PLAIN, 0).unwrap();
+    let mut writer = Writer::begin(&all, 4, PLAIN, None).unwrap();
     let new = writer.copy_out_of(&new, &|pack| pack == 1).unwrap();
     writer.finish().unwrap();
     let pack_set = packs(dir.path(), [2, 3, 4]);

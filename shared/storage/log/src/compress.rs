@@ -16,6 +16,7 @@ use crate::entry::{Defect, EntryRef, FrameRef};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::lock::{LockFile, LockName};
+use crate::open_mode::OpenMode;
 use crate::segment::{HEADER, Segment, SegmentInfo, log_dir, segment_path, with_compression};
 
 /// The name is fixed, so that the next attempt overwrites what a killed process has left.
@@ -90,8 +91,7 @@ impl SegmentCompressor {
         let locks = LockFile::open(disk, self.files.path())?;
         // Only one process compresses at a time. The locks end when `locks` is dropped.
         locks.lock(LockName::Compress)?;
-        // The old segment is opened only for reading (`false`).
-        let old = match self.files.open_segment(first, false) {
+        let old = match self.files.open_segment(first, OpenMode::ReadOnly) {
             Err(error) if error.is_missing_file() => return Ok(false),
             old => old?,
         };
@@ -226,12 +226,12 @@ impl SegmentCompressor {
     ) -> Result<(), Stopped> {
         let files = &self.files;
         let length = old.file_length()?;
-        // Open the new file for reading (`false`), with a block cache of its own.
+        // The new file gets a block cache of its own.
         let new = Segment::open_file(
             &**files.disk(),
             (files.path(), path),
             old.first,
-            false,
+            OpenMode::ReadOnly,
             files.data_keys(),
             Arc::default(),
         )?;

@@ -13,6 +13,7 @@ use crate::entry::Header;
 use crate::error::LogError;
 use crate::key::Keys;
 use crate::new_segment::NewSegment;
+use crate::open_mode::OpenMode;
 use crate::replica_state::ReplicaState;
 use crate::segment::{self, Segment, log_dir, segment_path};
 
@@ -77,8 +78,8 @@ impl LogFiles {
         segment::list(&*self.disk, &self.path)
     }
 
-    pub(crate) fn open_segment(&self, first: Version, writable: bool) -> Result<Segment, LogError> {
-        Segment::open(&*self.disk, &self.path, first, writable, self.data_keys())
+    pub(crate) fn open_segment(&self, first: Version, mode: OpenMode) -> Result<Segment, LogError> {
+        Segment::open(&*self.disk, &self.path, first, mode, self.data_keys())
     }
 
     /// Returns the segment that starts with `first`. Readers in this process share one handle.
@@ -93,13 +94,13 @@ impl LogFiles {
             return Ok(segment);
         }
 
-        // Readers open it read-only (`false`), and share the log's cache of decompressed blocks.
+        // Readers share the log's cache of decompressed blocks.
         let file = (self.path(), segment_path(&self.path, first));
         let segment = Arc::new(Segment::open_file(
             &*self.disk,
             file,
             first,
-            false,
+            OpenMode::ReadOnly,
             self.data_keys(),
             self.blocks.clone(),
         )?);

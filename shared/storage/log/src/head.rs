@@ -33,6 +33,7 @@ use maniac_disk::{
 
 use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
+use crate::open_mode::OpenMode;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
 /// The version of the layout and of its protocol.
@@ -129,13 +130,13 @@ pub struct Head {
 }
 
 impl Head {
-    fn new(disk: &Arc<dyn Disk>, words: Box<dyn Words>, writable: bool) -> Head {
+    fn new(disk: &Arc<dyn Disk>, words: Box<dyn Words>, mode: OpenMode) -> Head {
         Head {
             disk: disk.clone(),
             words,
             shared: OnceLock::new(),
             private: false,
-            writable,
+            writable: mode.is_writable(),
         }
     }
 
@@ -145,11 +146,11 @@ impl Head {
         disk: &Arc<dyn Disk>,
         dir: &Path,
         store: StoreId,
-        writable: bool,
+        mode: OpenMode,
         in_use: bool,
     ) -> Result<Option<Head>, LogError> {
         let path = head_path(dir);
-        let file = match disk.open(&path, if writable { Open::Write } else { Open::Read }) {
+        let file = match disk.open(&path, mode.for_file()) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(LogError::io(&path, "open")(error)),
@@ -159,8 +160,10 @@ impl Head {
         if stat.length != HEAD_BYTES as u64 {
             return Ok(None);
         }
-        let map = file.words(writable).map_err(LogError::io(&path, "map"))?;
-        let head = Head::new(disk, map, writable);
+        let map = file
+            .words(mode.is_writable())
+            .map_err(LogError::io(&path, "map"))?;
+        let head = Head::new(disk, map, mode);
         let (_, inode) = stat.identity;
         let is_valid =
             head.belongs_to(store, inode) && (in_use || is_this_boot(&**disk, &head.boot()));
@@ -201,12 +204,14 @@ impl Head {
             .stat()
             .map_err(LogError::io(&temporary, "stat"))?
             .identity;
-        // The mapping and the head are writable (`true`).
-        let map = file.words(true).map_err(LogError::io(&temporary, "map"))?;
+        let mode = OpenMode::ReadWrite;
+        let map = file
+            .words(mode.is_writable())
+            .map_err(LogError::io(&temporary, "map"))?;
         fill(map.get(), disk.boot(), store, inode, end, committed);
         disk.rename(&temporary, &path)
             .map_err(LogError::io(&path, "rename into place"))?;
-        Ok(Head::new(disk, map, true))
+        Ok(Head::new(disk, map, mode))
     }
 
     /// Syncs the file. This is needed only in backups, and after lowering the durable version.
@@ -230,7 +235,7 @@ impl Head {
         fill(&words, disk.boot(), store, 0, end, committed);
         Head {
             private: true,
-            ..Head::new(disk, Box::new(words), false)
+            ..Head::new(disk, Box::new(words), OpenMode::ReadOnly)
         }
     }
 
@@ -247,8 +252,7 @@ impl Head {
         }
         let in_use = claims.is_in_use(SharedFile::Head)?;
         // A file that is behind the private head would take readers back in time.
-        // The process may not write, so it maps the file read-only (`false`).
-        if let Some(shared) = Head::open(&self.disk, dir, store, false, in_use)?
+        if let Some(shared) = Head::open(&self.disk, dir, store, OpenMode::ReadOnly, in_use)?
             && shared.visible() >= self.visible()
         {
             shared.claim(claims)?;

@@ -13,6 +13,7 @@ use crate::compressed::CompressedEntries;
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::read_stale_head;
+use crate::open_mode::OpenMode;
 use crate::segment::{self, HEADER, Segment};
 
 /// The summary of an inspection.
@@ -54,8 +55,7 @@ pub fn inspect(
             ));
         }
         n += 1;
-        // The segment is opened only for reading (`false`).
-        match Segment::open(disk, path, first, false, keys) {
+        match Segment::open(disk, path, first, OpenMode::ReadOnly, keys) {
             Ok(segment) => {
                 if *inspected.store.get_or_insert(segment.store) != segment.store {
                     // The store's id is at byte 8 of the header.

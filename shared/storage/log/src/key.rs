@@ -17,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::LogError;
 use crate::lock::{LockFile, LockName};
+use crate::open_mode::OpenMode;
 use crate::segment;
 
 /// The number of processes that can receive a new key. Others must be given the new master key.
@@ -260,7 +261,7 @@ impl Keys {
         &self.choice
     }
 
-    /// Loads the keys of a store that is being opened. If it is writable, also takes a key slot.
+    /// Loads the keys of a store that is being opened. `ReadWrite` also takes a key slot.
     ///
     /// # Errors
     /// `WrongKey` if `given` is not the master key; `Corrupt` or `Io` if `KEY` is unreadable.
@@ -268,10 +269,10 @@ impl Keys {
         disk: &Arc<dyn Disk>,
         store: &Path,
         given: &GivenKey,
-        writable: bool,
+        mode: OpenMode,
     ) -> Result<Keys, LogError> {
         let read = || open(&**disk, store, Some(given));
-        let (envelope, slot) = if writable {
+        let (envelope, slot) = if mode.is_writable() {
             let lock = LockFile::open(&**disk, store)?;
             lock.lock(LockName::Keys)?;
             // Take the slot before reading `KEY`, so that no rotation is missed.

@@ -9,6 +9,7 @@ use maniac_disk::{Disk, File, discard_temporary};
 
 use crate::cipher::EntryContext;
 use crate::error::LogError;
+use crate::open_mode::OpenMode;
 use crate::segment::{Segment, header, log_dir, segment_path, sync_dir};
 use crate::segment_key::SegmentKey;
 
@@ -104,8 +105,7 @@ impl NewSegment {
         // The rename is durable only once the directory is synced.
         sync_dir(&*self.disk, &log_dir(&self.store))?;
         let key = self.key.as_ref().map(|key| &key.data_key as &dyn DataKeys);
-        // The new segment is opened for appending (`true`).
-        Segment::open(&*self.disk, &self.store, first, true, key)
+        Segment::open(&*self.disk, &self.store, first, OpenMode::ReadWrite, key)
     }
 }
 

@@ -18,6 +18,7 @@ use crate::error::LogError;
 use crate::head::{Committed, Head, LogEnd, is_of_another_build, read_stale_head};
 use crate::lock::{LockFile, LockName};
 use crate::new_segment::remove_temporary;
+use crate::open_mode::OpenMode;
 use crate::replica_state::ReplicaState;
 use crate::segment::{self, Segment};
 
@@ -33,11 +34,11 @@ pub(crate) fn open_head(
     // A read-only process uses a valid file if there is one. Otherwise it scans the log without
     // repairing it, and keeps the result in private memory.
     let Some(lock) = lock else {
-        if let Some(head) = existing_head(disk, path, id, false, claims, keys)? {
+        if let Some(head) = existing_head(disk, path, id, OpenMode::ReadOnly, claims, keys)? {
             head.claim(claims)?;
             return Ok(head);
         }
-        let end = find_end(&**disk, path, id, false, keys)?;
+        let end = find_end(&**disk, path, id, OpenMode::ReadOnly, keys)?;
         let committed = committed(&**disk, path, id, end)?;
         return Ok(Head::private(disk, id, end, committed));
     };
@@ -56,8 +57,7 @@ fn open_or_rebuild_head(
     claims: &Claims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Head, LogError> {
-    // `true` opens it for writing.
-    if let Some(head) = existing_head(disk, path, id, true, claims, keys)? {
+    if let Some(head) = existing_head(disk, path, id, OpenMode::ReadWrite, claims, keys)? {
         head.claim(claims)?;
         return Ok(head);
     }
@@ -74,8 +74,7 @@ fn open_or_rebuild_head(
         return Err(claims.replaced(SharedFile::Head));
     }
 
-    // `true` allows a torn tail to be truncated.
-    let end = find_end(&**disk, path, id, true, keys)?;
+    let end = find_end(&**disk, path, id, OpenMode::ReadWrite, keys)?;
     tracing::info!(store = %path.display(), version = %end.version, "rebuilding HEAD from the log");
     let committed = committed(&**disk, path, id, end)?;
     let head = Head::create(disk, path, id, end, committed)?;
@@ -88,12 +87,12 @@ fn existing_head(
     disk: &Arc<dyn Disk>,
     path: &Path,
     id: StoreId,
-    writable: bool,
+    mode: OpenMode,
     claims: &Claims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Option<Head>, LogError> {
     let in_use = claims.is_in_use(SharedFile::Head)?;
-    let Some(head) = Head::open(disk, path, id, writable, in_use)? else {
+    let Some(head) = Head::open(disk, path, id, mode, in_use)? else {
         return Ok(None);
     };
     // In both cases, bytes after the recorded end are expected: another process may be appending,
@@ -107,7 +106,7 @@ fn existing_head(
     if segment::list(&**disk, path)?.last() > Some(&end.segment) {
         return Ok(None);
     }
-    let continues = Segment::open(&**disk, path, end.segment, false, keys)
+    let continues = Segment::open(&**disk, path, end.segment, OpenMode::ReadOnly, keys)
         .and_then(|segment| has_entry_after(&**disk, path, &segment, end));
     match continues {
         Ok(true) => Ok(None),
@@ -163,19 +162,19 @@ fn committed(
     }))
 }
 
-/// Scans the last segment; earlier ones are complete. With `repair`, truncates a torn tail and
+/// Scans the last segment; earlier ones are complete. With `ReadWrite`, truncates a torn tail and
 /// syncs the rest.
 fn find_end(
     disk: &dyn Disk,
     path: &Path,
     id: StoreId,
-    repair: bool,
+    mode: OpenMode,
     keys: Option<&dyn DataKeys>,
 ) -> Result<LogEnd, LogError> {
     let last = *segment::list(disk, path)?
         .last()
         .expect("the log has a segment");
-    let segment = Segment::open(disk, path, last, repair, keys)?;
+    let segment = Segment::open(disk, path, last, mode, keys)?;
     // Only a closed segment is compressed, so it must have had a successor.
     if segment.compressed_entries().is_some() {
         return Err(LogError::corrupt(
@@ -219,7 +218,7 @@ fn find_end(
         check_no_data_loss(&segment, end, old_head.durable)?;
     }
 
-    if repair {
+    if mode.is_writable() {
         if !segment.is_zero_from(end.position)? {
             tracing::warn!(segment = %segment.path().display(), offset = end.position, "truncating a torn tail");
             segment.truncate(end.position)?;

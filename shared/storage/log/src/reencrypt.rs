@@ -13,6 +13,7 @@ use crate::compress::SegmentCompressor;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::Head;
+use crate::open_mode::OpenMode;
 use crate::segment::{self, HEADER};
 use crate::segment_key::SegmentKey;
 use crate::sync::Syncer;
@@ -108,8 +109,7 @@ impl<'a> LogRekeying<'a> {
             return Ok(false);
         }
 
-        // The old segment is opened only for reading (`false`).
-        let old = self.files.open_segment(first, false)?;
+        let old = self.files.open_segment(first, OpenMode::ReadOnly)?;
         if old.compressed_entries().is_some()
             && let Some(keys) = self.files.data_keys()
         {
@@ -159,16 +159,16 @@ impl<'a> LogRekeying<'a> {
         Ok(true)
     }
 
-    /// Removes the old data keys once no file has used them for a grace period. `needed` is true if
-    /// a file outside the log uses one. The caller ensures that no such file is being written.
+    /// Removes the old data keys once no file has used them for a grace period. The caller ensures
+    /// that no file outside the log uses one, or is being written.
     ///
     /// # Errors
     /// `ReadOnly` or `Forked` if this process may not write; `Io` if a file operation fails.
-    pub fn retire_old_keys(&self, needed: bool) -> Result<(), LogError> {
+    pub fn retire_old_keys(&self) -> Result<(), LogError> {
         let Some(keys) = self.files.keys() else {
             return Ok(());
         };
         self.appender
-            .with_lock(|_| keys.retire_old(needed || !self.with_older_keys()?.is_empty()))
+            .with_lock(|_| keys.retire_old(!self.with_older_keys()?.is_empty()))
     }
 }

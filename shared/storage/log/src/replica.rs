@@ -15,6 +15,7 @@ use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
 use crate::new_entry::NewEntry;
+use crate::open_mode::OpenMode;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{HEADER, sync_dir};
 use crate::sync::Syncer;
@@ -303,8 +304,7 @@ impl<'a> ReplicaLog<'a> {
             // The segment with the first removed entry becomes the active one.
             let containing = segments.iter().rfind(|first| **first <= version.next());
             let first = *containing.unwrap_or(&end.segment);
-            // It is opened for writing (`true`), because its end is erased below.
-            let segment = self.files.open_segment(first, true)?;
+            let segment = self.files.open_segment(first, OpenMode::ReadWrite)?;
             let position = end_of(&segment, version)?;
             // If this process dies from here on, the next writer completes the removal.
             self.head.begin_append();

@@ -104,6 +104,7 @@ mod tests {
 
     use super::*;
     use crate::create_log;
+    use crate::open_mode::OpenMode;
 
     /// Closing a segment truncates its file, possibly during a search.
     #[test]
@@ -113,7 +114,7 @@ mod tests {
         let store = directory.path().join("s.maniac");
         disk.create_directory(&store).unwrap();
         create_log(&disk, &store, None).unwrap();
-        let segment = Segment::open(&Os, &store, Version(1), false, None).unwrap();
+        let segment = Segment::open(&Os, &store, Version(1), OpenMode::ReadOnly, None).unwrap();
         let file = File::options().write(true).open(segment.path()).unwrap();
         file.set_len(4 * BUFFER_BYTES).unwrap();
         let mut pieces = 0;

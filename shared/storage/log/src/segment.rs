@@ -22,6 +22,7 @@ use crate::compressed::footer::Footer;
 use crate::entry::{self, Checked, Defect, EntryRef, FrameRef, check_frame};
 use crate::error::LogError;
 use crate::head::TruncationCount;
+use crate::open_mode::OpenMode;
 use crate::segment_key::SegmentKey;
 
 /// The size of a segment's header in bytes. The first entry follows it.
@@ -136,14 +137,14 @@ impl Segment {
         disk: &dyn Disk,
         store: &Path,
         first: Version,
-        writable: bool,
+        mode: OpenMode,
         keys: Option<&dyn DataKeys>,
     ) -> Result<Segment, LogError> {
         Segment::open_file(
             disk,
             (store, segment_path(store, first)),
             first,
-            writable,
+            mode,
             keys,
             Arc::default(),
         )
@@ -154,12 +155,13 @@ impl Segment {
         disk: &dyn Disk,
         (store, path): (&Path, PathBuf),
         first: Version,
-        writable: bool,
+        mode: OpenMode,
         keys: Option<&dyn DataKeys>,
         cache: Arc<BlockCache>,
     ) -> Result<Segment, LogError> {
-        let how = if writable { Open::Write } else { Open::Read };
-        let file = disk.open(&path, how).map_err(LogError::io(&path, "open"))?;
+        let file = disk
+            .open(&path, mode.for_file())
+            .map_err(LogError::io(&path, "open"))?;
         let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
 
         // Read and validate the header.
@@ -246,7 +248,7 @@ impl Segment {
         let contents = if features & COMPRESSED == 0 {
             // Map beyond the end of the file, so that later entries need no new mapping.
             Contents::Plain(map(length.max(GROWING_MAP))?)
-        } else if writable {
+        } else if mode.is_writable() {
             // Only a closed segment is compressed, so this one cannot be the end of the log.
             return Err(LogError::corrupt(
                 &path,

@@ -14,6 +14,7 @@ use crate::entry::{Checked, Defect};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
+use crate::open_mode::OpenMode;
 use crate::segment::{self, HEADER, Segment, log_dir, segment_path};
 use crate::segment_key::SegmentKey;
 use crate::sync::Syncer;
@@ -48,8 +49,7 @@ impl<'a> LogShipping<'a> {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn excerpt(&self, segment: Version, offsets: Range<u64>) -> Result<Vec<u8>, LogError> {
-        // The segment is opened only for reading (`false`).
-        let old = self.files.open_segment(segment, false)?;
+        let old = self.files.open_segment(segment, OpenMode::ReadOnly)?;
         let oldest = old.entry(offsets.start)?.header;
         // The new segment is named and dated after its first entry.
         let first = oldest.version;
@@ -91,7 +91,7 @@ impl<'a> LogShipping<'a> {
     /// # Errors
     /// `Corrupt` if its header is invalid; `Io` if the file cannot be read.
     pub fn segment(&self, first: Version) -> Result<Segment, LogError> {
-        self.files.open_segment(first, false)
+        self.files.open_segment(first, OpenMode::ReadOnly)
     }
 
     /// Opens a downloaded segment that is stored at `path`, outside the log.
@@ -101,12 +101,12 @@ impl<'a> LogShipping<'a> {
     pub fn downloaded_segment(&self, first: Version, path: &Path) -> Result<Segment, LogError> {
         let files = self.files;
         let file = (self.files.path(), path.to_owned());
-        // It is opened for reading (`false`), with a cache of decompressed blocks of its own.
+        // It gets a cache of decompressed blocks of its own.
         Segment::open_file(
             &**files.disk(),
             file,
             first,
-            false,
+            OpenMode::ReadOnly,
             files.data_keys(),
             Default::default(),
         )
@@ -238,7 +238,7 @@ impl<'a> LogShipping<'a> {
 
     /// Verifies the new entries up to offset `to`, and returns the new end of the log.
     fn checked_end(&self, first: Version, start: LogEnd, to: u64) -> Result<LogEnd, LogError> {
-        let segment = self.files.open_segment(first, true)?;
+        let segment = self.files.open_segment(first, OpenMode::ReadWrite)?;
         let mut end = if first == start.segment {
             start
         } else {

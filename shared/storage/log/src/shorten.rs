@@ -11,6 +11,7 @@ use maniac_disk::{Disk, Open, discard_temporary};
 use crate::entry::{self, Checked, Header};
 use crate::error::LogError;
 use crate::key::{self, Keys};
+use crate::open_mode::OpenMode;
 use crate::segment::{HEADER, Segment, SegmentInfo, log_dir, segment_path};
 
 /// Opens a segment if it is compressed, and otherwise returns `None`. Only a compressed segment of
@@ -29,12 +30,12 @@ fn open_compressed(
     // Fail with a clear error if the key is missing or wrong.
     key::open(&**disk, store, key)?;
     let keys = match key {
-        // Load the keys without registering for rotations, as a read-only store does (`false`).
-        Some(key) => Some(Keys::begin(disk, store, key, false)?),
+        // Load the keys without registering for rotations, as a read-only store does.
+        Some(key) => Some(Keys::begin(disk, store, key, OpenMode::ReadOnly)?),
         None => None,
     };
     let keys = keys.as_ref().map(|keys| keys as &dyn DataKeys);
-    Segment::open(&**disk, store, first, false, keys).map(Some)
+    Segment::open(&**disk, store, first, OpenMode::ReadOnly, keys).map(Some)
 }
 
 /// Passes the header of each entry of a segment to `visit`.

@@ -14,6 +14,7 @@ use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, TruncationCount};
 use crate::lock::{LockFile, LockName};
+use crate::open_mode::OpenMode;
 use crate::segment::{self, Segment};
 
 /// The delay before a `Durability::Normal` commit is synced.
@@ -101,7 +102,7 @@ impl Syncer {
         {
             return Ok(segment.clone());
         }
-        let segment = Arc::new(self.files.open_segment(first, true)?);
+        let segment = Arc::new(self.files.open_segment(first, OpenMode::ReadWrite)?);
         *active = Some((truncations, segment.clone()));
         Ok(segment)
     }

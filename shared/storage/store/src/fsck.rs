@@ -17,7 +17,9 @@ use maniac_chunk::Root;
 use maniac_crypto::{DataKeys, KeyChoice};
 use maniac_disk::Disk;
 use maniac_disk::os::is_denied_or_exhausted;
-use maniac_log::{Inspected, Keys, Log, LogError, StoreId, inspect, open_key, segment_path};
+use maniac_log::{
+    Inspected, Keys, Log, LogError, OpenMode, StoreId, inspect, open_key, segment_path,
+};
 use rustc_hash::FxHashSet;
 
 use crate::epoch::Epoch;
@@ -124,9 +126,9 @@ pub fn fsck(
         path: path.clone(),
         reason,
     })?;
-    // Load the keys read-only (`false`). Without a key, `open_key` checks that none is needed.
+    // Without a key, `open_key` checks that none is needed.
     let keys = match &given {
-        Some(given) => Keys::begin(&disk, &path, given, false)
+        Some(given) => Keys::begin(&disk, &path, given, OpenMode::ReadOnly)
             .map(|keys| Some(Arc::new(keys) as Arc<dyn DataKeys>)),
         None => open_key(&*disk, &path, None).map(|_| None),
     };

@@ -28,6 +28,13 @@ use crate::manifests::{catalog, encrypted_manifest};
 use crate::settings::Settings;
 use crate::store::Store;
 
+/// What a step of the re-encryption does if the checkpoint lock is busy.
+#[derive(Clone, Copy)]
+pub(crate) enum WhenBusy {
+    Wait,
+    Skip,
+}
+
 /// Changes the master key of an encrypted store and re-encrypts its files.
 pub struct KeyRotation<'a> {
     store: &'a Arc<Store>,
@@ -77,8 +84,7 @@ impl<'a> KeyRotation<'a> {
     /// `Log` if a file cannot be rewritten. A later call resumes with the remaining files.
     pub fn reencrypt(&self) -> Result<(), StoreError> {
         self.store.check_process()?;
-        // `true` waits for the checkpoint lock.
-        while self.reencrypt_next(true)? {}
+        while self.reencrypt_next(WhenBusy::Wait)? {}
         Ok(())
     }
 
@@ -123,9 +129,8 @@ impl<'a> KeyRotation<'a> {
         Ok(Some(stats.map(|stat| stat.length).sum()))
     }
 
-    /// Re-encrypts one file, and returns true if more may remain. Without `wait`, it skips the work
-    /// if the checkpoint lock is busy.
-    pub(crate) fn reencrypt_next(&self, wait: bool) -> Result<bool, StoreError> {
+    /// Re-encrypts one file, and returns true if more may remain.
+    pub(crate) fn reencrypt_next(&self, when_busy: WhenBusy) -> Result<bool, StoreError> {
         // Nothing is due if there are no old keys, or they only wait out their grace period.
         let Some(keys) = self.log.keys().filter(|keys| keys.is_rotation_due()) else {
             return Ok(false);
@@ -135,10 +140,9 @@ impl<'a> KeyRotation<'a> {
         self.log
             .durable_to(self.log.head().written(), self.log.truncations())?;
         // The lock prevents pruning and the writing of packs.
-        let lock = if wait {
-            Some(CheckpointLock::wait(self.log)?)
-        } else {
-            CheckpointLock::take(self.log, Duration::ZERO)?
+        let lock = match when_busy {
+            WhenBusy::Wait => Some(CheckpointLock::wait(self.log)?),
+            WhenBusy::Skip => CheckpointLock::take(self.log, Duration::ZERO)?,
         };
         let Some(_lock) = lock else { return Ok(true) };
         self.reencrypt_locked(keys)
@@ -191,8 +195,8 @@ impl<'a> KeyRotation<'a> {
             return Ok(true);
         }
 
-        // No pack or manifest needs an old key (`false`). The log checks its own segments.
-        self.log.rekeying().retire_old_keys(false)?;
+        // No pack or manifest needs an old key. The log checks its own segments.
+        self.log.rekeying().retire_old_keys()?;
         if !segments.is_empty() {
             // Entries in these segments are still being committed, so pause before the next try.
             disk.sleep(Duration::from_millis(1));
@@ -237,8 +241,7 @@ impl<'a> KeyRotation<'a> {
             // An empty segment cannot be ended, so append an entry first. Its version also triggers
             // an upload.
             Settings::new(self.store).append_noop()?;
-            // The 0 ends the segment whatever its size.
-            self.log.end_segment(0)?;
+            self.log.end_segment(Log::ANY_SIZE)?;
         }
         Ok(())
     }

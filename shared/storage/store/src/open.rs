@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::checkpoint::checkpointer::Checkpointer;
 use crate::error::StoreError;
 use crate::idle;
-use crate::key_rotation::KeyRotation;
+use crate::key_rotation::{KeyRotation, WhenBusy};
 use crate::limits::Limits;
 use crate::open_state::OpenState;
 use crate::outdated_files;
@@ -228,9 +228,9 @@ impl Store {
     /// Builds a store from new or resumed files and indexes, and applies the options of a new
     /// store.
     fn from_state(state: OpenState, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
-        // The background thread does not wait for the checkpoint lock (`false`).
-        let reencryption =
-            ReencryptionScheduler::new(|store| KeyRotation::new(store).reencrypt_next(false));
+        let reencryption = ReencryptionScheduler::new(|store| {
+            KeyRotation::new(store).reencrypt_next(WhenBusy::Skip)
+        });
         let store = Arc::new(Store::new(
             state,
             options.limits,

@@ -180,9 +180,9 @@ impl<'a> SpaceGuard<'a> {
     /// # Errors
     /// `Log` if a file operation fails. Some files may have been removed.
     pub fn restore_min_free(&self) -> Result<(), StoreError> {
-        // The 0 asks for no space beyond `min_free`.
         if !self.log.is_replica() && self.is_short()? {
-            self.reclaim(0, Duration::ZERO)?;
+            let write_bytes = 0;
+            self.reclaim(write_bytes, Duration::ZERO)?;
         }
         Ok(())
     }

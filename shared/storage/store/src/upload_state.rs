@@ -219,6 +219,16 @@ impl PossibleLoss {
     }
 }
 
+/// The part of the log that uploads keep from being pruned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NeededLog {
+    /// Only the entries that the bucket lacks.
+    NotUploaded,
+    /// Also the entries after another node's checkpoint in the bucket, so that a rebase need not
+    /// compare all pages.
+    AlsoForRebase,
+}
+
 /// Reads and writes the upload destination and progress, which all processes share through files.
 pub struct UploadState<'a> {
     log: &'a Log,
@@ -543,10 +553,8 @@ impl<'a> UploadState<'a> {
         }
     }
 
-    /// Returns the newest version that uploads allow to be pruned. With `spare`, the log after
-    /// another node's checkpoint in the bucket is kept too, so that a rebase need not compare all
-    /// pages.
-    pub(crate) fn prune_limit(&self, spare: bool) -> Result<Version, StoreError> {
+    /// Returns the newest version that uploads allow to be pruned.
+    pub(crate) fn prune_limit(&self, needed: NeededLog) -> Result<Version, StoreError> {
         // Without uploads, there is no limit.
         if self.remote()?.is_none() {
             return Ok(Version(u64::MAX));
@@ -556,7 +564,11 @@ impl<'a> UploadState<'a> {
         } = self.progress()?;
         match foreign {
             // Keeping that log helps only if it is still complete.
-            Some(foreign) if spare && foreign >= self.log.start()? => Ok(foreign.min(version)),
+            Some(foreign)
+                if needed == NeededLog::AlsoForRebase && foreign >= self.log.start()? =>
+            {
+                Ok(foreign.min(version))
+            }
             _ => Ok(version),
         }
     }

@@ -478,6 +478,9 @@ impl Log {
         Ok(unlinked)
     }
 
+    /// Makes [`Log::end_segment`] end the active segment whatever its size.
+    pub const ANY_SIZE: u64 = 0;
+
     /// Starts a new segment if the active one has entries and at least `bytes` bytes, so that it
     /// can be purged later. Returns the end of the log.
     ///

@@ -17,6 +17,7 @@ use crate::head::{Head, LogEnd};
 use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
 use crate::log::Log;
+use crate::open_mode::OpenMode;
 use crate::recover::open_head;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{self, Segment};
@@ -80,7 +81,12 @@ impl Log {
         }
         let keys = match key {
             Some(given) if is_encrypted => {
-                Some(Arc::new(Keys::begin(&disk, &path, given, lock.is_some())?))
+                let mode = if lock.is_some() {
+                    OpenMode::ReadWrite
+                } else {
+                    OpenMode::ReadOnly
+                };
+                Some(Arc::new(Keys::begin(&disk, &path, given, mode)?))
             }
             _ => None,
         };
@@ -112,7 +118,7 @@ impl Log {
         keys: Option<Arc<Keys>>,
     ) -> Result<Log, LogError> {
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);
-        let open = |first| Segment::open(&*disk, &path, first, false, data_keys);
+        let open = |first| Segment::open(&*disk, &path, first, OpenMode::ReadOnly, data_keys);
         // The oldest segment supplies the store's id and its creation time.
         let first = segment::open_first(&*disk, &path, open)?.ok_or_else(|| empty(&path))?;
         if let Some(keys) = data_keys

@@ -15,8 +15,8 @@ use maniac_base::{BranchId, Kind, PageNo, PageSource, Version};
 use maniac_chunk::{BulkPages, Packs, Root, Writer, pack_path};
 use maniac_log::{ClosedSegment, Log, segment_path};
 
-use crate::checkpoint::compaction::compact;
-use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::compaction::{Compaction, compact};
+use crate::checkpoint::dictionary::{PackSetup, with_dictionary};
 use crate::checkpoint::pack_numbers::{create_directories, next_pack};
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::checkpoint::trees::{StoredTrees, Update, unless_pruned};
@@ -625,13 +625,15 @@ impl<'a> Checkpointer<'a> {
             None => None,
         };
         let packs = with_bulk.as_ref().unwrap_or(packs);
-        // A new Zstandard dictionary takes a pack of its own, so `number` may advance.
-        let (packs, dictionary, number) =
-            with_dictionary(self.store, &epoch, version, packs, number)?;
+        let PackSetup {
+            packs,
+            dictionary_pack,
+            number,
+        } = with_dictionary(self.store, &epoch, version, packs, number)?;
 
         // Write the trees into one new pack.
         let compression = effective_compression(self.log, &epoch.index.read());
-        let mut writer = Writer::begin(&packs, number, compression, dictionary)?;
+        let mut writer = Writer::begin(&packs, number, compression, dictionary_pack)?;
         let mut manifest = self.manifest_with_trees(&epoch, &mut writer)?;
         if let Some(snapshot) = archived {
             let branch = snapshot.branch();
@@ -681,7 +683,11 @@ impl<'a> Checkpointer<'a> {
             last_pack: number,
             ..manifest
         };
-        let is_full = trigger == Trigger::GarbageCollection;
+        let compaction = if trigger == Trigger::GarbageCollection {
+            Compaction::Full
+        } else {
+            Compaction::Ordinary
+        };
         let copied = match bulk {
             // The checkpoint of a bulk transaction is not compacted, so it copies no bytes.
             Some(_) => 0,
@@ -689,8 +695,8 @@ impl<'a> Checkpointer<'a> {
                 &mut manifest,
                 &packs,
                 number + 1,
-                dictionary,
-                is_full,
+                dictionary_pack,
+                compaction,
                 self.budget()?,
             )?,
         };

@@ -18,6 +18,24 @@ const WASTE_ALLOWANCE_BYTES: u64 = 256 << 10;
 const MAX_SMALL_PACKS: usize = 32;
 const SMALL_PACK_BYTES: u64 = 4 << 20;
 
+/// How hard a compaction looks for waste.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Compaction {
+    /// Scans the packs only if they have grown enough, or some must be rewritten.
+    Ordinary,
+    /// Always scans them, for an explicit garbage collection, but copies nothing for a tiny gain.
+    Full,
+}
+
+impl Compaction {
+    /// Decides whether to measure the live bytes of packs that have `total_bytes` in all.
+    fn needs_scan(self, total_bytes: u64, last_live_bytes: u64, to_rewrite: usize) -> bool {
+        let tolerated_waste = last_live_bytes / WASTE_DIVISOR + WASTE_ALLOWANCE_BYTES;
+        let has_grown = total_bytes > last_live_bytes.saturating_add(tolerated_waste);
+        self == Compaction::Full || to_rewrite > 0 || has_grown
+    }
+}
+
 /// The size of a pack's content, and the part of it that a manifest's trees refer to.
 struct PackSize {
     total: u64,
@@ -40,7 +58,7 @@ impl PackUsage {
         manifest: &Manifest,
         packs: &Packs,
         rewritten: BTreeSet<u32>,
-        dictionary: u32,
+        dictionary_pack: Option<u32>,
     ) -> Result<PackUsage, StoreError> {
         let live_bytes = packs.live(&manifest.roots().copied().collect::<Vec<Root>>())?;
         let mut sizes = BTreeMap::new();
@@ -54,7 +72,7 @@ impl PackUsage {
         Ok(PackUsage {
             packs: sizes,
             rewritten,
-            kept: BTreeSet::from([dictionary]),
+            kept: BTreeSet::from_iter(dictionary_pack),
         })
     }
 
@@ -121,8 +139,7 @@ pub(crate) fn packs_to_rewrite(
     let mut small = Vec::new();
     for number in &manifest.packs {
         let pack = packs.pack(*number)?;
-        // `plain_bytes` is the uncompressed size of the pages. A pack with only page lists is not
-        // affected by the compression method.
+        // A pack with only page lists is not affected by the compression method.
         let has_pages = pack.plain_bytes() > 0 || pack.header().has_dictionary;
         if has_pages && pack.header().compression.method != manifest.compression.method {
             rewritten.insert(*number);
@@ -138,43 +155,46 @@ pub(crate) fn packs_to_rewrite(
 }
 
 /// Copies the live data of sparse packs into the pack `number`, updates the manifest, and returns
-/// the bytes written. Without `full`, it scans only if the packs have grown enough or some
-/// must be rewritten. It copies at most `budget` bytes.
+/// the bytes written. It copies at most `budget` bytes.
 pub(crate) fn compact(
     manifest: &mut Manifest,
     packs: &Packs,
     number: u32,
-    dictionary: u32,
-    full: bool,
+    dictionary_pack: Option<u32>,
+    compaction: Compaction,
     budget: u64,
 ) -> Result<u64, StoreError> {
-    let lengths = manifest
+    let total_bytes = manifest
         .packs
         .iter()
         .map(|number| packs.length(*number))
-        .collect::<Result<Vec<u64>, _>>()?;
-    // `live_bytes` is the result of the last scan, so this is the size that calls for another.
-    let max_bytes = manifest
-        .live_bytes
-        .saturating_add(manifest.live_bytes / WASTE_DIVISOR + WASTE_ALLOWANCE_BYTES);
-    // These are the packs with another compression method, and the small ones if there are many.
+        .sum::<Result<u64, _>>()?;
     let rewritten = packs_to_rewrite(manifest, packs)?;
-    if !full && rewritten.is_empty() && lengths.into_iter().sum::<u64>() <= max_bytes {
+    if !compaction.needs_scan(total_bytes, manifest.live_bytes, rewritten.len()) {
         return Ok(0);
     }
 
-    let mut usage = PackUsage::count(manifest, packs, rewritten, dictionary)?;
+    let mut usage = PackUsage::count(manifest, packs, rewritten, dictionary_pack)?;
     usage.limit_to(budget, packs)?;
-    // `full` is an explicit garbage collection, which should not rewrite packs for a tiny gain.
-    if full && !usage.is_worth_compacting() {
+    if compaction == Compaction::Full && !usage.is_worth_compacting() {
         return Ok(0);
     }
+    replace_sparse_packs(manifest, packs, &usage, number, dictionary_pack)
+}
 
+/// Replaces the sparse packs of `manifest` by the pack `number`, and returns the bytes written.
+fn replace_sparse_packs(
+    manifest: &mut Manifest,
+    packs: &Packs,
+    usage: &PackUsage,
+    number: u32,
+    dictionary_pack: Option<u32>,
+) -> Result<u64, StoreError> {
     let is_sparse = |pack: u32| usage.is_sparse(pack);
     let mut written = 0;
     // Sparse packs without live data are only dropped from the list, and need no new pack.
     if usage.sparse().any(|(_, used)| used > 0) {
-        let mut writer = Writer::begin(packs, number, manifest.compression, dictionary)?;
+        let mut writer = Writer::begin(packs, number, manifest.compression, dictionary_pack)?;
         for root in manifest.roots_mut() {
             *root = writer.copy_out_of(root, &is_sparse)?;
         }
@@ -193,4 +213,27 @@ pub(crate) fn compact(
     }
     manifest.live_bytes = usage.dense_bytes() + written;
     Ok(written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Compaction::{Full, Ordinary};
+    use super::*;
+
+    #[test]
+    fn scans_when_asked_or_when_the_packs_have_grown() {
+        const MIB: u64 = 1 << 20;
+        let limit = 8 * MIB + WASTE_ALLOWANCE_BYTES;
+        for case @ (compaction, total_bytes, last_live_bytes, to_rewrite, expected) in [
+            (Ordinary, limit, 7 * MIB, 0, false),
+            (Ordinary, limit + 1, 7 * MIB, 0, true),
+            (Ordinary, WASTE_ALLOWANCE_BYTES, 0, 0, false),
+            (Ordinary, MIB, u64::MAX, 0, false),
+            (Ordinary, MIB, MIB, 1, true),
+            (Full, MIB, MIB, 0, true),
+        ] {
+            let scans = compaction.needs_scan(total_bytes, last_live_bytes, to_rewrite);
+            assert_eq!(scans, expected, "{case:?}");
+        }
+    }
 }

@@ -18,44 +18,43 @@ pub(crate) const MAX_SAMPLE_BYTES: usize = 2 << 20;
 /// The dictionary is retrained when the database has grown by this factor.
 const RETRAIN_GROWTH: u32 = 8;
 
-/// Trains and writes a dictionary from the largest branch if one is needed. Returns the packs
-/// including it, the number of its pack (0 for none), and the next free pack number.
+/// What a [`Writer`] of new pages starts from.
+pub(crate) struct PackSetup {
+    /// The packs that it may refer to, including that of the dictionary.
+    pub packs: Packs,
+    pub dictionary_pack: Option<u32>,
+    /// The next free pack number.
+    pub number: u32,
+}
+
+/// Trains a dictionary from the largest branch if one is needed, and writes it to the pack
+/// `number`.
 pub(crate) fn with_dictionary(
     store: &Arc<Store>,
     epoch: &Arc<Epoch>,
     version: Version,
     packs: &Packs,
     number: u32,
-) -> Result<(Packs, u32, u32), StoreError> {
+) -> Result<PackSetup, StoreError> {
+    let unchanged = |dictionary_pack| PackSetup {
+        packs: packs.with(packs.numbers()),
+        dictionary_pack,
+        number,
+    };
     if effective_compression(store.log(), &epoch.index.read()).method != Method::Zstd {
-        // `with` builds a set from pack numbers, so this is an unchanged copy of the set.
-        return Ok((packs.with(packs.numbers()), 0, number));
-    }
-    let branches: Vec<BranchId> = epoch.index.read().branches().map(|(id, _)| id).collect();
-    let mut largest: Option<Snapshot> = None;
-    for id in branches {
-        let snapshot = Snapshot::from_epoch(store, epoch, id, version)?;
-        if largest.as_ref().map_or(0, Snapshot::page_count) < snapshot.page_count() {
-            largest = Some(snapshot);
-        }
+        return Ok(unchanged(None));
     }
 
-    // `pages` is the size of the database from which the dictionary was trained.
-    let newest = packs
-        .newest_dictionary()?
-        .map(|(pack, dictionary)| (pack, dictionary.pages()));
-    let keep_newest = || {
-        let dictionary_pack = newest.map_or(0, |(pack, _)| pack);
-        (packs.with(packs.numbers()), dictionary_pack, number)
-    };
+    let largest = largest_branch(store, epoch, version)?;
+    let newest = packs.newest_dictionary()?;
+    let newest_pack = newest.map(|(pack, _)| pack);
+    let trained_pages = newest.map(|(_, dictionary)| dictionary.pages());
     // All branches are empty, so there is nothing to train on.
     let Some(largest) = largest else {
-        return Ok(keep_newest());
+        return Ok(unchanged(newest_pack));
     };
-    if let Some((_, trained_pages)) = newest
-        && largest.page_count() < trained_pages.saturating_mul(RETRAIN_GROWTH)
-    {
-        return Ok(keep_newest());
+    if !needs_training(largest.page_count(), trained_pages) {
+        return Ok(unchanged(newest_pack));
     }
 
     // Training can fail, for example with too few samples. The old dictionary then stays in use.
@@ -64,11 +63,37 @@ pub(crate) fn with_dictionary(
         largest.page_size(),
         largest.page_count(),
     ) else {
-        return Ok(keep_newest());
+        return Ok(unchanged(newest_pack));
     };
     Writer::write_dictionary(packs, number, &dictionary)?;
-    let extended = packs.with(packs.numbers().chain([number]));
-    Ok((extended, number, number + 1))
+    Ok(PackSetup {
+        packs: packs.with(packs.numbers().chain([number])),
+        dictionary_pack: Some(number),
+        number: number + 1,
+    })
+}
+
+/// Returns true if there is no dictionary, or the database has outgrown the one that was trained
+/// when it had `trained_pages`.
+fn needs_training(pages: u32, trained_pages: Option<u32>) -> bool {
+    trained_pages.is_none_or(|trained| pages >= trained.saturating_mul(RETRAIN_GROWTH))
+}
+
+/// Returns the branch with the most pages at `version`, unless all branches are empty.
+fn largest_branch(
+    store: &Arc<Store>,
+    epoch: &Arc<Epoch>,
+    version: Version,
+) -> Result<Option<Snapshot>, StoreError> {
+    let branches: Vec<BranchId> = epoch.index.read().branches().map(|(id, _)| id).collect();
+    let mut largest: Option<Snapshot> = None;
+    for id in branches {
+        let snapshot = Snapshot::from_epoch(store, epoch, id, version)?;
+        if largest.as_ref().map_or(0, Snapshot::page_count) < snapshot.page_count() {
+            largest = Some(snapshot);
+        }
+    }
+    Ok(largest)
 }
 
 /// Returns evenly spaced pages of a database, concatenated.
@@ -87,4 +112,26 @@ fn samples(snapshot: &Snapshot) -> Result<Vec<u8>, StoreError> {
         );
     }
     Ok(samples)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trains_at_first_and_after_eightfold_growth() {
+        for (pages, trained_pages, expected) in [
+            (1, None, true),
+            (10, Some(100), false),
+            (799, Some(100), false),
+            (800, Some(100), true),
+            (u32::MAX - 1, Some(u32::MAX / 2), false),
+        ] {
+            assert_eq!(
+                needs_training(pages, trained_pages),
+                expected,
+                "{pages} after {trained_pages:?}"
+            );
+        }
+    }
 }

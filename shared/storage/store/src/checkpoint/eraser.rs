@@ -21,7 +21,7 @@ use maniac_log::{
 };
 
 use crate::checkpoint::checkpointer::{Checkpointer, UnreferencedPacks};
-use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::dictionary::{PackSetup, with_dictionary};
 use crate::checkpoint::pack_numbers::{check_pack_number, create_directories, next_pack};
 use crate::checkpoint::pruner::Pruner;
 use crate::checkpoint::references::referenced_by;
@@ -103,32 +103,32 @@ impl<'a> Eraser<'a> {
         } else if first > head {
             return self.refuse(format!("the newest version is {head}"));
         }
-        // `base` is the state at the first kept version, and `current` that at the head.
-        let base = self.epoch_to(first)?;
-        let current = self.epochs.current();
+        let at_first = self.epoch_to(first)?;
+        let at_head = self.epochs.current();
         // The entries of a commit over several branches form a group, which must not be split.
-        if base.is_inside_group(first)? {
+        if at_first.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
-        } else if base.index.read().page_size() == 0 {
+        } else if at_first.index.read().page_size() == 0 {
             return self.refuse("no transaction precedes it");
-        } else if current.index.read().has_unknown() {
+        } else if at_head.index.read().has_unknown() {
             return self.refuse("its log has entries that need a newer Maniac");
         }
 
         // Scan the kept entries for references to versions that will be erased.
         let mut tags = Vec::from_iter(
-            base.index
+            at_first
+                .index
                 .read()
                 .tags()
                 .map(|tag| (tag.name.clone(), tag.branch, tag.version)),
         );
         let mut references = BTreeMap::new();
-        let mut cursor = *base.cursor.lock();
+        let mut cursor = *at_first.cursor.lock();
         // Continue at `base`'s position with a new reader. Only its segment is used, so the offset
         // 0 is arbitrary, and that segment is number 0 in the new reader.
         let (mut reader, _) = self
             .log
-            .reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
+            .reader_at(at_first.log_reader.segment(cursor.segment).first, 0)?;
         cursor.segment = 0;
         for last in first.0..head.0 {
             let entry = reader.read(Version(last), &mut cursor)?;
@@ -166,8 +166,8 @@ impl<'a> Eraser<'a> {
         }
 
         // List the tags and branches that keep data from before the first kept version.
-        let at_first = base.index.read();
-        let at_head = current.index.read();
+        let at_first = at_first.index.read();
+        let at_head = at_head.index.read();
         // Only `main`'s state at `first`, or a later one, is known to hold no erased data.
         let is_old =
             |branch, at| branch != BranchId::MAIN || at < at_first.version_at(branch, first);
@@ -226,9 +226,9 @@ impl<'a> Eraser<'a> {
             // copies.
             reload_keys(self.log)?;
             restore_catalog(self.log)?;
-            // Close the active segment whatever its size (0), so that it can be split. The empty
-            // entry gives the final checkpoint a version in the new segment.
-            self.log.end_segment(0)?;
+            // Close the active segment, so that it can be split. The empty entry gives the final
+            // checkpoint a version in the new segment.
+            self.log.end_segment(Log::ANY_SIZE)?;
             settings.append_noop()?;
             let head = self.epochs.last_complete_version()?;
             self.log.durable_to(head, self.log.truncations())?;
@@ -246,7 +246,7 @@ impl<'a> Eraser<'a> {
         compression.unlock(LockName::Compress);
 
         // A new segment makes the other processes look for a checkpoint, and close the old files.
-        self.log.end_segment(0)?;
+        self.log.end_segment(Log::ANY_SIZE)?;
         settings.append_noop()?;
         // Background compression does not look before the newest compressed segment, so compress
         // the first segment here if its successor is compressed.
@@ -325,8 +325,7 @@ impl<'a> Eraser<'a> {
 
         // Write the missing checkpoints and the pinned versions into a scratch pack.
         let compression = effective_compression(self.log, &newest.index.read());
-        // The scratch pack uses no dictionary (0).
-        let mut writer = Writer::begin(&old, scratch, compression, 0)?;
+        let mut writer = Writer::begin(&old, scratch, compression, None)?;
         for (version, epoch) in [(self.first, &base), (head, &newest)] {
             if let Entry::Vacant(vacant) = kept.entry(version) {
                 vacant
@@ -340,15 +339,18 @@ impl<'a> Eraser<'a> {
         // Copy the live pages of each kept checkpoint into a new pack.
         // Start from an empty set of packs, so that no old dictionary survives: it contains old
         // data.
-        let (new, dictionary, number) =
-            with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
+        let PackSetup {
+            packs: new,
+            dictionary_pack,
+            number,
+        } = with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
         let page_size = self.store.page_size() as usize;
         let mut repacker = Repacker {
             old: &old,
             new,
             page_size,
             compression,
-            dictionary,
+            dictionary_pack,
             copies: Default::default(),
             originals: Default::default(),
             should_continue,

@@ -191,13 +191,12 @@ impl<'a> GarbageCollector<'a> {
             return Ok(None);
         };
         let packs = newest.packs(self.log);
-        // Pack number 0 stands for no Zstandard dictionary.
-        let dictionary = packs.newest_dictionary()?.map_or(0, |(number, _)| number);
+        let dictionary_pack = packs.newest_dictionary()?.map(|(number, _)| number);
         let usage = PackUsage::count(
             &newest,
             &packs,
             packs_to_rewrite(&newest, &packs)?,
-            dictionary,
+            dictionary_pack,
         )?;
         if !usage.is_worth_compacting() {
             return Ok(None);

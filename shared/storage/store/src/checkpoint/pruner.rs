@@ -30,7 +30,7 @@ use crate::retention::{Retention, STEPS};
 use crate::size_limits::SizeLimits;
 use crate::tail_reader::TailReader;
 use crate::time_search::confirmed_time;
-use crate::upload_state::UploadState;
+use crate::upload_state::{NeededLog, UploadState};
 
 /// Checkpoints are kept this long, because another program may be copying the directory.
 const GRACE_PERIOD_MS: i64 = 60_000;
@@ -159,8 +159,8 @@ impl<'a> Pruner<'a> {
                 .skip_while(|checkpoint| checkpoint.version != first),
         );
         let is_removed = self.log.with_appends_blocked(|| {
-            // `kept` is empty if there is no checkpoint at `first`.
-            if kept.is_empty()
+            let has_checkpoint = !kept.is_empty();
+            if !has_checkpoint
                 || self
                     .oldest_referenced()?
                     .is_some_and(|oldest| oldest < first)
@@ -236,8 +236,8 @@ impl<'a> Pruner<'a> {
         let is_base = self.log.start()? > Version(0)
             || self.has_expired(&first)?
             || self.exceeds_size_limits(&first)?;
-        // Log that has not been uploaded must stay. `false` keeps nothing extra for a later rebase.
-        if is_base && self.uploaded(&first, false)? > 0 {
+        // Log that has not been uploaded must stay.
+        if is_base && self.uploaded(&first, NeededLog::NotUploaded)? > 0 {
             Ok(Version(first[0].segment.0.saturating_sub(1)))
         } else {
             Ok(Version(0))
@@ -252,13 +252,13 @@ impl<'a> Pruner<'a> {
     /// Returns true if the first checkpoint is at or before the start of the retention period.
     fn has_expired(&self, first: &[Manifest; 1]) -> Result<bool, StoreError> {
         let age_ms = self.epochs.last_time_ms().abs_diff(first[0].time_ms);
+        let slack_ms = 0;
         let expired = match self.epochs.retention()? {
             // Only the later checkpoints can confirm that this time has passed, so read them all.
             Retention::Time(ms @ 1..) if age_ms >= ms => {
-                // The 0 adds no slack to the retention.
-                self.expired(&Manifest::read_all(self.log)?, 0)?
+                self.expired(&Manifest::read_all(self.log)?, slack_ms)?
             }
-            _ => self.expired(first, 0)?,
+            _ => self.expired(first, slack_ms)?,
         };
         Ok(expired > 0)
     }
@@ -485,10 +485,9 @@ impl<'a> Pruner<'a> {
             .map_or(0, |index| index + 1))
     }
 
-    /// Returns the number of checkpoints before which everything has been uploaded. With `spare`,
-    /// the log that follows another node's checkpoint in the bucket also counts as needed.
-    fn uploaded(&self, checkpoints: &[Manifest], spare: bool) -> Result<usize, StoreError> {
-        let limit = UploadState::new(self.log).prune_limit(spare)?;
+    /// Returns the number of checkpoints before which uploads need no log.
+    fn uploaded(&self, checkpoints: &[Manifest], needed: NeededLog) -> Result<usize, StoreError> {
+        let limit = UploadState::new(self.log).prune_limit(needed)?;
         Ok(checkpoints.partition_point(|checkpoint| checkpoint.version <= limit))
     }
 
@@ -520,7 +519,6 @@ impl<'a> Pruner<'a> {
         // `expired`, `oversized` and `uploaded` each count checkpoints from the oldest one.
         let expired = self.expired(checkpoints, grace_ms)?;
         let usage = DiskUsage::read(self.log, checkpoints)?;
-        // This is the largest history, in bytes, that satisfies the size limits.
         let allowance = self.allowance(&usage);
 
         let has_large_packs = usage.old_pack_bytes() > TOLERATED_PACK_BYTES;
@@ -533,7 +531,12 @@ impl<'a> Pruner<'a> {
         let intermediate =
             self.intermediate_checkpoints(checkpoints, expired, recent_ms, &usage)?;
         let oversized = self.oversized(checkpoints, &intermediate, &usage, grace_ms);
-        let uploaded = self.uploaded(checkpoints, grace_ms > 0)?;
+        let needed = if pruning == Pruning::Complete {
+            NeededLog::NotUploaded
+        } else {
+            NeededLog::AlsoForRebase
+        };
+        let uploaded = self.uploaded(checkpoints, needed)?;
         if oversized > expired {
             let store = self.log.path().display();
             let bytes = usage.history_bytes();
@@ -619,14 +622,14 @@ impl<'a> Pruner<'a> {
         let mut intermediate = BTreeSet::new();
         let mut rest = usage.segments();
         for (n, checkpoint) in checkpoints.iter().enumerate() {
-            // `gap` has the segments since the last checkpoint that was selected.
-            let (gap, after) =
+            let (since_selected, after) =
                 rest.split_at(rest.partition_point(|(first, _)| *first <= checkpoint.version));
-            let is_far = gap.len() >= MAX_GAP_SEGMENTS
-                || gap
+            let is_far = since_selected.len() >= MAX_GAP_SEGMENTS
+                || since_selected
                     .first()
                     .is_some_and(|(first, _)| checkpoint.version.0 - first.0 >= MAX_GAP_VERSIONS)
-                || gap.iter().map(|(_, bytes)| bytes).sum::<u64>() >= max_gap_bytes.max(1);
+                || since_selected.iter().map(|(_, bytes)| bytes).sum::<u64>()
+                    >= max_gap_bytes.max(1);
             // Steps that end before the base do not matter. The newest checkpoint always ends a
             // step.
             let ends_step = n + 1 >= expired

@@ -16,8 +16,8 @@ use maniac_chunk::{Root, Writer};
 use maniac_disk::Disk;
 use maniac_log::Log;
 
-use crate::checkpoint::compaction::compact;
-use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::compaction::{Compaction, compact};
+use crate::checkpoint::dictionary::{PackSetup, with_dictionary};
 use crate::checkpoint::pack_numbers::check_pack_number;
 use crate::checkpoint::trees::{StoredTrees, Update};
 use crate::epoch::Epoch;
@@ -76,15 +76,17 @@ impl<'a> Rebaser<'a> {
             .fold(theirs.last_pack, u32::max)
             .saturating_add(1);
         check_pack_number(number, packs.directory())?;
-        // A new Zstandard dictionary takes a pack of its own, so `number` may advance.
-        let (packs, dictionary, number) =
-            with_dictionary(self.store, &epoch, version, &packs, number)?;
+        let PackSetup {
+            packs,
+            dictionary_pack,
+            number,
+        } = with_dictionary(self.store, &epoch, version, &packs, number)?;
         let local_packs = manifest.packs(self.log);
         let local_bytes = local_packs
             .numbers()
             .map(|number| local_packs.length(number))
             .sum::<Result<u64, _>>()?;
-        let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary)?;
+        let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary_pack)?;
         // A bulk tree holds a large transaction's pages. Clusters never write one.
         if manifest.bulk_root.is_some() {
             return Err(StoreError::Cluster {
@@ -123,13 +125,12 @@ impl<'a> Rebaser<'a> {
         manifest.last_pack = number;
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(local_bytes);
-        // This is an ordinary compaction (`false`), without a limit on the bytes that it copies.
         compact(
             &mut manifest,
             &packs,
             number + 1,
-            dictionary,
-            false,
+            dictionary_pack,
+            Compaction::Ordinary,
             u64::MAX,
         )?;
         files.write(&manifest)?;

@@ -20,8 +20,8 @@ pub(crate) struct Repacker<'a> {
     pub new: Packs,
     pub page_size: usize,
     pub compression: Compression,
-    /// The pack of the new dictionary, or 0.
-    pub dictionary: u32,
+    /// The pack of the new dictionary.
+    pub dictionary_pack: Option<u32>,
     /// The trees in the new packs.
     pub copies: StoredTrees,
     /// The same trees in the old packs.
@@ -36,7 +36,7 @@ impl Repacker<'_> {
         manifest: &mut Manifest,
         number: u32,
     ) -> Result<(), StoreError> {
-        let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary)?;
+        let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary_pack)?;
         let index = Index::from_checkpoint(manifest);
         // `tree` describes the old tree, and `root` is its slot in the manifest, which is
         // overwritten.

@@ -20,8 +20,8 @@ use crate::manifests::manifest::Manifest;
 use crate::refs::{RESERVED_PREFIX, STAGING_BRANCH};
 
 impl Index {
-    /// Removes the records that no merge can need from `manifest`, which is that of this index's last
-    /// version. The local history starts at `oldest`.
+    /// Removes the records that no merge can need from `manifest`, which is that of this index's
+    /// last version. The local history starts at `oldest`.
     pub(crate) fn forget_expired(&self, manifest: &mut Manifest, oldest: &Manifest) {
         // Neither the disk nor a bucket retains history before this version.
         let horizon = self.horizon(oldest);

@@ -192,8 +192,8 @@ impl<'a> ReplicationSource<'a> {
     /// `InDoubt` if the end of the segment is not committed in time, and `Log` on an I/O error.
     pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogPiece, Vec<u8>)>, StoreError> {
         if self.log.head().end().segment == from.segment {
-            // End the segment whatever its size (0), and wait until its entries are committed.
-            let end = self.log.end_segment(0)?.version;
+            // End the segment, and wait until its entries are committed.
+            let end = self.log.end_segment(Log::ANY_SIZE)?.version;
             self.store
                 .wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
         }
