@@ -7,7 +7,8 @@ use maniac_base::{PageSource, Version};
 use maniac_log::Log;
 use rustc_hash::FxHashSet;
 
-use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::checkpointer::Checkpointer;
+use crate::checkpoint::policy::Trigger;
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::epoch::{Epoch, open_packs};
 use crate::epoch_set::EpochSet;

@@ -9,8 +9,9 @@ use maniac_disk::os::ProcessLocal;
 use maniac_log::Log;
 use parking_lot::Mutex;
 
-use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::checkpointer::Checkpointer;
 use crate::checkpoint::pack_numbers::next_pack;
+use crate::checkpoint::policy::Trigger;
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::checkpoint::usage::DiskUsage;
 use crate::commit::encode::Payload;

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageNo, PageSource, Version};
 use maniac_chunk::{BulkPages, Packs, Root, Writer, pack_path};
-use maniac_log::{ClosedSegment, Log, segment_path};
+use maniac_log::{ClosedSegment, Log, LogEnd, segment_path};
 
 use crate::checkpoint::compaction::{Compaction, compact};
 use crate::checkpoint::dictionary::{PackSetup, with_dictionary};
 use crate::checkpoint::pack_numbers::{create_directories, next_pack};
+use crate::checkpoint::policy::{Backlog, SegmentEnd, SegmentFacts, Trigger, common_page_size};
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::checkpoint::trees::{StoredTrees, Update, unless_pruned};
 use crate::checkpoint::usage::DiskUsage;
@@ -33,14 +34,12 @@ use crate::lock::{CheckpointLock, reload_keys, with_checkpoint_lock};
 use crate::manifests::catalog;
 use crate::manifests::manifest::{BranchRecord, Manifest, ManifestFiles, Pin, packs_of};
 use crate::manifests::repair::restore_catalog;
-use crate::retention::{DAY_MS, Retention, STEPS};
+use crate::retention::{Retention, STEPS};
 use crate::snapshot::Snapshot;
 use crate::store::Store;
 
 /// A checkpoint writes one pack each for a dictionary, changed pages and compaction.
 const MAX_NEW_PACKS: u32 = 3;
-/// This many fast-forwards make a checkpoint due, which shortens page lookups again.
-const MAX_FAST_FORWARDS: usize = 64;
 /// How long a connection that closes waits for a checkpoint under way.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that closes begins to compress no further segment after this time.
@@ -48,23 +47,6 @@ const CLOSING_COMPRESSION_TIME: Duration = Duration::from_secs(2);
 
 /// The interval between attempts to take the checkpoint lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// If opening the store has read one of these fractions of the automatic limits, closing it writes
-/// a checkpoint, so that the next process opens it faster.
-const OPENING_ENTRIES_DIVISOR: u64 = 64;
-const OPENING_BYTES_DIVISOR: u64 = 8;
-/// With a long retention, automatic checkpoints let segments grow to this multiple of the usual
-/// size.
-const LONG_RETENTION_FACTOR: u64 = 16;
-
-/// The cause of a checkpoint.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trigger {
-    Automatic,
-    Request,
-    /// The checkpoint always ends the segment, and looks for sparse packs to compact.
-    GarbageCollection,
-}
 
 /// The outcome of an attempt to write a checkpoint without waiting for the checkpoint lock.
 enum CheckpointAttempt {
@@ -124,6 +106,45 @@ impl BulkTree<'_> {
             self.transaction.page(no).map_err(to_store_error)
         })
     }
+}
+
+/// A tree that a checkpoint stores besides those of the branches and their pins.
+#[derive(Clone, Copy)]
+enum ExtraTree<'a> {
+    None,
+    Bulk(&'a BulkTree<'a>),
+    /// A version that the local history lacks, which the checkpoint pins.
+    Archived(&'a Snapshot),
+}
+
+impl<'a> ExtraTree<'a> {
+    fn bulk(self) -> Option<&'a BulkTree<'a>> {
+        match self {
+            ExtraTree::Bulk(bulk) => Some(bulk),
+            ExtraTree::None | ExtraTree::Archived(_) => None,
+        }
+    }
+}
+
+/// A checkpoint that is possible, and of which nothing is written yet.
+struct Plan {
+    version: Version,
+    /// A private epoch that ends at `version`. The shared one keeps advancing.
+    epoch: Arc<Epoch>,
+    /// The place in the log at which `epoch` has stopped reading.
+    read_up_to: LogEnd,
+    page_size: u32,
+    segment_end: SegmentEnd,
+}
+
+/// The trees of a checkpoint, once they are written.
+struct WrittenTrees {
+    /// The manifest, before compaction.
+    manifest: Manifest,
+    /// The packs that `manifest` lists.
+    packs: Packs,
+    /// The size of the new pack.
+    bytes: u64,
 }
 
 /// Writes checkpoints, on request or automatically.
@@ -195,7 +216,6 @@ impl<'a> Checkpointer<'a> {
             return Ok(());
         };
         let compressor = self.log.compressor();
-        // `pending` lists the uncompressed segments before the one that the checkpoint needs.
         for segment in compressor.pending(newest.segment)? {
             if !should_continue() {
                 break;
@@ -214,13 +234,9 @@ impl<'a> Checkpointer<'a> {
 
     /// Makes a checkpoint due at the close if opening the store has read a long log.
     pub(crate) fn record_opening(&self) {
-        let limits = self.store.limits();
         let epoch = self.epochs.current();
         let index = epoch.index.read();
-        let (entries, bytes) = index.length();
-        if entries >= limits.entries.div_ceil(OPENING_ENTRIES_DIVISOR)
-            || bytes >= limits.bytes / OPENING_BYTES_DIVISOR
-        {
+        if self.backlog(&index).slows_opening(self.store.limits()) {
             self.store
                 .checkpoint_scheduler()
                 .set_due_at_close(index.last());
@@ -261,47 +277,59 @@ impl<'a> Checkpointer<'a> {
     /// complete one.
     pub fn run_before_close(&self) {
         // The background thread also holds a reference, except while it sleeps.
-        // One reference is the caller's own.
-        let other_references = || Arc::strong_count(self.store) - 1;
         let background_references = usize::from(self.store.checkpoint_scheduler().is_running());
-        // `record_opening` has set the version that a checkpoint should reach by the close.
-        let opened_slowly = || {
-            let start = self.epochs.borrow_current().index.read().start();
-            start < self.store.checkpoint_scheduler().due_at_close() && self.store.is_writable()
-        };
-        let is_due = || self.is_due() || opened_slowly() || self.is_log_obsolete();
         // `check_process` fails in a forked child, which must not write its parent's store.
-        if other_references() > background_references
+        if self.other_references() > background_references
             || self.store.check_process().is_err()
-            || !is_due()
+            || !self.is_due_at_close()
         {
             return;
         }
 
-        // Give a running background checkpoint a moment to finish and drop its reference.
-        let disk = self.log.disk();
-        let deadline_ns = disk.monotonic_ns() + TIMEOUT.as_nanos() as u64;
-        while other_references() > 0 && disk.monotonic_ns() < deadline_ns {
-            disk.sleep(Duration::from_millis(1));
-        }
-        if other_references() == 0 && is_due() && self.can_append() {
+        self.wait_for_background_checkpoint();
+        if self.other_references() == 0 && self.is_due_at_close() && self.can_append() {
             self.run_automatic();
             // If a checkpoint is still due, the checkpoint lock may be busy. Skip the compression
             // then, because it would wait for that lock.
-            if !is_due() {
+            if !self.is_due_at_close() {
                 self.compress_if_followed(CLOSING_COMPRESSION_TIME);
             }
+        }
+    }
+
+    /// Counts the references to the store besides the caller's own.
+    fn other_references(&self) -> usize {
+        Arc::strong_count(self.store) - 1
+    }
+
+    fn is_due_at_close(&self) -> bool {
+        self.is_due() || self.opened_slowly() || self.is_log_obsolete()
+    }
+
+    /// Returns true if no checkpoint has reached the version that `record_opening` has set.
+    fn opened_slowly(&self) -> bool {
+        let start = self.epochs.borrow_current().index.read().start();
+        start < self.store.checkpoint_scheduler().due_at_close() && self.store.is_writable()
+    }
+
+    /// Gives a running background checkpoint a moment to finish and drop its reference.
+    fn wait_for_background_checkpoint(&self) {
+        let disk = self.log.disk();
+        let deadline_ns = disk.monotonic_ns() + TIMEOUT.as_nanos() as u64;
+        while self.other_references() > 0 && disk.monotonic_ns() < deadline_ns {
+            disk.sleep(Duration::from_millis(1));
         }
     }
 
     /// Returns false if another process keeps the append lock. It may be suspended in a commit,
     /// and a checkpoint would then wait for it without a limit.
     fn can_append(&self) -> bool {
-        // Take the lock and do nothing under it. `Ok(None)` means that it was not available.
+        // Take the lock and do nothing under it.
         let attempt = self
             .log
             .try_with_append_lock(|_| Ok::<_, StoreError>(true), || Ok(()));
-        !matches!(attempt, Ok(None))
+        let is_busy = matches!(attempt, Ok(None));
+        !is_busy
     }
 
     /// Compresses the closed segments of a followed file's store, because no command lives long
@@ -346,58 +374,25 @@ impl<'a> Checkpointer<'a> {
     fn is_due(&self) -> bool {
         let epoch = self.epochs.borrow_current();
         let index = epoch.index.read();
-        let (entries, bytes) = index.length();
-        // `has_replaced_tree` means that a bulk transaction has superseded a branch's tree, whose
-        // space only a checkpoint frees. `spans_step` means that the entries cover a retention
-        // step.
-        let reached_a_limit = entries >= self.store.limits().entries
-            || index.has_replaced_tree()
-            || index.fast_forward_count() >= MAX_FAST_FORWARDS
-            || bytes >= self.store.limits().bytes.min(self.size_step(&index))
-            || self
-                .store
-                .checkpoint_scheduler()
-                .is_short_of_space(bytes, || self.free_bytes())
-            || index.spans_step(self.store.limits().age_ms);
-        reached_a_limit
+        let backlog = self.backlog(&index);
+        let scheduler = self.store.checkpoint_scheduler();
+        let is_short_of_space = || scheduler.is_short_of_space(backlog.bytes, || self.free_bytes());
+        backlog.needs_checkpoint(self.store.limits(), is_short_of_space)
             && self.store.is_writable()
-            && !self
-                .store
-                .checkpoint_scheduler()
-                .failed_recently(&**self.log.disk())
+            && !scheduler.failed_recently(&**self.log.disk())
     }
 
-    /// Returns the bytes of log in which history is pruned if it exceeds its maximum size.
-    fn size_step(&self, index: &Index) -> u64 {
-        (index.size_limits().max_bytes_for(index.live_bytes()) / STEPS)
-            .max(self.store.limits().segment_bytes)
-    }
-
-    /// Returns the size from which a checkpoint ends the active segment, begun at `created_ms`. The
-    /// result 0 ends it at any size, which allows all of the log so far to be pruned.
-    fn segment_bytes(&self, index: &Index, trigger: Trigger, created_ms: i64) -> u64 {
+    fn backlog(&self, index: &Index) -> Backlog {
         let limits = self.store.limits();
-        let step_ms = index.retention().step_ms(limits.age_ms);
-        if trigger == Trigger::GarbageCollection || index.spans_step(limits.age_ms) {
-            return 0;
-        }
-        match (trigger, index.retention()) {
-            // If checkpoints are more frequent than retention steps, none of them spans a step. End
-            // the segment by its own age then.
-            (_, Retention::Time(1..))
-                if index.last_time_ms() >= created_ms.saturating_add_unsigned(step_ms) =>
-            {
-                0
-            }
-            // Fewer, larger segments compress better and are listed faster.
-            (Trigger::Automatic, Retention::Time(DAY_MS..)) => {
-                let step = self.size_step(index).min(self.free_bytes() / STEPS);
-                step.clamp(
-                    limits.segment_bytes,
-                    limits.segment_bytes.saturating_mul(LONG_RETENTION_FACTOR),
-                )
-            }
-            _ => limits.segment_bytes,
+        let (entries, bytes) = index.length();
+        let max_history_bytes = index.size_limits().max_bytes_for(index.live_bytes());
+        Backlog {
+            entries,
+            bytes,
+            fast_forwards: index.fast_forward_count(),
+            has_replaced_tree: index.has_replaced_tree(),
+            spans_retention_step: index.spans_step(limits.age_ms),
+            size_step: (max_history_bytes / STEPS).max(limits.segment_bytes),
         }
     }
 
@@ -515,13 +510,12 @@ impl<'a> Checkpointer<'a> {
 
     /// Writes a checkpoint. The caller must hold the checkpoint lock.
     pub(crate) fn run_locked(&self, trigger: Trigger) -> Result<Option<Checkpoint>, StoreError> {
-        self.write(trigger, None, None)
+        self.write(trigger, ExtraTree::None)
     }
 
-    /// Like [`Checkpointer::run_locked`], but adds a bulk tree. A commit waits for this checkpoint,
-    /// so it leaves compaction to the next one.
+    /// Like [`Checkpointer::run_locked`], but adds a bulk tree, and compacts nothing.
     pub(crate) fn run_with(&self, bulk: &BulkTree<'_>) -> Result<Option<Checkpoint>, StoreError> {
-        self.write(Trigger::Request, Some(bulk), None)
+        self.write(Trigger::Request, ExtraTree::Bulk(bulk))
     }
 
     /// Like [`Checkpointer::run_locked`], but adds a version that the local history lacks.
@@ -529,188 +523,259 @@ impl<'a> Checkpointer<'a> {
         &self,
         archived: &Snapshot,
     ) -> Result<Option<Checkpoint>, StoreError> {
-        self.write(Trigger::Request, None, Some(archived))
+        self.write(Trigger::Request, ExtraTree::Archived(archived))
     }
 
-    /// Writes a checkpoint of the head, with the tree of `bulk` and a pin of `archived` if they are
-    /// given. Returns `None` if the head already has a checkpoint, if the disk budget is too small,
-    /// or if this version cannot be checkpointed.
+    /// Writes a checkpoint of the head. Returns `None` if the head already has a checkpoint, if the
+    /// disk budget is too small, or if this version cannot be checkpointed.
     fn write(
         &self,
         trigger: Trigger,
-        bulk: Option<&BulkTree<'_>>,
-        archived: Option<&Snapshot>,
+        extra: ExtraTree<'_>,
     ) -> Result<Option<Checkpoint>, StoreError> {
-        // Pick up a key rotation by another process, and restore lost manifests from their copies.
+        let bulk = extra.bulk();
+        let version = self.catch_up()?;
+        let has_checkpoint = version == self.epochs.current().index.read().start();
+        if has_checkpoint || self.exceeds_budget(trigger)? {
+            return Ok(None);
+        }
+        let Some(plan) = self.plan(version, trigger, bulk)? else {
+            return Ok(None);
+        };
+        let continuation = self.close_log(&plan)?;
+
+        create_directories(self.log)?;
+        let number = next_pack(self.log, plan.epoch.index.read().last_pack())?;
+        let mut unreferenced = self.guard_new_packs(number, bulk);
+        let setup = self.prepare_packs(&plan, number, bulk)?;
+        let mut written = self.write_pack(&plan, &setup, extra, continuation)?;
+        let copied = match bulk {
+            // A commit waits for the checkpoint of a bulk transaction, so that is not compacted.
+            Some(_) => 0,
+            None => self.compact_packs(&mut written, &setup, trigger)?,
+        };
+
+        // Keep the packs from here on: the manifest may exist even if writing it fails.
+        unreferenced.numbers.clear();
+        self.install(&written.manifest)?;
+        let bytes = written.bytes;
+        tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
+        Ok(Some(Checkpoint {
+            version,
+            bytes: bytes + copied,
+        }))
+    }
+
+    /// Picks up what other processes have done, and returns the head.
+    fn catch_up(&self) -> Result<Version, StoreError> {
+        // Pick up a key rotation, and restore lost manifests from their copies.
         reload_keys(self.log)?;
         restore_catalog(self.log)?;
         // Another process may have written a checkpoint meanwhile, so start from the newest one.
         self.epochs.switch_if_outdated()?;
-        let version = self.epochs.refresh()?;
-        if version == self.epochs.current().index.read().start() {
-            return Ok(None);
-        }
-        // The budget is the disk space that maintenance may use. Only an automatic checkpoint
-        // observes it, and so leaves room for the application of a followed file.
-        let budget = if trigger == Trigger::Automatic {
-            self.budget()?
-        } else {
-            u64::MAX
-        };
-        if budget < u64::MAX && self.pending_bytes()? > budget {
-            return Ok(None);
-        }
+        self.epochs.refresh()
+    }
 
-        // Use a private epoch that ends at this version, because the shared one keeps advancing.
+    /// Returns true if the checkpoint needs more disk space than maintenance may use. Only an
+    /// automatic one observes that budget, and so leaves room for a followed file's application.
+    fn exceeds_budget(&self, trigger: Trigger) -> Result<bool, StoreError> {
+        if trigger != Trigger::Automatic {
+            return Ok(false);
+        }
+        let budget = self.budget()?;
+        Ok(budget < u64::MAX && self.pending_bytes()? > budget)
+    }
+
+    /// Reads the log up to `version`, and plans its checkpoint if one is possible.
+    fn plan(
+        &self,
+        version: Version,
+        trigger: Trigger,
+        bulk: Option<&BulkTree<'_>>,
+    ) -> Result<Option<Plan>, StoreError> {
         let epoch = Arc::new(Epoch::newest(self.log)?);
         epoch.read_to(version)?;
-        let (position, created_ms) = {
-            let cursor = epoch.cursor.lock();
-            let segment = epoch.log_reader.segment(cursor.segment);
-            ((segment.first, cursor.offset), segment.created_ms)
+        let cursor = *epoch.cursor.lock();
+        let segment = epoch.log_reader.segment(cursor.segment);
+        let read_up_to = LogEnd {
+            version,
+            segment: segment.first,
+            position: cursor.offset,
         };
-        let (page_size, is_possible, segment_bytes) = {
-            let index = epoch.index.read();
-            let page_size = bulk.map_or(index.page_size(), |bulk| {
-                bulk.transaction.page_size() as u32
-            });
-            // The index's page size is 0 before the first transaction. `has_unknown` means that a
-            // newer build wrote an entry whose effect this checkpoint would lose.
-            let is_possible = page_size > 0
-                && [0, page_size].contains(&index.page_size())
-                && !index.has_unknown();
-            // `segment_bytes` is the size from which the active segment is ended below, and 0 ends
-            // it at any size. That is needed before a bulk transaction: a copy that starts with the
-            // first segment has no checkpoint, so that segment must not get one.
-            let segment_bytes = if bulk.is_some() {
-                0
-            } else {
-                self.segment_bytes(&index, trigger, created_ms)
-            };
-            (page_size, is_possible, segment_bytes)
+
+        let index = epoch.index.read();
+        let facts = SegmentFacts {
+            trigger,
+            has_bulk_tree: bulk.is_some(),
+            retention: index.retention(),
+            backlog: self.backlog(&index),
+            segment_created_ms: segment.created_ms,
+            last_commit_ms: index.last_time_ms(),
         };
-        // A checkpoint must not separate the entries of a commit over several branches.
-        if !is_possible || epoch.is_inside_group(version)? {
+        let segment_end = facts.decide(self.store.limits(), || self.free_bytes());
+        let logged_page_size = Some(index.page_size()).filter(|size| *size > 0);
+        let bulk_page_size = bulk.map(|bulk| bulk.transaction.page_size() as u32);
+        let has_unknown = index.has_unknown();
+        drop(index);
+
+        let Some(page_size) = common_page_size(logged_page_size, bulk_page_size) else {
+            return Ok(None);
+        };
+        // A checkpoint must neither lose the effect of a newer build's entry, nor separate the
+        // entries of a commit over several branches.
+        if has_unknown || epoch.is_inside_group(version)? {
             return Ok(None);
         }
+        Ok(Some(Plan {
+            version,
+            epoch,
+            read_up_to,
+            page_size,
+            segment_end,
+        }))
+    }
 
+    /// Syncs the log that the checkpoint covers, and returns the place at which the log continues.
+    fn close_log(&self, plan: &Plan) -> Result<LogEnd, StoreError> {
         // The checkpoint must not contain a version that a crash could still remove from the log.
-        self.log.durable_to(version, self.log.truncations())?;
+        self.log.durable_to(plan.version, self.log.truncations())?;
         // End the segment, so that the log before the checkpoint can be removed as whole files.
-        let end = self.log.end_segment(segment_bytes)?;
+        let end = self.log.end_segment(plan.segment_end.min_bytes())?;
         // If nothing was appended meanwhile, the log continues at its end, possibly in a new
-        // segment. Otherwise it continues where the private epoch has stopped reading.
-        let (segment, offset) = if end.version == version {
-            (end.segment, end.position)
+        // segment.
+        if end.version == plan.version {
+            Ok(end)
         } else {
-            position
-        };
+            Ok(plan.read_up_to)
+        }
+    }
 
-        // Collect the packs that the new trees may refer to.
-        create_directories(self.log)?;
-        let number = next_pack(self.log, epoch.index.read().last_pack())?;
+    /// Returns a guard for the packs from `number` on, and for those of `bulk`.
+    fn guard_new_packs(&self, number: u32, bulk: Option<&BulkTree<'_>>) -> UnreferencedPacks<'a> {
         let moved = bulk
             .into_iter()
             .flat_map(|bulk| bulk.pages.packs().numbers());
-        // This guard removes the new packs if the checkpoint fails.
-        let mut unreferenced = UnreferencedPacks {
+        UnreferencedPacks {
             log: self.log,
             numbers: moved.chain(number..number + MAX_NEW_PACKS).collect(),
-        };
+        }
+    }
+
+    /// Collects the packs that the new trees may refer to: the previous checkpoint's, those of
+    /// `bulk`, and that of a new dictionary.
+    fn prepare_packs(
+        &self,
+        plan: &Plan,
+        number: u32,
+        bulk: Option<&BulkTree<'_>>,
+    ) -> Result<PackSetup, StoreError> {
         // The first checkpoint has no earlier packs to build on.
-        let no_packs = packs_of(self.log, page_size, []);
-        let packs = epoch.packs.as_ref().unwrap_or(&no_packs);
+        let no_packs = packs_of(self.log, plan.page_size, []);
+        let packs = plan.epoch.packs.as_ref().unwrap_or(&no_packs);
         let with_bulk = match bulk {
             Some(bulk) => Some(bulk.move_into(self.log, packs)?),
             None => None,
         };
         let packs = with_bulk.as_ref().unwrap_or(packs);
-        let PackSetup {
-            packs,
-            dictionary_pack,
-            number,
-        } = with_dictionary(self.store, &epoch, version, packs, number)?;
+        with_dictionary(self.store, &plan.epoch, plan.version, packs, number)
+    }
 
-        // Write the trees into one new pack.
+    /// Writes all trees into one new pack, and builds their manifest.
+    fn write_pack(
+        &self,
+        plan: &Plan,
+        setup: &PackSetup,
+        extra: ExtraTree<'_>,
+        continuation: LogEnd,
+    ) -> Result<WrittenTrees, StoreError> {
+        let epoch = &plan.epoch;
         let compression = effective_compression(self.log, &epoch.index.read());
-        let mut writer = Writer::begin(&packs, number, compression, dictionary_pack)?;
-        let mut manifest = self.manifest_with_trees(&epoch, &mut writer)?;
-        if let Some(snapshot) = archived {
-            let branch = snapshot.branch();
-            let at = snapshot.version();
-            // The relatives are the stored trees that are likely to share pages with this version.
-            let relatives = {
-                let index = epoch.index.read();
-                StoredTrees::new(&index, manifest.trees()).relatives(&index, (branch, at))
-            };
-            let update =
-                Update::of_all_pages(snapshot, relatives.iter().map(|tree| tree.root).collect());
-            let root = update.write(snapshot, &mut writer)?;
-            manifest.pins.push(Pin {
-                branch,
-                at,
-                version: at,
-                root,
-            });
+        let mut writer = Writer::begin(
+            &setup.packs,
+            setup.number,
+            compression,
+            setup.dictionary_pack,
+        )?;
+        let mut manifest = self.manifest_with_trees(epoch, &mut writer)?;
+        let mut bulk_root = None;
+        match extra {
+            ExtraTree::None => {}
+            ExtraTree::Bulk(bulk) => {
+                let base = &manifest.branches[&bulk.branch].root;
+                bulk_root = Some(bulk.write(base, &mut writer)?);
+            }
+            ExtraTree::Archived(snapshot) => {
+                let pin = write_archived(epoch, &manifest, snapshot, &mut writer)?;
+                manifest.pins.push(pin);
+            }
         }
-        let bulk_root = match bulk {
-            Some(bulk) => Some(bulk.write(&manifest.branches[&bulk.branch].root, &mut writer)?),
-            None => None,
-        };
-        // Drop the records of branches that were dropped before the retained history begins.
-        if manifest.branches.values().any(|branch| branch.dropped)
-            && let Some(oldest) = self.start_of_history()?
-        {
-            epoch.index.read().forget_expired(&mut manifest, &oldest);
-        }
+        self.forget_expired_branches(epoch, &mut manifest)?;
         let bytes = if writer.is_empty() {
             0
         } else {
             writer.finish()?
         };
 
-        // Complete the manifest, and compact the packs that have become sparse.
-        let new_pack = (bytes > 0).then_some(number);
-        let packs = packs.with(packs.numbers().chain(new_pack));
-        let mut manifest = Manifest {
-            segment,
-            offset,
-            page_size,
+        let new_pack = (bytes > 0).then_some(setup.number);
+        let packs = setup.packs.with(setup.packs.numbers().chain(new_pack));
+        let manifest = Manifest {
+            segment: continuation.segment,
+            offset: continuation.position,
+            page_size: plan.page_size,
             bulk_root,
             compression,
-            // The list may shrink again in the compaction below.
             packs: packs.sorted_numbers(),
-            last_pack: number,
+            last_pack: setup.number,
             ..manifest
         };
-        let compaction = if trigger == Trigger::GarbageCollection {
-            Compaction::Full
-        } else {
-            Compaction::Ordinary
-        };
-        let copied = match bulk {
-            // The checkpoint of a bulk transaction is not compacted, so it copies no bytes.
-            Some(_) => 0,
-            None => compact(
-                &mut manifest,
-                &packs,
-                number + 1,
-                dictionary_pack,
-                compaction,
-                self.budget()?,
-            )?,
-        };
+        Ok(WrittenTrees {
+            manifest,
+            packs,
+            bytes,
+        })
+    }
 
-        // Keep the packs from here on: the manifest may exist even if writing it fails.
-        unreferenced.numbers.clear();
-        ManifestFiles::of(self.log).write(&manifest)?;
+    /// Removes the records of branches that were dropped before the retained history begins.
+    fn forget_expired_branches(
+        &self,
+        epoch: &Epoch,
+        manifest: &mut Manifest,
+    ) -> Result<(), StoreError> {
+        if manifest.branches.values().any(|branch| branch.dropped)
+            && let Some(oldest) = self.start_of_history()?
+        {
+            epoch.index.read().forget_expired(manifest, &oldest);
+        }
+        Ok(())
+    }
+
+    /// Replaces the packs that have become sparse, and returns the bytes that this has copied.
+    fn compact_packs(
+        &self,
+        written: &mut WrittenTrees,
+        setup: &PackSetup,
+        trigger: Trigger,
+    ) -> Result<u64, StoreError> {
+        let compaction = match trigger {
+            Trigger::GarbageCollection => Compaction::Full,
+            Trigger::Automatic | Trigger::Request => Compaction::Ordinary,
+        };
+        compact(
+            &mut written.manifest,
+            &written.packs,
+            setup.number + 1,
+            setup.dictionary_pack,
+            compaction,
+            self.budget()?,
+        )
+    }
+
+    /// Makes the checkpoint take effect, on the disk and then in this process.
+    fn install(&self, manifest: &Manifest) -> Result<(), StoreError> {
+        ManifestFiles::of(self.log).write(manifest)?;
         self.epochs
-            .switch_to(Epoch::from_checkpoint(self.log, &manifest)?)?;
-        tracing::info!(store = %self.log.path().display(), %version, bytes, compacted_bytes = copied, "checkpoint finished");
-        Ok(Some(Checkpoint {
-            version,
-            bytes: bytes + copied,
-        }))
+            .switch_to(Epoch::from_checkpoint(self.log, manifest)?)?;
+        Ok(())
     }
 
     /// Returns the checkpoint before which the log has been pruned. Returns `None` if the log is
@@ -735,7 +800,7 @@ impl<'a> Checkpointer<'a> {
         writer: &mut Writer,
     ) -> Result<Manifest, StoreError> {
         let cursor = *epoch.cursor.lock();
-        // `ancestors` are the fork points and merge bases that a future merge may need.
+        // Pin the tagged versions, and the fork points and merge bases that a merge may need.
         let pinned: BTreeSet<Point> = {
             let index = epoch.index.read();
             index
@@ -786,24 +851,7 @@ impl<'a> Checkpointer<'a> {
                 .map(|tree| ((tree.branch, tree.at), tree)),
         );
         let mut stored = StoredTrees::new(&index, trees.values().copied());
-
-        // Find the trees to write. The set orders them by version, oldest first.
-        let mut missing = BTreeSet::new();
-        for &(branch, at) in heads
-            .union(pinned)
-            .filter(|point| !trees.contains_key(point))
-        {
-            // The second step of the lineage is the version whose pages this one took. Write that
-            // tree too, because other branches may have taken the same pages.
-            let lineage = index.page_lineage(branch, at);
-            // `origin` counts the steps up to the first one that the last checkpoint already has.
-            let steps = lineage[..index.origin(&lineage).0].iter().take(2);
-            missing.extend(
-                steps
-                    .filter(|step| !trees.contains_key(step))
-                    .map(|&(branch, at)| (at, branch)),
-            );
-        }
+        let missing = missing_trees(&index, heads.union(pinned), &trees);
         drop(index);
 
         for (at, branch) in missing {
@@ -830,6 +878,52 @@ impl<'a> Checkpointer<'a> {
         }
         Ok(trees)
     }
+}
+
+/// Returns the trees that must be written so that `trees` has all of `wanted`. The set orders them
+/// by version, oldest first.
+fn missing_trees<'p>(
+    index: &Index,
+    wanted: impl Iterator<Item = &'p Point>,
+    trees: &BTreeMap<Point, Pin>,
+) -> BTreeSet<(Version, BranchId)> {
+    let mut missing = BTreeSet::new();
+    for &(branch, at) in wanted.filter(|point| !trees.contains_key(point)) {
+        // The second step of the lineage is the version whose pages this one took. Write that tree
+        // too, because other branches may have taken the same pages.
+        let lineage = index.page_lineage(branch, at);
+        let (steps_after_checkpoint, _) = index.origin(&lineage);
+        let steps = lineage[..steps_after_checkpoint].iter().take(2);
+        missing.extend(
+            steps
+                .filter(|step| !trees.contains_key(step))
+                .map(|&(branch, at)| (at, branch)),
+        );
+    }
+    missing
+}
+
+/// Writes the tree of a version that the local history lacks. It shares pages with its relatives
+/// in `manifest`.
+fn write_archived(
+    epoch: &Epoch,
+    manifest: &Manifest,
+    snapshot: &Snapshot,
+    writer: &mut Writer,
+) -> Result<Pin, StoreError> {
+    let branch = snapshot.branch();
+    let at = snapshot.version();
+    let relatives = {
+        let index = epoch.index.read();
+        StoredTrees::new(&index, manifest.trees()).relatives(&index, (branch, at))
+    };
+    let update = Update::of_all_pages(snapshot, relatives.iter().map(|tree| tree.root).collect());
+    Ok(Pin {
+        branch,
+        at,
+        version: at,
+        root: update.write(snapshot, writer)?,
+    })
 }
 
 /// Removes the new packs of a failed checkpoint, so that retries do not accumulate them.

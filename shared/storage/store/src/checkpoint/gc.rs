@@ -10,8 +10,9 @@ use std::time::Duration;
 use maniac_base::{Kind, Version};
 use maniac_log::{HEADER, Log};
 
-use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::checkpointer::Checkpointer;
 use crate::checkpoint::compaction::{PackUsage, packs_to_rewrite};
+use crate::checkpoint::policy::Trigger;
 use crate::checkpoint::pruner::{ObsoleteFile, Pruner, Pruning};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;

@@ -6,6 +6,7 @@ pub(crate) mod dictionary;
 pub(crate) mod eraser;
 pub(crate) mod gc;
 pub(crate) mod pack_numbers;
+pub(crate) mod policy;
 pub(crate) mod pruner;
 pub(crate) mod rebase;
 pub(crate) mod references;
