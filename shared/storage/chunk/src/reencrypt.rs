@@ -171,7 +171,7 @@ struct CoalescingWriter<'a> {
 }
 
 impl CoalescingWriter<'_> {
-    fn put(&mut self, offset: u64, piece: &[u8]) -> std::io::Result<()> {
+    fn put(&mut self, offset: u64, block: &[u8]) -> std::io::Result<()> {
         let end = self.start + self.bytes.len() as u64;
         // A gap of less than eight bytes is only padding, which is filled with zeroes.
         if offset < end + 8 && self.bytes.len() < BUFFER {
@@ -180,7 +180,7 @@ impl CoalescingWriter<'_> {
             self.flush()?;
             self.start = offset;
         }
-        self.bytes.extend_from_slice(piece);
+        self.bytes.extend_from_slice(block);
         Ok(())
     }
 

@@ -8,11 +8,11 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use maniac_base::{PageNo, Term, Version};
+use maniac_base::{PageNo, Term};
 
 use crate::entry::{Defect, EntryRef, FrameRef, Header, Stored};
 use crate::error::LogError;
-use crate::new_entry::NewEntry;
+use crate::new_entry::{Assigned, NewEntry};
 
 /// A commit time that is up to this much before the previous one is raised to it.
 pub const CLOCK_TOLERANCE_MS: i64 = 60_000;
@@ -213,12 +213,14 @@ impl NewEntry<'_> {
     /// # Errors
     /// Passes on errors of [`NewEntry::stored`].
     pub fn copy(&self, time_ms: i64) -> Result<EntryCopy, LogError> {
-        // The receiving log assigns the version, so that and the durable version are 0. The entry
-        // is not part of a group, and is not encrypted.
-        let header = self.header(Version(0), time_ms, Version(0), false, false);
+        // The receiving log assigns the other fields.
+        let header = self.header(Assigned {
+            time_ms,
+            ..Assigned::default()
+        });
         let bytes = RefCell::new(Vec::with_capacity(header.length as usize));
-        let write = |piece: &[u8], _| {
-            bytes.borrow_mut().extend_from_slice(piece);
+        let write = |written: &[u8], _| {
+            bytes.borrow_mut().extend_from_slice(written);
             Ok(())
         };
         // A copy has no cipher, and starts at offset 0 of its buffer.

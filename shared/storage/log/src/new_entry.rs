@@ -46,6 +46,19 @@ pub struct NewEntry<'a> {
 /// Writes bytes at an offset.
 type WriteAt<'a> = dyn Fn(&[u8], u64) -> Result<(), LogError> + 'a;
 
+/// The fields of a [`Header`] that the log assigns. The default is an unencrypted entry that has no
+/// place in a log yet, and belongs to no atomic group.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Assigned {
+    pub version: Version,
+    pub time_ms: i64,
+    /// The newest durable version.
+    pub durable: Version,
+    /// True if another entry of the same atomic group follows.
+    pub more: bool,
+    pub encrypted: bool,
+}
+
 impl<'a> NewEntry<'a> {
     /// Returns an entry of the main branch that has only a note.
     pub fn of_note(kind: EntryKind, note: Cow<'a, [u8]>) -> NewEntry<'a> {
@@ -90,16 +103,15 @@ impl<'a> NewEntry<'a> {
         }
     }
 
-    /// Builds the header. `durable` is the newest durable version, and `more` is true if another
-    /// entry of the same atomic group follows.
-    pub(crate) fn header(
-        &self,
-        version: Version,
-        time_ms: i64,
-        durable: Version,
-        more: bool,
-        encrypted: bool,
-    ) -> Header {
+    /// Builds the header.
+    pub(crate) fn header(&self, assigned: Assigned) -> Header {
+        let Assigned {
+            version,
+            time_ms,
+            durable,
+            more,
+            encrypted,
+        } = assigned;
         // An empty part is not encrypted, and so has no tag.
         let length = |part: &[u8]| {
             if encrypted && !part.is_empty() {

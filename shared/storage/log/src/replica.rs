@@ -14,7 +14,7 @@ use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
-use crate::new_entry::NewEntry;
+use crate::new_entry::{Assigned, NewEntry};
 use crate::open_mode::OpenMode;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{HEADER, sync_dir};
@@ -181,14 +181,13 @@ impl<'a> ReplicaLog<'a> {
                 };
                 version = version.next();
                 time_ms = copy.time_after(time_ms);
-                // Each entry commits by itself (`false`). The durable version 0 is a placeholder.
-                let header = new_entry.header(
+                // Each entry commits by itself. The durable version is only a placeholder here.
+                let header = new_entry.header(Assigned {
                     version,
                     time_ms,
-                    Version(0),
-                    false,
-                    self.files.data_keys().is_some(),
-                );
+                    encrypted: self.files.data_keys().is_some(),
+                    ..Assigned::default()
+                });
                 // Limit the size of a batch, because it cannot span segments.
                 if bytes > 0 && bytes + header.length > SMALL {
                     tail.write_with_headers(self.head.end(), std::mem::take(&mut entries))?;

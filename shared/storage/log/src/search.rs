@@ -24,9 +24,9 @@ impl Segment {
         self.within_file(|length| {
             let end = length.min(to);
             for at in (from..end).step_by(BUFFER_BYTES as usize) {
-                let piece = &mut buffer[..(end - at).min(BUFFER_BYTES + 8) as usize];
-                self.read(at, piece)?;
-                if let Some(result) = find(at, piece)? {
+                let block = &mut buffer[..(end - at).min(BUFFER_BYTES + 8) as usize];
+                self.read(at, block)?;
+                if let Some(result) = find(at, block)? {
                     return Ok(Some(result));
                 }
             }
@@ -42,11 +42,11 @@ impl Segment {
         accepts: &dyn Fn(&Header) -> bool,
     ) -> Result<Option<(u64, Header)>, LogError> {
         let magic = entry::MAGIC.to_le_bytes();
-        self.search(offset.next_multiple_of(8), u64::MAX, |at, piece| {
+        self.search(offset.next_multiple_of(8), u64::MAX, |at, block| {
             // Entries start at multiples of eight bytes.
             // The magic has four bytes, all of which must lie in this block.
-            for n in (0..piece.len().saturating_sub(3)).step_by(8) {
-                if piece[n..n + 4] == magic
+            for n in (0..block.len().saturating_sub(3)).step_by(8) {
+                if block[n..n + 4] == magic
                     && let Checked::Valid(header) = self.check(at + n as u64)?
                     && accepts(&header)
                 {
@@ -62,8 +62,8 @@ impl Segment {
     }
 
     fn is_zero(&self, from: u64, to: u64) -> Result<bool, LogError> {
-        let nonzero = self.search(from, to, |_, piece| {
-            Ok(piece.iter().any(|byte| *byte != 0).then_some(()))
+        let nonzero = self.search(from, to, |_, block| {
+            Ok(block.iter().any(|byte| *byte != 0).then_some(()))
         })?;
         Ok(nonzero.is_none())
     }
@@ -117,12 +117,12 @@ mod tests {
         let segment = Segment::open(&Os, &store, Version(1), OpenMode::ReadOnly, None).unwrap();
         let file = File::options().write(true).open(segment.path()).unwrap();
         file.set_len(4 * BUFFER_BYTES).unwrap();
-        let mut pieces = 0;
+        let mut blocks = 0;
         let found = segment.search(0, u64::MAX, |_, _| {
-            pieces += 1;
+            blocks += 1;
             file.set_len(BUFFER_BYTES).unwrap();
             Ok(None::<()>)
         });
-        assert_eq!((found.unwrap(), pieces), (None, 2));
+        assert_eq!((found.unwrap(), blocks), (None, 2));
     }
 }

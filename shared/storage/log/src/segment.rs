@@ -512,7 +512,7 @@ impl Segment {
     }
 
     /// Reproduces a byte range of a compressed segment's original file. `sink` receives consecutive
-    /// pieces with their offsets. For an uncompressed segment, it receives nothing.
+    /// slices with their offsets. For an uncompressed segment, it receives nothing.
     ///
     /// # Errors
     /// `Io` if the range is past the end; `Corrupt` if a block is invalid; or the error of `sink`.

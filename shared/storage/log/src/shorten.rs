@@ -131,7 +131,6 @@ pub fn shorten(
             break;
         }
         at += header.length;
-        // `more` means that another entry of the same group follows.
         if !header.more {
             end = at;
             last = header.version;

@@ -17,7 +17,7 @@ use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
-use crate::new_entry::{NewEntry, Prepared};
+use crate::new_entry::{Assigned, NewEntry, Prepared};
 use crate::recover::has_entry_after;
 use crate::segment::{self, Segment, TARGET_BYTES};
 use crate::sync::Syncer;
@@ -126,8 +126,13 @@ impl TailWriter {
         let mut entries = Vec::with_capacity(count);
         for (n, (new_entry, prepared)) in proposal.entries.into_iter().enumerate() {
             let version = Version(start.version.0 + 1 + n as u64);
-            let has_successor = n + 1 < count;
-            let header = new_entry.header(version, time_ms, durable, has_successor, is_encrypted);
+            let header = new_entry.header(Assigned {
+                version,
+                time_ms,
+                durable,
+                more: n + 1 < count,
+                encrypted: is_encrypted,
+            });
             entries.push(PendingEntry {
                 header,
                 new_entry,

@@ -19,7 +19,7 @@ use crate::checkpoint::rebase::Rebaser;
 use crate::cluster_node::ClusterNode;
 use crate::commit::appender::Appender;
 use crate::commit::cluster_appender::ClusterAppender;
-use crate::commit::encode::{Commit, EncodedTransaction};
+use crate::commit::encode::{BodyPlacement, Commit, EncodedTransaction};
 use crate::commit::request::Appended;
 use crate::commit::write_lock::WriteLock;
 use crate::entries::Entries;
@@ -171,9 +171,14 @@ impl Store {
             .map(|commit| EncodedTransaction::new(commit, checkpoint))
             .collect();
         // Only a single commit may be written ahead into a log file of its own.
+        let body = if commits.len() == 1 {
+            BodyPlacement::OwnFileIfLarge
+        } else {
+            BodyPlacement::WithHead
+        };
         let requests = encoded
             .iter()
-            .map(|encoded| encoded.request(commits.len() == 1))
+            .map(|encoded| encoded.request(body))
             .collect::<Result<_, _>>()?;
 
         // Append them, and pass the write locks on as soon as the entries are written.
@@ -212,7 +217,6 @@ impl Store {
         for commit in commits.iter() {
             commit.lock.finish_commit();
         }
-        // `pending` is set if a cluster has acknowledged the commit before committing it.
         let Appended { first, pending } = outcome?;
 
         if let Some(bulk) = bulk {
@@ -240,10 +244,9 @@ impl Store {
     /// # Errors
     /// `Stale` if the branch has advanced, and `Log` if the base was truncated.
     pub fn proposal(self: &Arc<Self>, commit: &Commit<'_>) -> Result<EntryCopy, StoreError> {
-        // A cluster's entry has all its pages, so it names no checkpoint (`None`), and it is not
-        // written ahead into a local file (`false`).
+        // A cluster's entry has all its pages, so it names no checkpoint.
         ClusterAppender::new(self)
-            .build_entry(EncodedTransaction::new(commit, None).request(false)?)
+            .build_entry(EncodedTransaction::new(commit, None).request(BodyPlacement::WithHead)?)
     }
 
     /// Returns the sizes and the health of the store.

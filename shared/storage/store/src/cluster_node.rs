@@ -1,5 +1,6 @@
 //! The state of a store as a cluster node: its role, and the outcome of proposed commits.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -170,13 +171,14 @@ impl<'a> ClusterNode<'a> {
         let visited =
             TailReader::new(self.epochs).visit(|newest: &mut Option<Version>, tail| {
                 let header = &tail.entry.header;
-                // `commits` is false for control entries, and for transactions that have lost a
-                // conflict.
                 if tail.commits && header.branch == branch {
                     *newest = Some(header.version);
                 }
-                // Continue until the pending version has been visited.
-                Ok(header.version < pending)
+                Ok(if header.version >= pending {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                })
             })?;
         Ok(visited.collected)
     }
@@ -305,7 +307,7 @@ impl<'a> ClusterNode<'a> {
                 if *commits {
                     tail.push((entry.header.branch, entry.header.version));
                 }
-                Ok(true)
+                Ok(ControlFlow::Continue(()))
             },
         )?;
         let index = epoch.index.read();

@@ -154,7 +154,6 @@ impl<'a> Rebuilder<'a> {
         let pins: FxHashSet<_> = pins.map(|pin| (pin.branch, pin.at)).collect();
         let needed: Vec<_> = {
             let index = epoch.index.read();
-            // `ancestors` are the fork points and merge bases that a future merge may need.
             let older = index
                 .tags()
                 .map(|tag| (tag.branch, tag.version))

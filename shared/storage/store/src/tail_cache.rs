@@ -103,14 +103,13 @@ impl TailCache {
             .entries
             .front()
             .map_or(last.next(), |first| first.header.version);
-        // `n` is the entry's position in the cache, or `None` if it precedes the cached ones.
-        let n = last.next().0.checked_sub(first.0).map(|n| n as usize);
-        if let Some(entry) = n.and_then(|n| self.entries.get(n)) {
+        let position_in_cache = last.next().0.checked_sub(first.0).map(|n| n as usize);
+        if let Some(entry) = position_in_cache.and_then(|n| self.entries.get(n)) {
             return Ok(entry.clone());
         }
         let entry = Arc::new(TailEntry::read(log_reader, last, position)?);
         // Only the direct successor of the last cached entry keeps the versions consecutive.
-        if self.truncations.is_some() && n == Some(self.entries.len()) {
+        if self.truncations.is_some() && position_in_cache == Some(self.entries.len()) {
             self.entries.push_back(entry.clone());
         }
         Ok(entry)

@@ -9,6 +9,7 @@
 //! branch can share an fsync. Readers never see the tail. A disk failure or a new cluster leader
 //! can truncate it, and transactions that built on it then fail.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
@@ -45,7 +46,8 @@ impl TailSummary {
 pub(crate) struct TailItem<'a> {
     pub entry: Arc<TailEntry>,
     pub epoch: &'a Epoch,
-    /// It is a transaction that has an effect.
+    /// It is a transaction that has an effect: neither a control entry, nor the loser of a
+    /// conflict.
     pub commits: bool,
     /// It changes a branch, a tag or a setting, or is a fast-forward, so the index is out of date.
     pub changes_branches: bool,
@@ -73,10 +75,10 @@ impl<'a> TailReader<'a> {
         }
     }
 
-    /// Visits the entries of the tail in order, until the visitor returns false.
+    /// Visits the entries of the tail in order, until the visitor breaks.
     pub(crate) fn visit<T: Default>(
         &self,
-        visit: impl Fn(&mut T, &TailItem<'_>) -> Result<bool, StoreError>,
+        visit: impl Fn(&mut T, &TailItem<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<Visited<T>, StoreError> {
         loop {
             let epoch = self.epochs.current();
@@ -102,12 +104,12 @@ impl<'a> TailReader<'a> {
         }
     }
 
-    /// Visits the entries after the epoch's index until `visit` returns false, and returns the last
+    /// Visits the entries after the epoch's index until `visit` breaks, and returns the last
     /// version of the index.
     fn visit_epoch(
         &self,
         epoch: &Epoch,
-        visit: &mut dyn FnMut(&TailItem<'_>) -> Result<bool, StoreError>,
+        visit: &mut dyn FnMut(&TailItem<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<Version, StoreError> {
         // The lock keeps the cursor where the index ends.
         let position = epoch.cursor.lock();
@@ -168,7 +170,7 @@ impl<'a> TailReader<'a> {
                 commits,
                 changes_branches,
             };
-            if !visit(&item)? {
+            if visit(&item)?.is_break() {
                 break;
             }
         }
@@ -191,7 +193,7 @@ impl<'a> TailReader<'a> {
                 );
                 tail.page_size = header.page_size;
             }
-            Ok(true)
+            Ok(ControlFlow::Continue(()))
         })?;
         Ok(visited.collected)
     }
@@ -200,7 +202,11 @@ impl<'a> TailReader<'a> {
     pub(crate) fn touches(&self, branch: BranchId) -> Result<bool, StoreError> {
         let visited = self.visit(|touches: &mut bool, item| {
             *touches = item.entry.header.branch == branch || item.changes_branches;
-            Ok(!*touches)
+            Ok(if *touches {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
         })?;
         Ok(visited.collected)
     }
@@ -210,7 +216,11 @@ impl<'a> TailReader<'a> {
         let visited = self.visit(|takes_effect: &mut bool, item| {
             let is_wanted = item.entry.header.version == version;
             *takes_effect = is_wanted && item.commits;
-            Ok(!is_wanted)
+            Ok(if is_wanted {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
         })?;
         Ok(visited.collected)
     }

@@ -83,12 +83,12 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     }
 
     // The changesets and the note, which may be too large to read at once.
-    let mut piece = vec![0; header.length.min(BUFFER_BYTES as u64) as usize];
+    let mut block = vec![0; header.length.min(BUFFER_BYTES as u64) as usize];
     while offset < header.body_end() {
-        let piece = &mut piece[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
-        read(offset, piece)?;
-        body.with(piece);
-        offset += piece.len() as u64;
+        let block = &mut block[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
+        read(offset, block)?;
+        body.with(block);
+        offset += block.len() as u64;
     }
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;

@@ -21,7 +21,7 @@ use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
 use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
-use crate::new_entry::{NewEntry, Prepared};
+use crate::new_entry::{Assigned, NewEntry, Prepared};
 use crate::reencrypt::LogRekeying;
 use crate::replica::ReplicaLog;
 use crate::segment::{self, HEADER, segment_path};
@@ -269,7 +269,10 @@ impl Log {
         let segment = self.files.begin_segment()?;
         // Only the layout matters here. The version, the time and the durable version are assigned
         // when the entry is appended.
-        let header = new_entry.header(Version(0), 0, Version(0), false, segment.cipher().is_some());
+        let header = new_entry.header(Assigned {
+            encrypted: segment.cipher().is_some(),
+            ..Assigned::default()
+        });
         let start = segment::HEADER + header.frames_start();
         let nonce = self.files.nonce_for(&header)?;
         let cipher = segment

@@ -118,7 +118,6 @@ impl<'a> GarbageCollector<'a> {
                 checkpoints.push(next);
             }
 
-            // `Complete` has no grace period for recent checkpoints.
             let plan = self.pruner.plan(&checkpoints, Pruning::Complete)?;
             let (kept, end) = self.log.with_appends_blocked(|| {
                 let kept = self.pruner.retained_set(&checkpoints, &plan)?;

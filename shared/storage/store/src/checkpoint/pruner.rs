@@ -11,6 +11,7 @@
 //! exceeds its size limits, a newer checkpoint becomes the base.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -383,7 +384,7 @@ impl<'a> Pruner<'a> {
         // as pinned.
         self.epochs.switch_if_outdated()?;
         self.epochs.refresh()?;
-        // Collect the versions that the tail's forks, tags and merges refer to. `true` continues.
+        // Collect the versions that the tail's forks, tags and merges refer to.
         let visited = TailReader::new(self.epochs).visit(|referred: &mut Vec<Version>, item| {
             let position = item.entry.position;
             let entry = item
@@ -396,7 +397,7 @@ impl<'a> Pruner<'a> {
             if let Some((_, version)) = reference {
                 referred.push(version);
             }
-            Ok(true)
+            Ok(ControlFlow::Continue(()))
         })?;
         // Add those that visible entries refer to, and that the newest checkpoint has not pinned.
         let before_tail = visited.epoch.index.read().unpinned_references();

@@ -1,6 +1,7 @@
 //! Appends entries after checking them under the append lock, and publishes them.
 
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -242,7 +243,11 @@ impl<'a> Appender<'a> {
             if item.commits && item.entry.header.branch == branch {
                 tail.entries.push(item.entry.clone());
             }
-            Ok(!tail.changes_branches)
+            Ok(if tail.changes_branches {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
         })?;
         if changes_branches {
             // An overlay holds only commits, so publish the tail and read it through the index.

@@ -144,15 +144,16 @@ impl<'a> ClusterAppender<'a> {
         reported: Option<Version>,
         truncations: TruncationCount,
     ) -> Result<Version, StoreError> {
-        // An entry with another page size than the store's has no effect. 0 means that the size is
-        // not known, which skips the check.
-        let store = if self.epochs.refresh().is_ok() {
-            self.store.page_size()
+        // An entry with another page size than the store's has no effect.
+        let known_size = if self.epochs.refresh().is_ok() {
+            Some(self.store.page_size()).filter(|size| *size > 0)
         } else {
-            0
+            None
         };
         let asked = entry.header().page_size;
-        if store != 0 && store != asked {
+        if let Some(store) = known_size
+            && store != asked
+        {
             return Err(StoreError::PageSize { store, asked });
         }
 

@@ -55,6 +55,15 @@ pub struct Commit<'a> {
     pub payload: &'a Payload,
 }
 
+/// Where the body of a transaction's entry is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BodyPlacement {
+    /// A large body is written ahead to a segment of its own.
+    OwnFileIfLarge,
+    /// The body is written with its head. An atomic group needs this, to stay in one segment.
+    WithHead,
+}
+
 /// A transaction with the stored form of each changed page.
 pub(crate) struct EncodedTransaction<'a> {
     transaction: &'a Transaction,
@@ -133,11 +142,12 @@ impl<'a> EncodedTransaction<'a> {
         }
     }
 
-    /// Builds the append request. `alone` is false in an atomic group, which must stay in one
-    /// segment.
-    pub(crate) fn request(&self, alone: bool) -> Result<AppendRequest<'_>, StoreError> {
+    /// Builds the append request.
+    pub(crate) fn request(&self, body: BodyPlacement) -> Result<AppendRequest<'_>, StoreError> {
         let store = self.transaction.base().store();
-        let is_large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
+        let is_large = body == BodyPlacement::OwnFileIfLarge
+            && self.pages.len() > LARGE_TRANSACTION_PAGES
+            && !store.is_replica();
         // Write a large entry to a file of its own now, so that the append lock is held only
         // briefly.
         let prepared = if is_large {

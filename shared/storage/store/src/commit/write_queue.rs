@@ -330,7 +330,6 @@ impl QueueTicket {
         for (n, slot) in head.slots().iter().enumerate() {
             let state = slot.state.load(SeqCst);
             let idle = now.saturating_sub(slot.since.load(SeqCst));
-            // `CLAIMED` means that another writer is initializing the slot.
             let is_available = state == FREE || (state != CLAIMED && idle > ABANDONED_NS);
             if !is_available
                 || slot
