@@ -103,32 +103,32 @@ impl<'a> Eraser<'a> {
         } else if first > head {
             return self.refuse(format!("the newest version is {head}"));
         }
-        let at_first = self.epoch_to(first)?;
-        let at_head = self.epochs.current();
+        let first_epoch = self.epoch_to(first)?;
+        let head_epoch = self.epochs.current();
         // The entries of a commit over several branches form a group, which must not be split.
-        if at_first.is_inside_group(first)? {
+        if first_epoch.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
-        } else if at_first.index.read().page_size() == 0 {
+        } else if first_epoch.index.read().page_size() == 0 {
             return self.refuse("no transaction precedes it");
-        } else if at_head.index.read().has_unknown() {
+        } else if head_epoch.index.read().has_unknown() {
             return self.refuse("its log has entries that need a newer Maniac");
         }
 
         // Scan the kept entries for references to versions that will be erased.
         let mut tags = Vec::from_iter(
-            at_first
+            first_epoch
                 .index
                 .read()
                 .tags()
                 .map(|tag| (tag.name.clone(), tag.branch, tag.version)),
         );
         let mut references = BTreeMap::new();
-        let mut cursor = *at_first.cursor.lock();
-        // Continue at `base`'s position with a new reader. Only its segment is used, so the offset
+        let mut cursor = *first_epoch.cursor.lock();
+        // Continue at that epoch's end with a new reader. Only its segment is used, so the offset
         // 0 is arbitrary, and that segment is number 0 in the new reader.
         let (mut reader, _) = self
             .log
-            .reader_at(at_first.log_reader.segment(cursor.segment).first, 0)?;
+            .reader_at(first_epoch.log_reader.segment(cursor.segment).first, 0)?;
         cursor.segment = 0;
         for last in first.0..head.0 {
             let entry = reader.read(Version(last), &mut cursor)?;
@@ -166,8 +166,8 @@ impl<'a> Eraser<'a> {
         }
 
         // List the tags and branches that keep data from before the first kept version.
-        let at_first = at_first.index.read();
-        let at_head = at_head.index.read();
+        let at_first = first_epoch.index.read();
+        let at_head = head_epoch.index.read();
         // Only `main`'s state at `first`, or a later one, is known to hold no erased data.
         let is_old =
             |branch, at| branch != BranchId::MAIN || at < at_first.version_at(branch, first);
