@@ -1,11 +1,6 @@
-//! Compaction: copies live items out of obsolete packs.
+//! Compaction: copies live items out of obsolete [packs](crate::Pack).
 //!
-//! A chunk may be a *delta* against another, its *base*. A *slot* is a chunk's record of one page.
 //! The writer remembers each copy, so that items which trees share stay shared.
-//!
-//! A *pack* is a numbered, immutable file that holds pages of checkpoints. A *chunk* lists the
-//! addresses of 64 neighbouring pages. Chunks are the leaves of a database's tree, and *nodes* are
-//! its inner levels.
 
 use crate::address::PackAddress;
 use crate::chunk::Slot;
@@ -112,7 +107,7 @@ impl Writer {
         let page = self.slot_page(slot)?.into_owned();
         // Keep the compressed bytes, unless the method has changed or a dictionary now exists.
         let lacks_dictionary =
-            slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary != 0;
+            slot.form == Form::Zstd && slot.dictionary == 0 && self.dictionary_pack.is_some();
         let copied = if slot.form == self.encoder.form() && !lacks_dictionary {
             let stored = self.decrypted(slot)?.into_owned();
             Slot {

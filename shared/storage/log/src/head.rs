@@ -19,15 +19,6 @@
 //!
 //! No wake-up is lost: a waiter registers, loads its futex and then tests its condition, whereas
 //! a notifier changes the condition, increments the futex and then looks for waiters.
-//!
-//! - An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
-//!   once readers may see it.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
-//!   so that a replaced file is detected.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::{Acquire, Release, SeqCst};
@@ -42,6 +33,7 @@ use maniac_disk::{
 
 use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
+use crate::open_mode::OpenMode;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
 /// The version of the layout and of its protocol.
@@ -111,12 +103,18 @@ pub(crate) struct Committed {
     pub unconfirmed: bool,
 }
 
-/// The number of truncations at some point in time. A truncated version's number is reused, so this
-/// count is needed to identify a version that is not yet visible.
+/// The number of truncations at some point in time.
+///
+/// A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
+/// leader. Their versions are reused, so this count is needed to identify such an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TruncationCount(u64);
 
-/// The mapped `HEAD` file.
+/// The mapped `HEAD` file, in which all processes share the end of the log.
+///
+/// An entry is *written* when it is complete in its file, *durable* after an fsync, and *visible*
+/// once readers may see it. To *publish* an entry is to make it visible. The entries that are
+/// written and not yet visible are the *tail*; they wait for an fsync or a quorum.
 ///
 /// `visible <= written` and `durable <= written` always hold. A version becomes visible only once
 /// all `Durability::Full` entries up to it are durable. Only the holder of the append lock changes
@@ -132,13 +130,13 @@ pub struct Head {
 }
 
 impl Head {
-    fn new(disk: &Arc<dyn Disk>, words: Box<dyn Words>, writable: bool) -> Head {
+    fn new(disk: &Arc<dyn Disk>, words: Box<dyn Words>, mode: OpenMode) -> Head {
         Head {
             disk: disk.clone(),
             words,
             shared: OnceLock::new(),
             private: false,
-            writable,
+            writable: mode.is_writable(),
         }
     }
 
@@ -148,11 +146,11 @@ impl Head {
         disk: &Arc<dyn Disk>,
         dir: &Path,
         store: StoreId,
-        writable: bool,
+        mode: OpenMode,
         in_use: bool,
     ) -> Result<Option<Head>, LogError> {
         let path = head_path(dir);
-        let file = match disk.open(&path, if writable { Open::Write } else { Open::Read }) {
+        let file = match disk.open(&path, mode.for_file()) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(LogError::io(&path, "open")(error)),
@@ -162,8 +160,10 @@ impl Head {
         if stat.length != HEAD_BYTES as u64 {
             return Ok(None);
         }
-        let map = file.words(writable).map_err(LogError::io(&path, "map"))?;
-        let head = Head::new(disk, map, writable);
+        let map = file
+            .words(mode.is_writable())
+            .map_err(LogError::io(&path, "map"))?;
+        let head = Head::new(disk, map, mode);
         let (_, inode) = stat.identity;
         let is_valid =
             head.belongs_to(store, inode) && (in_use || is_this_boot(&**disk, &head.boot()));
@@ -204,12 +204,14 @@ impl Head {
             .stat()
             .map_err(LogError::io(&temporary, "stat"))?
             .identity;
-        // The mapping and the head are writable (`true`).
-        let map = file.words(true).map_err(LogError::io(&temporary, "map"))?;
+        let mode = OpenMode::ReadWrite;
+        let map = file
+            .words(mode.is_writable())
+            .map_err(LogError::io(&temporary, "map"))?;
         fill(map.get(), disk.boot(), store, inode, end, committed);
         disk.rename(&temporary, &path)
             .map_err(LogError::io(&path, "rename into place"))?;
-        Ok(Head::new(disk, map, true))
+        Ok(Head::new(disk, map, mode))
     }
 
     /// Syncs the file. This is needed only in backups, and after lowering the durable version.
@@ -233,7 +235,7 @@ impl Head {
         fill(&words, disk.boot(), store, 0, end, committed);
         Head {
             private: true,
-            ..Head::new(disk, Box::new(words), false)
+            ..Head::new(disk, Box::new(words), OpenMode::ReadOnly)
         }
     }
 
@@ -250,8 +252,7 @@ impl Head {
         }
         let in_use = claims.is_in_use(SharedFile::Head)?;
         // A file that is behind the private head would take readers back in time.
-        // The process may not write, so it maps the file read-only (`false`).
-        if let Some(shared) = Head::open(&self.disk, dir, store, false, in_use)?
+        if let Some(shared) = Head::open(&self.disk, dir, store, OpenMode::ReadOnly, in_use)?
             && shared.visible() >= self.visible()
         {
             shared.claim(claims)?;

@@ -1,11 +1,8 @@
 //! Reads and writes the file `KEY`, and propagates key rotations between processes.
 //!
-//! `KEY` holds the data keys, wrapped with the master key. Each process that has the store open for
-//! writing locks a slot in `LOCK`, and stores a public key there. A rotation adds the new wrapping
-//! key to `KEY`, encrypted for each of these public keys.
-//!
-//! The *master key* is the user's. The *wrapping key* is derived from it, and encrypts the *data
-//! keys*, from which each file's key is derived. An *envelope* is the parsed `KEY` file.
+//! `KEY` holds the [data keys](maniac_crypto::DataKey), wrapped with the master key. Each process
+//! that has the store open for writing locks a slot in `LOCK`, and stores a public key there. A
+//! rotation adds the new wrapping key to `KEY`, encrypted for each of these public keys.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::LogError;
 use crate::lock::{LockFile, LockName};
+use crate::open_mode::OpenMode;
 use crate::segment;
 
 /// The number of processes that can receive a new key. Others must be given the new master key.
@@ -263,7 +261,7 @@ impl Keys {
         &self.choice
     }
 
-    /// Loads the keys of a store that is being opened. If it is writable, also takes a key slot.
+    /// Loads the keys of a store that is being opened. `ReadWrite` also takes a key slot.
     ///
     /// # Errors
     /// `WrongKey` if `given` is not the master key; `Corrupt` or `Io` if `KEY` is unreadable.
@@ -271,10 +269,10 @@ impl Keys {
         disk: &Arc<dyn Disk>,
         store: &Path,
         given: &GivenKey,
-        writable: bool,
+        mode: OpenMode,
     ) -> Result<Keys, LogError> {
         let read = || open(&**disk, store, Some(given));
-        let (envelope, slot) = if writable {
+        let (envelope, slot) = if mode.is_writable() {
             let lock = LockFile::open(&**disk, store)?;
             lock.lock(LockName::Keys)?;
             // Take the slot before reading `KEY`, so that no rotation is missed.

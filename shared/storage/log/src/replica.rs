@@ -3,22 +3,19 @@
 //! Committed entries are visible to readers. Later entries may be truncated and replaced. Only Raft
 //! appends and publishes: entries that a killed process left are not known to be committed.
 //!
-//! A *replica* is a log that belongs to a cluster. The file `RAFT` holds its node's state. To
-//! *publish* an entry is to make it visible.
-//!
-//! `HEAD` is the mapped file in which all processes share the end of the log. A *segment* is one
-//! file of the log. It is named after the version of its first entry.
+//! The node's other state is in [`ReplicaState`].
 
 use maniac_base::{Term, Version};
 use maniac_disk::replace_whole;
 
 use crate::appender::Appender;
 use crate::copy::EntryCopy;
-use crate::draft::Draft;
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
+use crate::new_entry::{Assigned, NewEntry};
+use crate::open_mode::OpenMode;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{HEADER, sync_dir};
 use crate::sync::Syncer;
@@ -178,20 +175,19 @@ impl<'a> ReplicaLog<'a> {
             let mut entries = Vec::new();
             let mut bytes = 0;
             for (term, copy) in copies {
-                let draft = Draft {
+                let new_entry = NewEntry {
                     term: *term,
-                    ..copy.draft()
+                    ..copy.new_entry()
                 };
                 version = version.next();
                 time_ms = copy.time_after(time_ms);
-                // Each entry commits by itself (`false`). The durable version 0 is a placeholder.
-                let header = draft.header(
+                // Each entry commits by itself. The durable version is only a placeholder here.
+                let header = new_entry.header(Assigned {
                     version,
                     time_ms,
-                    Version(0),
-                    false,
-                    self.files.data_keys().is_some(),
-                );
+                    encrypted: self.files.data_keys().is_some(),
+                    ..Assigned::default()
+                });
                 // Limit the size of a batch, because it cannot span segments.
                 if bytes > 0 && bytes + header.length > SMALL {
                     tail.write_with_headers(self.head.end(), std::mem::take(&mut entries))?;
@@ -205,7 +201,7 @@ impl<'a> ReplicaLog<'a> {
                 };
                 entries.push(PendingEntry {
                     header,
-                    draft,
+                    new_entry,
                     prepared: None,
                 });
             }
@@ -307,8 +303,7 @@ impl<'a> ReplicaLog<'a> {
             // The segment with the first removed entry becomes the active one.
             let containing = segments.iter().rfind(|first| **first <= version.next());
             let first = *containing.unwrap_or(&end.segment);
-            // It is opened for writing (`true`), because its end is erased below.
-            let segment = self.files.open_segment(first, true)?;
+            let segment = self.files.open_segment(first, OpenMode::ReadWrite)?;
             let position = end_of(&segment, version)?;
             // If this process dies from here on, the next writer completes the removal.
             self.head.begin_append();

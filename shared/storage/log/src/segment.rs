@@ -2,10 +2,6 @@
 //!
 //! Zeroes may follow the last entry: overwriting preallocated space makes fsync cheaper than
 //! extending the file does.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note. A *data key* encrypts the
-//! store's files. The file `KEY` holds the data keys, encrypted with the user's *master key*.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -26,6 +22,7 @@ use crate::compressed::footer::Footer;
 use crate::entry::{self, Checked, Defect, EntryRef, FrameRef, check_frame};
 use crate::error::LogError;
 use crate::head::TruncationCount;
+use crate::open_mode::OpenMode;
 use crate::segment_key::SegmentKey;
 
 /// The size of a segment's header in bytes. The first entry follows it.
@@ -95,6 +92,10 @@ pub(crate) fn remove(disk: &dyn Disk, store: &Path, first: Version) -> Result<()
 }
 
 /// An open segment file, mapped for reading. Offsets always refer to the uncompressed segment.
+///
+/// A segment is one file of the log, and is named after the version of its first entry. Entries are
+/// appended to the last one, the *active* segment. [`Log::purge`](crate::Log::purge) removes the
+/// oldest ones.
 pub struct Segment {
     /// The version of the first entry, which is also the file's name.
     pub first: Version,
@@ -136,14 +137,14 @@ impl Segment {
         disk: &dyn Disk,
         store: &Path,
         first: Version,
-        writable: bool,
+        mode: OpenMode,
         keys: Option<&dyn DataKeys>,
     ) -> Result<Segment, LogError> {
         Segment::open_file(
             disk,
             (store, segment_path(store, first)),
             first,
-            writable,
+            mode,
             keys,
             Arc::default(),
         )
@@ -154,12 +155,13 @@ impl Segment {
         disk: &dyn Disk,
         (store, path): (&Path, PathBuf),
         first: Version,
-        writable: bool,
+        mode: OpenMode,
         keys: Option<&dyn DataKeys>,
         cache: Arc<BlockCache>,
     ) -> Result<Segment, LogError> {
-        let how = if writable { Open::Write } else { Open::Read };
-        let file = disk.open(&path, how).map_err(LogError::io(&path, "open"))?;
+        let file = disk
+            .open(&path, mode.for_file())
+            .map_err(LogError::io(&path, "open"))?;
         let length = file.stat().map_err(LogError::io(&path, "stat"))?.length;
 
         // Read and validate the header.
@@ -246,7 +248,7 @@ impl Segment {
         let contents = if features & COMPRESSED == 0 {
             // Map beyond the end of the file, so that later entries need no new mapping.
             Contents::Plain(map(length.max(GROWING_MAP))?)
-        } else if writable {
+        } else if mode.is_writable() {
             // Only a closed segment is compressed, so this one cannot be the end of the log.
             return Err(LogError::corrupt(
                 &path,
@@ -510,7 +512,7 @@ impl Segment {
     }
 
     /// Reproduces a byte range of a compressed segment's original file. `sink` receives consecutive
-    /// pieces with their offsets. For an uncompressed segment, it receives nothing.
+    /// slices with their offsets. For an uncompressed segment, it receives nothing.
     ///
     /// # Errors
     /// `Io` if the range is past the end; `Corrupt` if a block is invalid; or the error of `sink`.

@@ -1,12 +1,7 @@
 //! Log shipping: exports ranges of entries, and appends them to a byte-identical copy of the log.
 //!
 //! The copy receives whole entries in order. If the entries that it needs next have been purged, it
-//! skips to a later segment, and a checkpoint covers the gap.
-//!
-//! The `Tail` writes and repairs the end of the log, under the append lock.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. *Purging*
-//! removes the oldest segments.
+//! skips to a later [segment](crate::Segment), and a checkpoint covers the gap.
 
 use std::ops::Range;
 use std::path::Path;
@@ -19,10 +14,11 @@ use crate::entry::{Checked, Defect};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
+use crate::open_mode::OpenMode;
 use crate::segment::{self, HEADER, Segment, log_dir, segment_path};
 use crate::segment_key::SegmentKey;
 use crate::sync::Syncer;
-use crate::tail::Tail;
+use crate::tail::TailWriter;
 
 /// Copies raw segment bytes between a log and its copy in a bucket. See `Log::shipping`.
 pub struct LogShipping<'a> {
@@ -53,8 +49,7 @@ impl<'a> LogShipping<'a> {
     /// # Errors
     /// `Corrupt` if stored data is invalid; `Io` if a file cannot be read.
     pub fn excerpt(&self, segment: Version, offsets: Range<u64>) -> Result<Vec<u8>, LogError> {
-        // The segment is opened only for reading (`false`).
-        let old = self.files.open_segment(segment, false)?;
+        let old = self.files.open_segment(segment, OpenMode::ReadOnly)?;
         let oldest = old.entry(offsets.start)?.header;
         // The new segment is named and dated after its first entry.
         let first = oldest.version;
@@ -96,7 +91,7 @@ impl<'a> LogShipping<'a> {
     /// # Errors
     /// `Corrupt` if its header is invalid; `Io` if the file cannot be read.
     pub fn segment(&self, first: Version) -> Result<Segment, LogError> {
-        self.files.open_segment(first, false)
+        self.files.open_segment(first, OpenMode::ReadOnly)
     }
 
     /// Opens a downloaded segment that is stored at `path`, outside the log.
@@ -106,12 +101,12 @@ impl<'a> LogShipping<'a> {
     pub fn downloaded_segment(&self, first: Version, path: &Path) -> Result<Segment, LogError> {
         let files = self.files;
         let file = (self.files.path(), path.to_owned());
-        // It is opened for reading (`false`), with a cache of decompressed blocks of its own.
+        // It gets a cache of decompressed blocks of its own.
         Segment::open_file(
             &**files.disk(),
             file,
             first,
-            false,
+            OpenMode::ReadOnly,
             files.data_keys(),
             Default::default(),
         )
@@ -206,7 +201,7 @@ impl<'a> LogShipping<'a> {
     /// Closes the active segment, downloads the next one to a temporary file, and renames it.
     fn download_segment<E: From<LogError>>(
         &self,
-        tail: &Tail,
+        tail: &TailWriter,
         first: Version,
         start: LogEnd,
         download: impl FnOnce(&Path) -> Result<(), E>,
@@ -228,7 +223,7 @@ impl<'a> LogShipping<'a> {
     /// are incomplete or invalid.
     fn finish_download<E: From<LogError>>(
         &self,
-        tail: &Tail,
+        tail: &TailWriter,
         downloaded: Result<(), E>,
         first: Version,
         start: LogEnd,
@@ -243,7 +238,7 @@ impl<'a> LogShipping<'a> {
 
     /// Verifies the new entries up to offset `to`, and returns the new end of the log.
     fn checked_end(&self, first: Version, start: LogEnd, to: u64) -> Result<LogEnd, LogError> {
-        let segment = self.files.open_segment(first, true)?;
+        let segment = self.files.open_segment(first, OpenMode::ReadWrite)?;
         let mut end = if first == start.segment {
             start
         } else {

@@ -1,7 +1,5 @@
-//! Examines and truncates segments of a log that is not open, as for a point-in-time restore.
-//!
-//! A *segment* is one file of the log. It is named after the version of its first entry. An *atomic
-//! group* is a run of entries that commit together, one for each branch.
+//! Examines and truncates [segments](crate::Segment) of a log that is not open, as for a
+//! point-in-time restore.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,6 +11,7 @@ use maniac_disk::{Disk, Open, discard_temporary};
 use crate::entry::{self, Checked, Header};
 use crate::error::LogError;
 use crate::key::{self, Keys};
+use crate::open_mode::OpenMode;
 use crate::segment::{HEADER, Segment, SegmentInfo, log_dir, segment_path};
 
 /// Opens a segment if it is compressed, and otherwise returns `None`. Only a compressed segment of
@@ -31,12 +30,12 @@ fn open_compressed(
     // Fail with a clear error if the key is missing or wrong.
     key::open(&**disk, store, key)?;
     let keys = match key {
-        // Load the keys without registering for rotations, as a read-only store does (`false`).
-        Some(key) => Some(Keys::begin(disk, store, key, false)?),
+        // Load the keys without registering for rotations, as a read-only store does.
+        Some(key) => Some(Keys::begin(disk, store, key, OpenMode::ReadOnly)?),
         None => None,
     };
     let keys = keys.as_ref().map(|keys| keys as &dyn DataKeys);
-    Segment::open(&**disk, store, first, false, keys).map(Some)
+    Segment::open(&**disk, store, first, OpenMode::ReadOnly, keys).map(Some)
 }
 
 /// Passes the header of each entry of a segment to `visit`.
@@ -132,7 +131,6 @@ pub fn shorten(
             break;
         }
         at += header.length;
-        // `more` means that another entry of the same group follows.
         if !header.more {
             end = at;
             last = header.version;

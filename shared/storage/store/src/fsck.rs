@@ -7,15 +7,6 @@
 //!
 //! Checkpoints are blocked during the check, so that no file is pruned. The check continues after
 //! it finds an issue.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,7 +17,9 @@ use maniac_chunk::Root;
 use maniac_crypto::{DataKeys, KeyChoice};
 use maniac_disk::Disk;
 use maniac_disk::os::is_denied_or_exhausted;
-use maniac_log::{Inspected, Keys, Log, LogError, StoreId, inspect, open_key, segment_path};
+use maniac_log::{
+    Inspected, Keys, Log, LogError, OpenMode, StoreId, inspect, open_key, segment_path,
+};
 use rustc_hash::FxHashSet;
 
 use crate::epoch::Epoch;
@@ -133,9 +126,9 @@ pub fn fsck(
         path: path.clone(),
         reason,
     })?;
-    // Load the keys read-only (`false`). Without a key, `open_key` checks that none is needed.
+    // Without a key, `open_key` checks that none is needed.
     let keys = match &given {
-        Some(given) => Keys::begin(&disk, &path, given, false)
+        Some(given) => Keys::begin(&disk, &path, given, OpenMode::ReadOnly)
             .map(|keys| Some(Arc::new(keys) as Arc<dyn DataKeys>)),
         None => open_key(&*disk, &path, None).map(|_| None),
     };

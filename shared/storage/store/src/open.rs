@@ -1,8 +1,7 @@
 //! Opens and creates stores, and connects their parts.
 //!
-//! An *idle* store is one that was closed recently, and whose files and indexes the process still
-//! has (see `idle`). A store is *in place* if its directory has not been deleted, moved or replaced
-//! since it was opened.
+//! A store that was closed recently is taken from the [idle stores](crate::idle), if it is still
+//! [in place](Store::is_in_place).
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -19,7 +18,7 @@ use parking_lot::Mutex;
 use crate::checkpoint::checkpointer::Checkpointer;
 use crate::error::StoreError;
 use crate::idle;
-use crate::key_rotation::KeyRotation;
+use crate::key_rotation::{KeyRotation, WhenBusy};
 use crate::limits::Limits;
 use crate::open_state::OpenState;
 use crate::outdated_files;
@@ -229,9 +228,9 @@ impl Store {
     /// Builds a store from new or resumed files and indexes, and applies the options of a new
     /// store.
     fn from_state(state: OpenState, options: OpenOptions) -> Result<Arc<Store>, StoreError> {
-        // The background thread does not wait for the checkpoint lock (`false`).
-        let reencryption =
-            ReencryptionScheduler::new(|store| KeyRotation::new(store).reencrypt_next(false));
+        let reencryption = ReencryptionScheduler::new(|store| {
+            KeyRotation::new(store).reencrypt_next(WhenBusy::Skip)
+        });
         let store = Arc::new(Store::new(
             state,
             options.limits,

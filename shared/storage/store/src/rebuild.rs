@@ -1,14 +1,5 @@
-//! Repairs the catalog. A manifest is restored from its copy next to the packs. A corrupt
-//! checkpoint is rebuilt from an older one and the log after it.
-//!
-//! The *catalog* is the set of manifests, each of which describes one checkpoint. Its pages are in
-//! packs.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
+//! Repairs the catalog. A [manifest](crate::manifests::manifest::Manifest) is restored from its
+//! copy next to the packs. A corrupt checkpoint is rebuilt from an older one and the log after it.
 
 use std::sync::Arc;
 
@@ -16,7 +7,8 @@ use maniac_base::{PageSource, Version};
 use maniac_log::Log;
 use rustc_hash::FxHashSet;
 
-use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::checkpointer::Checkpointer;
+use crate::checkpoint::policy::Trigger;
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::epoch::{Epoch, open_packs};
 use crate::epoch_set::EpochSet;
@@ -162,7 +154,6 @@ impl<'a> Rebuilder<'a> {
         let pins: FxHashSet<_> = pins.map(|pin| (pin.branch, pin.at)).collect();
         let needed: Vec<_> = {
             let index = epoch.index.read();
-            // `ancestors` are the fork points and merge bases that a future merge may need.
             let older = index
                 .tags()
                 .map(|tag| (tag.branch, tag.version))

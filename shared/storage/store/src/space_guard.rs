@@ -1,9 +1,5 @@
 //! Admits writes that leave `min_free` on the disk, and prunes history to make them fit.
 //! See docs/design/capture.md#free-space-and-corruption.
-//!
-//! `min_free` is the store's setting for the free space that it leaves on its file system. A
-//! *shortfall* is the number of bytes by which a write would go below that. `borrowable` is what a
-//! task may write if it then removes older files: the free space, less at most half of `min_free`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +9,9 @@ use maniac_disk::os::ProcessLocal;
 use maniac_log::Log;
 use parking_lot::Mutex;
 
-use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::checkpointer::Checkpointer;
 use crate::checkpoint::pack_numbers::next_pack;
+use crate::checkpoint::policy::Trigger;
 use crate::checkpoint::pruner::{Pruner, Pruning};
 use crate::checkpoint::usage::DiskUsage;
 use crate::commit::encode::Payload;
@@ -57,7 +54,8 @@ impl Drop for SpaceClaim {
     }
 }
 
-/// Enforces `min_free` for a writer that must leave the last space to another program.
+/// Enforces `min_free`, the free space that a store leaves on its file system, for a writer that
+/// must leave the last space to another program.
 pub struct SpaceGuard<'a> {
     store: &'a Arc<Store>,
     log: &'a Arc<Log>,
@@ -183,9 +181,9 @@ impl<'a> SpaceGuard<'a> {
     /// # Errors
     /// `Log` if a file operation fails. Some files may have been removed.
     pub fn restore_min_free(&self) -> Result<(), StoreError> {
-        // The 0 asks for no space beyond `min_free`.
         if !self.log.is_replica() && self.is_short()? {
-            self.reclaim(0, Duration::ZERO)?;
+            let write_bytes = 0;
+            self.reclaim(write_bytes, Duration::ZERO)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Reads the tail: the entries that are written, but wait for an fsync or a quorum.
+//! Reads the [tail](maniac_log::Head) of the log, on which writers build.
 //!
 //! ```text
 //!   entries   1 2 3 4 5 | 6 7 8          5 is visible: readers and the index end there
@@ -8,12 +8,8 @@
 //! A writer builds on its branch's newest entry as soon as that is written, so that commits of one
 //! branch can share an fsync. Readers never see the tail. A disk failure or a new cluster leader
 //! can truncate it, and transactions that built on it then fail.
-//!
-//! An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//! after it. `refresh` indexes the visible entries, and returns the newest version. A
-//! *fast-forward* is a commit that takes all pages of another version or of a checkpoint, without
-//! copying them.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
@@ -29,7 +25,7 @@ use crate::tail_cache::TailEntry;
 
 /// A summary of the tail, against which new entries are checked.
 #[derive(Default)]
-pub(crate) struct Tail {
+pub(crate) struct TailSummary {
     /// The newest transaction of each branch that has one there.
     heads: FxHashMap<BranchId, LogPoint>,
     /// True if the tail changes a branch, a tag or a setting.
@@ -40,7 +36,7 @@ pub(crate) struct Tail {
     pub page_size: u32,
 }
 
-impl Tail {
+impl TailSummary {
     pub(crate) fn head(&self, branch: BranchId) -> Option<LogPoint> {
         self.heads.get(&branch).copied()
     }
@@ -50,7 +46,8 @@ impl Tail {
 pub(crate) struct TailItem<'a> {
     pub entry: Arc<TailEntry>,
     pub epoch: &'a Epoch,
-    /// It is a transaction that has an effect.
+    /// It is a transaction that has an effect: neither a control entry, nor the loser of a
+    /// conflict.
     pub commits: bool,
     /// It changes a branch, a tag or a setting, or is a fast-forward, so the index is out of date.
     pub changes_branches: bool,
@@ -63,7 +60,8 @@ pub(crate) struct Visited<T> {
     pub end: Version,
 }
 
-/// Reads the entries that are written but not yet in the index.
+/// Reads the [tail](maniac_log::Head), and any other entries that are written but not yet in the
+/// index.
 pub(crate) struct TailReader<'a> {
     log: &'a Arc<Log>,
     epochs: &'a EpochSet,
@@ -77,10 +75,10 @@ impl<'a> TailReader<'a> {
         }
     }
 
-    /// Visits the entries of the tail in order, until the visitor returns false.
+    /// Visits the entries of the tail in order, until the visitor breaks.
     pub(crate) fn visit<T: Default>(
         &self,
-        visit: impl Fn(&mut T, &TailItem<'_>) -> Result<bool, StoreError>,
+        visit: impl Fn(&mut T, &TailItem<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<Visited<T>, StoreError> {
         loop {
             let epoch = self.epochs.current();
@@ -106,12 +104,12 @@ impl<'a> TailReader<'a> {
         }
     }
 
-    /// Visits the entries after the epoch's index until `visit` returns false, and returns the last
+    /// Visits the entries after the epoch's index until `visit` breaks, and returns the last
     /// version of the index.
     fn visit_epoch(
         &self,
         epoch: &Epoch,
-        visit: &mut dyn FnMut(&TailItem<'_>) -> Result<bool, StoreError>,
+        visit: &mut dyn FnMut(&TailItem<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<Version, StoreError> {
         // The lock keeps the cursor where the index ends.
         let position = epoch.cursor.lock();
@@ -172,7 +170,7 @@ impl<'a> TailReader<'a> {
                 commits,
                 changes_branches,
             };
-            if !visit(&item)? {
+            if visit(&item)?.is_break() {
                 break;
             }
         }
@@ -180,8 +178,8 @@ impl<'a> TailReader<'a> {
     }
 
     /// Summarizes the tail. The result stays current only while the caller holds the append lock.
-    pub(crate) fn summary(&self) -> Result<Tail, StoreError> {
-        let visited = self.visit(|tail: &mut Tail, item| {
+    pub(crate) fn summary(&self) -> Result<TailSummary, StoreError> {
+        let visited = self.visit(|tail: &mut TailSummary, item| {
             let header = &item.entry.header;
             tail.time_ms = Some(header.time_ms);
             tail.changes_branches |= item.changes_branches;
@@ -195,7 +193,7 @@ impl<'a> TailReader<'a> {
                 );
                 tail.page_size = header.page_size;
             }
-            Ok(true)
+            Ok(ControlFlow::Continue(()))
         })?;
         Ok(visited.collected)
     }
@@ -204,7 +202,11 @@ impl<'a> TailReader<'a> {
     pub(crate) fn touches(&self, branch: BranchId) -> Result<bool, StoreError> {
         let visited = self.visit(|touches: &mut bool, item| {
             *touches = item.entry.header.branch == branch || item.changes_branches;
-            Ok(!*touches)
+            Ok(if *touches {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
         })?;
         Ok(visited.collected)
     }
@@ -214,7 +216,11 @@ impl<'a> TailReader<'a> {
         let visited = self.visit(|takes_effect: &mut bool, item| {
             let is_wanted = item.entry.header.version == version;
             *takes_effect = is_wanted && item.commits;
-            Ok(!is_wanted)
+            Ok(if is_wanted {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
         })?;
         Ok(visited.collected)
     }

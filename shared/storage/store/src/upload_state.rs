@@ -3,10 +3,6 @@
 //!
 //! They belong to the directory and are not in the log, because a backup or a restored store must
 //! not start writing to the same bucket.
-//!
-//! A *diverged history* is a separate copy in the bucket, with commits that its main history lacks:
-//! those of a replaced writer, or those that a restore has abandoned. `with_reserve` retries a
-//! write with preallocated blocks if the disk is full.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -150,6 +146,9 @@ impl UploadRecord {
 
 /// The number of diverged histories in a store's bucket that no operator has acknowledged. It has a
 /// file of its own, because the holder of the lease records it without opening the store.
+///
+/// A *diverged history* is a separate copy in the bucket, with commits that its main history lacks:
+/// those of a replaced writer, or those that a restore has abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DivergedCount(pub u64);
 
@@ -218,6 +217,16 @@ impl PossibleLoss {
             None => remove_file(disk, &path),
         }
     }
+}
+
+/// The part of the log that uploads keep from being pruned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NeededLog {
+    /// Only the entries that the bucket lacks.
+    NotUploaded,
+    /// Also the entries after another node's checkpoint in the bucket, so that a rebase need not
+    /// compare all pages.
+    AlsoForRebase,
 }
 
 /// Reads and writes the upload destination and progress, which all processes share through files.
@@ -544,10 +553,8 @@ impl<'a> UploadState<'a> {
         }
     }
 
-    /// Returns the newest version that uploads allow to be pruned. With `spare`, the log after
-    /// another node's checkpoint in the bucket is kept too, so that a rebase need not compare all
-    /// pages.
-    pub(crate) fn prune_limit(&self, spare: bool) -> Result<Version, StoreError> {
+    /// Returns the newest version that uploads allow to be pruned.
+    pub(crate) fn prune_limit(&self, needed: NeededLog) -> Result<Version, StoreError> {
         // Without uploads, there is no limit.
         if self.remote()?.is_none() {
             return Ok(Version(u64::MAX));
@@ -557,7 +564,11 @@ impl<'a> UploadState<'a> {
         } = self.progress()?;
         match foreign {
             // Keeping that log helps only if it is still complete.
-            Some(foreign) if spare && foreign >= self.log.start()? => Ok(foreign.min(version)),
+            Some(foreign)
+                if needed == NeededLog::AlsoForRebase && foreign >= self.log.start()? =>
+            {
+                Ok(foreign.min(version))
+            }
             _ => Ok(version),
         }
     }

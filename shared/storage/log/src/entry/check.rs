@@ -1,7 +1,4 @@
 //! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use maniac_base::{Checksum, LittleEndian, checksum};
 
@@ -86,12 +83,12 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     }
 
     // The changesets and the note, which may be too large to read at once.
-    let mut piece = vec![0; header.length.min(BUFFER_BYTES as u64) as usize];
+    let mut block = vec![0; header.length.min(BUFFER_BYTES as u64) as usize];
     while offset < header.body_end() {
-        let piece = &mut piece[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
-        read(offset, piece)?;
-        body.with(piece);
-        offset += piece.len() as u64;
+        let block = &mut block[..(header.body_end() - offset).min(BUFFER_BYTES as u64) as usize];
+        read(offset, block)?;
+        body.with(block);
+        offset += block.len() as u64;
     }
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;

@@ -1,11 +1,4 @@
 //! Opens a log and assembles its parts.
-//!
-//! - `HEAD` is the mapped file in which all processes share the end of the log.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`,
-//!   so that a replaced file is detected.
-//! - A *data key* encrypts the store's files. The file `KEY` holds the data keys, encrypted with
-//!   the user's *master key*.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,11 +17,12 @@ use crate::head::{Head, LogEnd};
 use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
 use crate::log::Log;
+use crate::open_mode::OpenMode;
 use crate::recover::open_head;
 use crate::replica_state::{ReplicaState, fenced_path, joining_path};
 use crate::segment::{self, Segment};
 use crate::sync::Syncer;
-use crate::tail::Tail;
+use crate::tail::TailWriter;
 
 impl Log {
     /// Opens an existing log, and recovers it if necessary. It is read-only if the directory is.
@@ -87,7 +81,12 @@ impl Log {
         }
         let keys = match key {
             Some(given) if is_encrypted => {
-                Some(Arc::new(Keys::begin(&disk, &path, given, lock.is_some())?))
+                let mode = if lock.is_some() {
+                    OpenMode::ReadWrite
+                } else {
+                    OpenMode::ReadOnly
+                };
+                Some(Arc::new(Keys::begin(&disk, &path, given, mode)?))
             }
             _ => None,
         };
@@ -119,7 +118,7 @@ impl Log {
         keys: Option<Arc<Keys>>,
     ) -> Result<Log, LogError> {
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);
-        let open = |first| Segment::open(&*disk, &path, first, false, data_keys);
+        let open = |first| Segment::open(&*disk, &path, first, OpenMode::ReadOnly, data_keys);
         // The oldest segment supplies the store's id and its creation time.
         let first = segment::open_first(&*disk, &path, open)?.ok_or_else(|| empty(&path))?;
         if let Some(keys) = data_keys
@@ -158,7 +157,8 @@ impl Log {
         let writer = match lock {
             Some(lock) => {
                 let lock = AppendLock::new(lock, &head)?;
-                let tail = Tail::new(files.clone(), head.clone(), claims.clone(), syncer.clone());
+                let tail =
+                    TailWriter::new(files.clone(), head.clone(), claims.clone(), syncer.clone());
                 Some((lock, tail))
             }
             None => None,

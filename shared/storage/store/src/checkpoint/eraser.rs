@@ -7,16 +7,6 @@
 //!
 //! Each step leaves a valid store that has all the kept versions, and only the last one removes
 //! any.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +21,7 @@ use maniac_log::{
 };
 
 use crate::checkpoint::checkpointer::{Checkpointer, UnreferencedPacks};
-use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::dictionary::{PackSetup, with_dictionary};
 use crate::checkpoint::pack_numbers::{check_pack_number, create_directories, next_pack};
 use crate::checkpoint::pruner::Pruner;
 use crate::checkpoint::references::referenced_by;
@@ -113,32 +103,32 @@ impl<'a> Eraser<'a> {
         } else if first > head {
             return self.refuse(format!("the newest version is {head}"));
         }
-        // `base` is the state at the first kept version, and `current` that at the head.
-        let base = self.epoch_to(first)?;
-        let current = self.epochs.current();
+        let first_epoch = self.epoch_to(first)?;
+        let head_epoch = self.epochs.current();
         // The entries of a commit over several branches form a group, which must not be split.
-        if base.is_inside_group(first)? {
+        if first_epoch.is_inside_group(first)? {
             return self.refuse("it was committed together with the next version. Name that one");
-        } else if base.index.read().page_size() == 0 {
+        } else if first_epoch.index.read().page_size() == 0 {
             return self.refuse("no transaction precedes it");
-        } else if current.index.read().has_unknown() {
+        } else if head_epoch.index.read().has_unknown() {
             return self.refuse("its log has entries that need a newer Maniac");
         }
 
         // Scan the kept entries for references to versions that will be erased.
         let mut tags = Vec::from_iter(
-            base.index
+            first_epoch
+                .index
                 .read()
                 .tags()
                 .map(|tag| (tag.name.clone(), tag.branch, tag.version)),
         );
         let mut references = BTreeMap::new();
-        let mut cursor = *base.cursor.lock();
-        // Continue at `base`'s position with a new reader. Only its segment is used, so the offset
+        let mut cursor = *first_epoch.cursor.lock();
+        // Continue at that epoch's end with a new reader. Only its segment is used, so the offset
         // 0 is arbitrary, and that segment is number 0 in the new reader.
         let (mut reader, _) = self
             .log
-            .reader_at(base.log_reader.segment(cursor.segment).first, 0)?;
+            .reader_at(first_epoch.log_reader.segment(cursor.segment).first, 0)?;
         cursor.segment = 0;
         for last in first.0..head.0 {
             let entry = reader.read(Version(last), &mut cursor)?;
@@ -176,8 +166,8 @@ impl<'a> Eraser<'a> {
         }
 
         // List the tags and branches that keep data from before the first kept version.
-        let at_first = base.index.read();
-        let at_head = current.index.read();
+        let at_first = first_epoch.index.read();
+        let at_head = head_epoch.index.read();
         // Only `main`'s state at `first`, or a later one, is known to hold no erased data.
         let is_old =
             |branch, at| branch != BranchId::MAIN || at < at_first.version_at(branch, first);
@@ -236,9 +226,9 @@ impl<'a> Eraser<'a> {
             // copies.
             reload_keys(self.log)?;
             restore_catalog(self.log)?;
-            // Close the active segment whatever its size (0), so that it can be split. The empty
-            // entry gives the final checkpoint a version in the new segment.
-            self.log.end_segment(0)?;
+            // Close the active segment, so that it can be split. The empty entry gives the final
+            // checkpoint a version in the new segment.
+            self.log.end_segment(Log::ANY_SIZE)?;
             settings.append_noop()?;
             let head = self.epochs.last_complete_version()?;
             self.log.durable_to(head, self.log.truncations())?;
@@ -256,7 +246,7 @@ impl<'a> Eraser<'a> {
         compression.unlock(LockName::Compress);
 
         // A new segment makes the other processes look for a checkpoint, and close the old files.
-        self.log.end_segment(0)?;
+        self.log.end_segment(Log::ANY_SIZE)?;
         settings.append_noop()?;
         // Background compression does not look before the newest compressed segment, so compress
         // the first segment here if its successor is compressed.
@@ -335,11 +325,11 @@ impl<'a> Eraser<'a> {
 
         // Write the missing checkpoints and the pinned versions into a scratch pack.
         let compression = effective_compression(self.log, &newest.index.read());
-        // The scratch pack uses no dictionary (0).
-        let mut writer = Writer::begin(&old, scratch, compression, 0)?;
+        let mut writer = Writer::begin(&old, scratch, compression, None)?;
         for (version, epoch) in [(self.first, &base), (head, &newest)] {
             if let Entry::Vacant(vacant) = kept.entry(version) {
-                vacant.insert(Checkpointer::new(self.store).draft(epoch, &mut writer)?);
+                vacant
+                    .insert(Checkpointer::new(self.store).manifest_with_trees(epoch, &mut writer)?);
             }
         }
         self.pin_references(plan, &mut kept, &mut writer)?;
@@ -349,15 +339,18 @@ impl<'a> Eraser<'a> {
         // Copy the live pages of each kept checkpoint into a new pack.
         // Start from an empty set of packs, so that no old dictionary survives: it contains old
         // data.
-        let (new, dictionary, number) =
-            with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
+        let PackSetup {
+            packs: new,
+            dictionary_pack,
+            number,
+        } = with_dictionary(self.store, &newest, head, &old.with([]), scratch + 1)?;
         let page_size = self.store.page_size() as usize;
         let mut repacker = Repacker {
             old: &old,
             new,
             page_size,
             compression,
-            dictionary,
+            dictionary_pack,
             copies: Default::default(),
             originals: Default::default(),
             should_continue,

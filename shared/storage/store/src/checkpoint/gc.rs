@@ -2,12 +2,6 @@
 //!
 //! Pruning after an ordinary checkpoint tolerates some waste in packs and keeps the checkpoints of
 //! the last minute. An explicit collection removes those too.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - A *followed file* is a plain SQLite file whose transactions the store records.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,8 +10,9 @@ use std::time::Duration;
 use maniac_base::{Kind, Version};
 use maniac_log::{HEADER, Log};
 
-use crate::checkpoint::checkpointer::{Checkpointer, Trigger};
+use crate::checkpoint::checkpointer::Checkpointer;
 use crate::checkpoint::compaction::{PackUsage, packs_to_rewrite};
+use crate::checkpoint::policy::Trigger;
 use crate::checkpoint::pruner::{ObsoleteFile, Pruner, Pruning};
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -123,7 +118,6 @@ impl<'a> GarbageCollector<'a> {
                 checkpoints.push(next);
             }
 
-            // `Complete` has no grace period for recent checkpoints.
             let plan = self.pruner.plan(&checkpoints, Pruning::Complete)?;
             let (kept, end) = self.log.with_appends_blocked(|| {
                 let kept = self.pruner.retained_set(&checkpoints, &plan)?;
@@ -197,13 +191,12 @@ impl<'a> GarbageCollector<'a> {
             return Ok(None);
         };
         let packs = newest.packs(self.log);
-        // Pack number 0 stands for no Zstandard dictionary.
-        let dictionary = packs.newest_dictionary()?.map_or(0, |(number, _)| number);
+        let dictionary_pack = packs.newest_dictionary()?.map(|(number, _)| number);
         let usage = PackUsage::count(
             &newest,
             &packs,
             packs_to_rewrite(&newest, &packs)?,
-            dictionary,
+            dictionary_pack,
         )?;
         if !usage.is_worth_compacting() {
             return Ok(None);

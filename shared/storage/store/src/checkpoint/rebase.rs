@@ -8,12 +8,6 @@
 //!
 //! The result is uploaded to a bucket that already has the other node's packs. It does not become a
 //! checkpoint of this store. See docs/design/buckets.md#a-new-leader.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
 
 use std::sync::Arc;
 
@@ -22,8 +16,8 @@ use maniac_chunk::{Root, Writer};
 use maniac_disk::Disk;
 use maniac_log::Log;
 
-use crate::checkpoint::compaction::compact;
-use crate::checkpoint::dictionary::with_dictionary;
+use crate::checkpoint::compaction::{Compaction, compact};
+use crate::checkpoint::dictionary::{PackSetup, with_dictionary};
 use crate::checkpoint::pack_numbers::check_pack_number;
 use crate::checkpoint::trees::{StoredTrees, Update};
 use crate::epoch::Epoch;
@@ -34,7 +28,7 @@ use crate::store::Store;
 use crate::upload_state::UploadState;
 
 /// The number of pages between two checks for cancellation.
-const PIECE: usize = 1 << 14;
+const BATCH_PAGES: usize = 1 << 14;
 
 /// Rewrites a checkpoint so that it reuses the packs that another node has uploaded.
 pub struct Rebaser<'a> {
@@ -82,15 +76,17 @@ impl<'a> Rebaser<'a> {
             .fold(theirs.last_pack, u32::max)
             .saturating_add(1);
         check_pack_number(number, packs.directory())?;
-        // A new Zstandard dictionary takes a pack of its own, so `number` may advance.
-        let (packs, dictionary, number) =
-            with_dictionary(self.store, &epoch, version, &packs, number)?;
+        let PackSetup {
+            packs,
+            dictionary_pack,
+            number,
+        } = with_dictionary(self.store, &epoch, version, &packs, number)?;
         let local_packs = manifest.packs(self.log);
         let local_bytes = local_packs
             .numbers()
             .map(|number| local_packs.length(number))
             .sum::<Result<u64, _>>()?;
-        let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary)?;
+        let mut writer = Writer::begin(&packs, number, manifest.compression, dictionary_pack)?;
         // A bulk tree holds a large transaction's pages. Clusters never write one.
         if manifest.bulk_root.is_some() {
             return Err(StoreError::Cluster {
@@ -103,7 +99,7 @@ impl<'a> Rebaser<'a> {
         for (tree, root) in manifest.trees_by_age() {
             let snapshot = Snapshot::from_epoch(self.store, &epoch, tree.branch, tree.at)?;
             // `None` keeps the plan from building on our own trees, whose packs the bucket lacks.
-            *root = write_in_pieces(
+            *root = write_in_batches(
                 stored.plan(&epoch, &snapshot, None)?,
                 &snapshot,
                 &mut writer,
@@ -129,13 +125,12 @@ impl<'a> Rebaser<'a> {
         manifest.last_pack = number;
         // This estimate triggers compaction if the database has shrunk, but not if it only grew.
         manifest.live_bytes = manifest.live_bytes.max(theirs.live_bytes).min(local_bytes);
-        // This is an ordinary compaction (`false`), without a limit on the bytes that it copies.
         compact(
             &mut manifest,
             &packs,
             number + 1,
-            dictionary,
-            false,
+            dictionary_pack,
+            Compaction::Ordinary,
             u64::MAX,
         )?;
         files.write(&manifest)?;
@@ -143,8 +138,8 @@ impl<'a> Rebaser<'a> {
     }
 }
 
-/// Writes a tree in pieces, so that cancellation is prompt.
-fn write_in_pieces(
+/// Writes a tree in batches, so that cancellation is prompt.
+fn write_in_batches(
     mut update: Update,
     snapshot: &Snapshot,
     writer: &mut Writer,
@@ -152,8 +147,8 @@ fn write_in_pieces(
 ) -> Result<Root, StoreError> {
     let mut rest = std::mem::take(&mut update.changed).into_iter();
     loop {
-        update.changed = rest.by_ref().take(PIECE).collect();
-        // Each piece is an update of the tree that the previous piece has produced.
+        update.changed = rest.by_ref().take(BATCH_PAGES).collect();
+        // Each batch is an update of the tree that the previous batch has produced.
         update.base = update.write(snapshot, writer)?;
         if rest.len() == 0 {
             return Ok(update.base);

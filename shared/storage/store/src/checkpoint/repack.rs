@@ -2,13 +2,6 @@
 //!
 //! Compaction is not enough for an erasure: it keeps dense packs, and the dictionaries of the pages
 //! that it copies.
-//!
-//! The *relatives* of a tree are the trees that are likely to have the same pages, such as those of
-//! its branch's earlier versions.
-//!
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *tree* maps the page numbers of one database to pages in packs. A `Root` identifies it.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -27,8 +20,8 @@ pub(crate) struct Repacker<'a> {
     pub new: Packs,
     pub page_size: usize,
     pub compression: Compression,
-    /// The pack of the new dictionary, or 0.
-    pub dictionary: u32,
+    /// The pack of the new dictionary.
+    pub dictionary_pack: Option<u32>,
     /// The trees in the new packs.
     pub copies: StoredTrees,
     /// The same trees in the old packs.
@@ -43,7 +36,7 @@ impl Repacker<'_> {
         manifest: &mut Manifest,
         number: u32,
     ) -> Result<(), StoreError> {
-        let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary)?;
+        let mut writer = Writer::begin(&self.new, number, self.compression, self.dictionary_pack)?;
         let index = Index::from_checkpoint(manifest);
         // `tree` describes the old tree, and `root` is its slot in the manifest, which is
         // overwritten.

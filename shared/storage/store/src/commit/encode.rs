@@ -1,23 +1,12 @@
 //! Turns transactions into log entries, storing each page as an image or a difference.
 //!
-//! A transaction's *base* is the snapshot on which it started. A page that is stored as a
-//! difference must be *assembled* from its earlier frames when it is read.
-//!
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - An *atomic group* is a run of entries that commit together, one for each branch.
+//! A page that is stored as a difference must be assembled from its earlier frames when it is read.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource, Term, Version};
-use maniac_log::{Draft, EntryKind, Form, LogError, Stored, TransactionNote};
+use maniac_log::{EntryKind, Form, LogError, NewEntry, Stored, TransactionNote};
 use smallvec::SmallVec;
 
 use crate::commit::request::AppendRequest;
@@ -28,7 +17,7 @@ use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::index::Index;
 use crate::manifests::catalog;
-use crate::tail_reader::Tail;
+use crate::tail_reader::TailSummary;
 
 /// Larger transactions do not cache their page images, which would evict other pages.
 const MAX_CACHED_IMAGES: usize = 16;
@@ -64,6 +53,15 @@ pub struct Commit<'a> {
     pub changed: &'a [PageNo],
     /// The row-level changes.
     pub payload: &'a Payload,
+}
+
+/// Where the body of a transaction's entry is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BodyPlacement {
+    /// A large body is written ahead to a segment of its own.
+    OwnFileIfLarge,
+    /// The body is written with its head. An atomic group needs this, to stay in one segment.
+    WithHead,
 }
 
 /// A transaction with the stored form of each changed page.
@@ -115,9 +113,9 @@ impl<'a> EncodedTransaction<'a> {
     }
 
     /// Describes the log entry. A cluster sets its term and its identity later.
-    fn draft(&self) -> Draft<'_> {
+    fn new_entry(&self) -> NewEntry<'_> {
         let base = self.transaction.base();
-        Draft {
+        NewEntry {
             kind: EntryKind::Transaction,
             term: Term(0),
             branch: base.branch(),
@@ -144,15 +142,16 @@ impl<'a> EncodedTransaction<'a> {
         }
     }
 
-    /// Builds the append request. `alone` is false in an atomic group, which must stay in one
-    /// segment.
-    pub(crate) fn request(&self, alone: bool) -> Result<AppendRequest<'_>, StoreError> {
+    /// Builds the append request.
+    pub(crate) fn request(&self, body: BodyPlacement) -> Result<AppendRequest<'_>, StoreError> {
         let store = self.transaction.base().store();
-        let is_large = alone && self.pages.len() > LARGE_TRANSACTION_PAGES && !store.is_replica();
+        let is_large = body == BodyPlacement::OwnFileIfLarge
+            && self.pages.len() > LARGE_TRANSACTION_PAGES
+            && !store.is_replica();
         // Write a large entry to a file of its own now, so that the append lock is held only
         // briefly.
         let prepared = if is_large {
-            store.log().prepare(&self.draft())?
+            store.log().prepare(&self.new_entry())?
         } else {
             None
         };
@@ -168,15 +167,15 @@ impl<'a> EncodedTransaction<'a> {
             is_control: false,
             prepared,
             truncations: base_truncations,
-            draft: Box::new(|index, tail| {
+            build: Box::new(|index, tail| {
                 self.check(index, tail)?;
-                Ok(self.draft())
+                Ok(self.new_entry())
             }),
         })
     }
 
     /// Checks that the base is still the head of the branch, and that the page size matches.
-    fn check(&self, index: &Index, tail: &Tail) -> Result<(), StoreError> {
+    fn check(&self, index: &Index, tail: &TailSummary) -> Result<(), StoreError> {
         let base = self.transaction.base();
         let state = base.store().epochs().known_branch(index, base.branch())?;
         let head = tail

@@ -3,14 +3,12 @@
 //!
 //! A dropped branch has *expired* if it was dropped before the oldest checkpoint, and its last
 //! commit precedes the retention. Its record, and the merges from it, are kept only while they
-//! decide a *merge base*: the newest common ancestor of two versions.
+//! decide a [merge base](crate::MergeBases).
 //!
-//! The *tips* are the versions through which anything that is still readable reaches the expired
-//! history. The *anchors* are the versions whose ancestry must be preserved: the tips and their
-//! merge bases. A merge is *neutral* if both of its sides include the same anchors, so that
+//! The search starts from the tips: the versions through which anything that is still readable
+//! reaches the expired history. It preserves the ancestry of the *anchors*, which are the tips and
+//! their merge bases. A merge is *neutral* if both of its sides include the same anchors, so that
 //! removing it changes no anchor's descendants.
-//!
-//! A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +20,9 @@ use crate::manifests::manifest::Manifest;
 use crate::refs::{RESERVED_PREFIX, STAGING_BRANCH};
 
 impl Index {
-    /// Removes the records that no merge can need from `draft`, the manifest of this index's last
-    /// version. The local history starts at `oldest`.
-    pub(crate) fn forget_expired(&self, draft: &mut Manifest, oldest: &Manifest) {
+    /// Removes the records that no merge can need from `manifest`, which is that of this index's
+    /// last version. The local history starts at `oldest`.
+    pub(crate) fn forget_expired(&self, manifest: &mut Manifest, oldest: &Manifest) {
         // Neither the disk nor a bucket retains history before this version.
         let horizon = self.horizon(oldest);
         let is_expired = |id: BranchId| {
@@ -34,19 +32,24 @@ impl Index {
                 && oldest.branches.get(&id).is_none_or(|record| record.dropped)
                 && self.branches[id].head() <= horizon
         };
-        let pins = Vec::from_iter(draft.pins.iter().map(|pin| (pin.branch, pin.at)));
+        let pins = Vec::from_iter(manifest.pins.iter().map(|pin| (pin.branch, pin.at)));
         let obsolete = self.obsolete_merges(horizon, &is_expired, &pins);
 
         // Keep the records that are reachable from an unexpired branch, a pin or a tag, through
         // parents and the remaining merges.
-        let mut pending =
-            Vec::from_iter(draft.branches.keys().copied().filter(|id| !is_expired(*id)));
+        let mut pending = Vec::from_iter(
+            manifest
+                .branches
+                .keys()
+                .copied()
+                .filter(|id| !is_expired(*id)),
+        );
         pending.extend(
             pins.iter()
                 .map(|(branch, _)| *branch)
-                .chain(draft.tags.iter().map(|tag| tag.branch)),
+                .chain(manifest.tags.iter().map(|tag| tag.branch)),
         );
-        let mut unreached = std::mem::take(&mut draft.branches);
+        let mut unreached = std::mem::take(&mut manifest.branches);
         while let Some(id) = pending.pop() {
             // The record has been visited already, or does not exist.
             let Some(mut record) = unreached.remove(&id) else {
@@ -62,7 +65,7 @@ impl Index {
                     .map(|(_, source, _)| *source)
                     .chain(record.parent),
             );
-            draft.branches.insert(id, record);
+            manifest.branches.insert(id, record);
         }
     }
 

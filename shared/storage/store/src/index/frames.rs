@@ -4,9 +4,6 @@
 //! laid out as a skew-binary list (Myers 1983, "An applicative random-access stack"). Finding the
 //! newest frame as of a version therefore takes O(log n) steps, even for page 1, which every
 //! transaction writes. A frame costs 24 bytes, and the head of a chain 4.
-//!
-//! A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//! previous frame.
 
 use maniac_base::PageNo;
 use maniac_log::{FrameRef, Stored};
@@ -166,7 +163,7 @@ impl FrameLocation {
 }
 
 /// The frames that make up a page, from the newest back to the last full image.
-pub(crate) type Pieces = Vec<FrameLocation>;
+pub(crate) type FrameChain = Vec<FrameLocation>;
 
 /// The newest frame of each page, as a table of tables, because a branch may write few of many
 /// pages.

@@ -1,4 +1,4 @@
-//! The in-memory index of an epoch.
+//! The in-memory index of an [epoch](crate::epoch::Epoch).
 //!
 //! - `frames` locates pages in the log.
 //! - `branches` holds the state of each branch, and `branch_table` finds it.
@@ -7,18 +7,6 @@
 //! - `expiry` forgets dropped branches.
 //!
 //! An entry costs 32 bytes, and each page in it 24.
-//!
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - A *pin* is a checkpoint's copy of an older version that a tag, a fork or a merge needs.
-//! - A *fast-forward* is a commit that takes all pages of another version or of a checkpoint,
-//!   without copying them.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
-//! - A *note* is the metadata of a log entry, whose meaning depends on the entry's kind.
-//! - A *forgotten* branch was dropped before the retention began. Only its id is left.
 
 mod branch_table;
 mod branches;
@@ -48,7 +36,7 @@ use branches::FastForward;
 use frames::Frames;
 
 pub(crate) use branches::{BranchState, Point};
-pub(crate) use frames::{FrameId, FrameLocation, OFFSET_UNIT, Pieces};
+pub(crate) use frames::{FrameChain, FrameId, FrameLocation, OFFSET_UNIT};
 pub use graph::MAX_BASE_DEPTH;
 pub use lineage::MergedBranch;
 pub(crate) use lineage::{Lineage, Origin};
@@ -246,8 +234,8 @@ impl Index {
         self.bulk_root.is_some() && self.branches.iter().any(|(_, branch)| is_replaced(branch))
     }
 
-    /// Returns true if the entries span a retention step: the interval at which history is pruned,
-    /// which is at least `min_ms`.
+    /// Returns true if the entries span a [retention step](Retention::step_ms) of at least
+    /// `min_ms`.
     pub(crate) fn spans_step(&self, min_ms: u64) -> bool {
         let span = self
             .entries
@@ -444,7 +432,7 @@ impl Index {
             ));
         }
         // In a cluster, another node's entry may have taken the id or the name, or dropped the
-        // parent, since this one was drafted. The entry then has no effect.
+        // parent, since this one was built. The entry then has no effect.
         let takes_effect = header.branch == self.next_branch()
             && self.branch(note.parent).is_some()
             && !self.is_taken(&note.name, header.branch);
@@ -692,17 +680,17 @@ impl Index {
 
     /// Returns the frames that make up a page, newest first. If the last one is a difference, it
     /// applies to the page from before the index.
-    pub(crate) fn pieces(&self, id: FrameId) -> Pieces {
-        let mut pieces = Pieces::new();
+    pub(crate) fn chain(&self, id: FrameId) -> FrameChain {
+        let mut chain = FrameChain::new();
         let mut next = Some(id);
         while let Some(id) = next {
-            let piece = self.location(id);
-            pieces.push(piece);
-            if piece.stored.is_image() {
+            let location = self.location(id);
+            chain.push(location);
+            if location.stored.is_image() {
                 break;
             }
             next = self.frames.older(id);
         }
-        pieces
+        chain
     }
 }

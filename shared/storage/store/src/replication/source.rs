@@ -1,14 +1,5 @@
 //! The sending side of replication. Durable entries and checkpoints can be read while other
 //! processes write.
-//!
-//! - A *checkpoint* is a copy of all branches at one version, from which the log continues.
-//! - A *pack* is a numbered, immutable file that holds pages of checkpoints.
-//! - A *manifest* is the file that lists a checkpoint's branches, page trees and packs.
-//! - A *segment* is one file of the log. It is named after the version of its first entry.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it. `refresh` indexes the visible entries, and returns the newest version.
-//! - A *bulk transaction* is too large for memory. Its pages are not in the log, but in an extra
-//!   tree of a checkpoint, the *bulk tree*.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -201,8 +192,8 @@ impl<'a> ReplicationSource<'a> {
     /// `InDoubt` if the end of the segment is not committed in time, and `Log` on an I/O error.
     pub fn bridge(&self, from: LogPosition) -> Result<Option<(LogSlice, Vec<u8>)>, StoreError> {
         if self.log.head().end().segment == from.segment {
-            // End the segment whatever its size (0), and wait until its entries are committed.
-            let end = self.log.end_segment(0)?.version;
+            // End the segment, and wait until its entries are committed.
+            let end = self.log.end_segment(Log::ANY_SIZE)?.version;
             self.store
                 .wait_until(Some(TIMEOUT), || self.store.head() >= end)?;
         }

@@ -1,12 +1,4 @@
 //! The part of a writer's snapshot that readers cannot see yet.
-//!
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -31,7 +23,7 @@ pub(crate) struct TailOverlay {
 
 impl TailOverlay {
     /// Returns the entries that wrote a page, with the locations of their frames, newest first.
-    pub(crate) fn pieces(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, FrameLocation)> {
+    pub(crate) fn chain(&self, page: PageNo) -> impl Iterator<Item = (&TailEntry, FrameLocation)> {
         self.entries
             .iter()
             .rev()

@@ -1,17 +1,7 @@
-//! Reads the pages of a snapshot from the tail, the log or a checkpoint.
+//! Reads the pages of a snapshot from the [tail](maniac_log::Head), the log or a checkpoint.
 //!
-//! A page is looked up first in the *overlay*, which holds a writer's commits from the tail, then
-//! in the epoch's index, and finally in the `Backing` from before the epoch.
-//!
-//! - The *tail* is the entries that are written, but wait for an fsync or a quorum before readers
-//!   may see them.
-//! - A *frame* is one page in one log entry, stored as a full image or as a difference from the
-//!   previous frame.
-//! - An *epoch* is a checkpoint, or the start of the log, with an in-memory index of the entries
-//!   after it.
-//! - A *truncation* removes entries that are not visible yet, after a failed fsync or a change of
-//!   leader. Their versions are reused, so the count of truncations identifies which entry is
-//!   meant.
+//! A page is looked up first in the [overlay](crate::snapshot::overlay::TailOverlay), then in the
+//! epoch's index, and finally in the `Backing` from before the epoch.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -216,7 +206,7 @@ impl Snapshot {
         if no.0 == 0 || no.0 > self.page_count {
             return Ok(None);
         }
-        let Some((entry, newest)) = overlay.pieces(no).next() else {
+        let Some((entry, newest)) = overlay.chain(no).next() else {
             return Ok(None);
         };
         if let Some(page) = entry.assembled.lock().get(&no) {
@@ -227,11 +217,11 @@ impl Snapshot {
         }
 
         // Apply the differences to the overlay's last full image, or else to the visible page.
-        let pieces = || overlay.pieces(no).map(|(_, piece)| piece);
-        let differences: Vec<FrameLocation> = pieces()
-            .take_while(|piece| !piece.stored.is_image())
+        let chain = || overlay.chain(no).map(|(_, location)| location);
+        let differences: Vec<FrameLocation> = chain()
+            .take_while(|location| !location.stored.is_image())
             .collect();
-        let mut image = match pieces().nth(differences.len()) {
+        let mut image = match chain().nth(differences.len()) {
             Some(image) => self.stored(&overlay.epoch, no, &image)?.into_owned(),
             None => self
                 .load_page(no, self.locate(no))?
@@ -287,8 +277,8 @@ impl Snapshot {
     fn overlay_differences(&self, no: PageNo) -> usize {
         let mut differences = 0;
         if let Some(overlay) = &self.overlay {
-            for (_, piece) in overlay.pieces(no) {
-                if piece.stored.is_image() {
+            for (_, location) in overlay.chain(no) {
+                if location.stored.is_image() {
                     return differences;
                 }
                 differences += 1;
@@ -410,15 +400,15 @@ impl Snapshot {
         if newest.stored.is_image() {
             return Ok(self.stored(&self.epoch, no, &newest)?.into());
         }
-        let pieces = self.epoch.index.read().pieces(frame);
-        // The differences apply to the oldest piece if that is a full image, and otherwise to the
+        let chain = self.epoch.index.read().chain(frame);
+        // The differences apply to the oldest frame if that is a full image, and otherwise to the
         // page from before the epoch.
-        let (mut page, differences) = match pieces.split_last() {
+        let (mut page, differences) = match chain.split_last() {
             Some((image, differences)) if image.stored.is_image() => (
                 self.stored(&self.epoch, no, image)?.into_owned(),
                 differences,
             ),
-            _ => (self.backing_page(no)?.into_vec(self.page_size), &pieces[..]),
+            _ => (self.backing_page(no)?.into_vec(self.page_size), &chain[..]),
         };
         self.apply(&self.epoch, no, differences, &mut page)?;
         let page: Arc<[u8]> = page.into();

@@ -1,14 +1,11 @@
 //! Entries that have not been appended yet, and their encoding.
-//!
-//! An entry's *head* is its header and its list of pages. Its *frames* hold those pages, and its
-//! *parts* are the schema changeset, the row changeset and the note.
 
 use std::borrow::Cow;
 
 use maniac_base::{BranchId, PageNo, Term, Version};
 use maniac_crypto::{Nonce, TAG};
 
-use crate::cipher::{EntryCipher, Piece};
+use crate::cipher::{BodyItem, EntryCipher};
 use crate::entry::{BodyWriter, EntryKind, Header, Stored, frame_bytes};
 use crate::error::LogError;
 use crate::new_segment::NewSegment;
@@ -17,7 +14,7 @@ use crate::new_segment::NewSegment;
 pub type StoredBytes<'a> = Box<dyn Fn(PageNo) -> Result<Cow<'a, [u8]>, LogError> + 'a>;
 
 /// The contents of a new entry. Its version and time are assigned when it is appended.
-pub struct Draft<'a> {
+pub struct NewEntry<'a> {
     /// The kind of entry.
     pub kind: EntryKind,
     /// The proposer's Raft term, or 0 outside a cluster.
@@ -49,10 +46,23 @@ pub struct Draft<'a> {
 /// Writes bytes at an offset.
 type WriteAt<'a> = dyn Fn(&[u8], u64) -> Result<(), LogError> + 'a;
 
-impl<'a> Draft<'a> {
+/// The fields of a [`Header`] that the log assigns. The default is an unencrypted entry that has no
+/// place in a log yet, and belongs to no atomic group.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Assigned {
+    pub version: Version,
+    pub time_ms: i64,
+    /// The newest durable version.
+    pub durable: Version,
+    /// True if another entry of the same atomic group follows.
+    pub more: bool,
+    pub encrypted: bool,
+}
+
+impl<'a> NewEntry<'a> {
     /// Returns an entry of the main branch that has only a note.
-    pub fn of_note(kind: EntryKind, note: Cow<'a, [u8]>) -> Draft<'a> {
-        Draft {
+    pub fn of_note(kind: EntryKind, note: Cow<'a, [u8]>) -> NewEntry<'a> {
+        NewEntry {
             kind,
             term: Term(0),
             branch: BranchId::MAIN,
@@ -70,7 +80,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns an entry with the fields of `header`, but without its pages and changesets.
-    pub(crate) fn of_header(kind: EntryKind, header: &Header, note: Cow<'a, [u8]>) -> Draft<'a> {
+    pub(crate) fn of_header(kind: EntryKind, header: &Header, note: Cow<'a, [u8]>) -> NewEntry<'a> {
         let Header {
             term,
             branch,
@@ -81,7 +91,7 @@ impl<'a> Draft<'a> {
             fast_forward,
             ..
         } = *header;
-        Draft {
+        NewEntry {
             term,
             branch,
             base,
@@ -89,20 +99,19 @@ impl<'a> Draft<'a> {
             page_count,
             derived,
             fast_forward,
-            ..Draft::of_note(kind, note)
+            ..NewEntry::of_note(kind, note)
         }
     }
 
-    /// Builds the header. `durable` is the newest durable version, and `more` is true if another
-    /// entry of the same atomic group follows.
-    pub(crate) fn header(
-        &self,
-        version: Version,
-        time_ms: i64,
-        durable: Version,
-        more: bool,
-        encrypted: bool,
-    ) -> Header {
+    /// Builds the header.
+    pub(crate) fn header(&self, assigned: Assigned) -> Header {
+        let Assigned {
+            version,
+            time_ms,
+            durable,
+            more,
+            encrypted,
+        } = assigned;
         // An empty part is not encrypted, and so has no tag.
         let length = |part: &[u8]| {
             if encrypted && !part.is_empty() {
@@ -173,7 +182,7 @@ impl<'a> Draft<'a> {
         for (page, stored) in self.frames(header.encrypted) {
             let bytes = (self.stored)(page)?;
             writer.page(|buffer| match cipher {
-                Some(cipher) => cipher.append(buffer, Piece::Page(page), offset, &bytes),
+                Some(cipher) => cipher.append(buffer, BodyItem::Page(page), offset, &bytes),
                 None => buffer.extend_from_slice(&bytes),
             })?;
             offset += frame_bytes(stored);
