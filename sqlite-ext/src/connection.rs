@@ -11,9 +11,9 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Version};
 use maniac_connection::Process;
 use maniac_router::Router;
-use maniac_sqlite_host::{Branch, HostError, Vfs};
+use maniac_sqlite_host::{Branch, Connection, HostError, Vfs};
 use maniac_store::Snapshot;
-use rusqlite::{Connection, ffi};
+use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult};
 use crate::last_error::{id_of, with_vfs_message};
@@ -143,7 +143,7 @@ impl Vfs for StoreVfs {
         })?)
     }
 
-    fn execute(&self, db: &Connection, sql: &str) -> Result<(), HostError> {
+    fn execute(&self, db: &Connection, sql: &'static str) -> Result<(), HostError> {
         Ok(with_vfs_message(id_of(db), || db.execute_batch(sql))?)
     }
 

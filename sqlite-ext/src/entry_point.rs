@@ -10,7 +10,8 @@ use std::ffi::{CString, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-use rusqlite::{Connection, ffi};
+use maniac_sqlite_host::Connection;
+use rusqlite::ffi;
 
 use crate::last_error::Registration;
 use crate::{functions, tables, vfs};
@@ -72,7 +73,7 @@ pub(crate) unsafe extern "C" fn sqlite3_maniac_init(
         }
 
         // SAFETY: the arguments are SQLite's own.
-        unsafe { Connection::extension_init2(db, error, api, set_up) }
+        unsafe { rusqlite::Connection::extension_init2(db, error, api, set_up) }
     }));
     outcome.unwrap_or(ffi::SQLITE_INTERNAL)
 }
@@ -140,7 +141,8 @@ unsafe fn set_error(
 
 /// Initializes a connection, and on the first call the process. Returning `true` keeps the library
 /// loaded permanently, because the VFS outlives the connection that loaded it.
-fn set_up(connection: Connection) -> rusqlite::Result<bool> {
+fn set_up(connection: rusqlite::Connection) -> rusqlite::Result<bool> {
+    let connection = Connection::from(connection);
     maniac_logging::init();
     vfs::register()?;
     // An interrupt then also ends the wait for a page that is being downloaded.

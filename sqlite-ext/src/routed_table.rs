@@ -17,14 +17,16 @@ use maniac_base::Kind;
 use maniac_route::StatementText;
 use maniac_route::protocol::Cell;
 use maniac_router::{Decision, PACK, Router, bind, cell_of, output_of, signature};
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::Connection;
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ToSqlOutput;
 use rusqlite::vtab::{
     Context, Filters, IndexInfo, Module, VTab, VTabConfig, VTabConnection, VTabCursor,
 };
-use rusqlite::{Connection, Error, Result, Rows, Statement, ffi};
+use rusqlite::{Error, Result, Rows, Statement, ffi};
 
 use crate::connection::{router_of, with_session};
 use crate::errors::{VfsError, VfsResult, catch_panic};
@@ -33,7 +35,7 @@ use crate::errors::{VfsError, VfsResult, catch_panic};
 const ARGUMENTS: usize = 3;
 
 /// Returns the name of the table whose columns `c0`, `c1` and so on have these declared types.
-pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String> {
+pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<Sql> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     if let Some(name) = with_session(db, |session| Ok(session.routed_tables.get(&types).cloned()))?
     {
@@ -41,7 +43,7 @@ pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String
     }
     // A function cannot be registered again while a statement runs, so register it only if it is
     // missing.
-    if db.prepare(&format!("SELECT {PACK}()")).is_err() {
+    if db.prepare(&sql!("SELECT {PACK}()")).is_err() {
         // -1 allows any number of arguments. The first is the blob to which the others are
         // appended.
         db.create_scalar_function(
@@ -58,7 +60,7 @@ pub(crate) fn for_types(db: &Connection, types: Vec<String>) -> VfsResult<String
         )?;
     }
 
-    let name = format!("_maniac_routed_{}", COUNT.fetch_add(1, Ordering::Relaxed));
+    let name = sql!("_maniac_routed_{}", COUNT.fetch_add(1, Ordering::Relaxed));
     // An eponymous table exists under its module's name, without a CREATE VIRTUAL TABLE.
     db.create_module(
         name.as_str(),
@@ -97,17 +99,18 @@ unsafe impl<'t> VTab<'t> for Table {
         let types = types.map_or(&[][..], Vec::as_slice);
         let column = |(index, declared_type): (usize, &String)| {
             if declared_type.is_empty() {
-                format!(", c{index} ")
+                sql!(", c{index} ")
             } else {
-                format!(", c{index} {}", quote_identifier(declared_type))
+                sql!(", c{index} {}", quote_identifier(declared_type))
             }
         };
-        let columns: String = types.iter().enumerate().map(column).collect();
-        let declaration = CString::new(format!(
-            "CREATE TABLE x(sql HIDDEN, signature HIDDEN, parameters HIDDEN{columns})"
-        ))?;
+        let columns: Sql = types.iter().enumerate().map(column).collect();
+        let declaration = CString::new(
+            sql!("CREATE TABLE x(sql HIDDEN, signature HIDDEN, parameters HIDDEN{columns})")
+                .as_str(),
+        )?;
         // SAFETY: the connection outlives its tables, and this wrapper does not close it.
-        let db = unsafe { Connection::from_handle(db.handle()) }?;
+        let db = Connection::from(unsafe { rusqlite::Connection::from_handle(db.handle()) }?);
         Ok((
             declaration.into(),
             Table {
@@ -307,7 +310,7 @@ unsafe impl VTabCursor for Cursor<'_> {
         if StatementText::new(&sql).store_rule().is_some() {
             return Err(to_sqlite_error(not_rewritten()));
         }
-        let statement = self.db.prepare(&sql)?;
+        let statement = self.db.prepare(&Sql::unchecked(&sql))?;
         self.execution =
             catch_panic(|| self.execute(sql, statement, arguments)).map_err(to_sqlite_error)?;
         self.row = 0;

@@ -12,6 +12,7 @@ use maniac_connection::LockPurpose;
 use maniac_follow::FileCapture;
 use maniac_merge::Conflict;
 use maniac_router::RouterState;
+use maniac_sql::Sql;
 use maniac_store::Store;
 use parking_lot::Mutex;
 use rusqlite::ffi;
@@ -36,7 +37,7 @@ pub(crate) struct Session {
     /// The thread that `maniac_sync` has started on this connection.
     pub background_sync: Option<BackgroundThread>,
     /// The name of the table for routed queries with each list of declared types.
-    pub routed_tables: HashMap<Vec<String>, String>,
+    pub routed_tables: HashMap<Vec<String>, Sql>,
     /// The router's state, with the store for which it was created.
     router: Option<(Weak<Store>, Arc<Mutex<RouterState>>)>,
     /// True if the URI has the parameter `quiet`.

@@ -1,8 +1,9 @@
 //! Tests each stage of a merge or an undo with a table of cases, and all of them with random edits.
 
 use maniac_merge::{Conflict, MergeError, Merged, Undo};
+use maniac_sql::{Sql, sql};
+use maniac_sqlite_host::Connection;
 use maniac_system_sqlite::rows;
-use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::tests::{open, options};
@@ -41,7 +42,7 @@ fn check(operation: Operation, setup: &str, cases: &[Case<'_>]) {
                 &format!("{ORDERS}; {setup}; SELECT maniac_branch_create('b')"),
             );
             let start = main.head().unwrap().version();
-            db.execute_batch(first).expect(first);
+            db.execute_batch(&Sql::unchecked(*first)).expect(first);
             let range = format!("{start}..{}", main.head().unwrap().version());
             let second_branch = match operation {
                 Operation::Merge => "b",
@@ -155,7 +156,7 @@ fn an_undo_lists_new_parents_and_stale_counters() {
         let folder = TempDir::new().unwrap();
         let (db, main) = open(&folder, "s", "main", &format!("{ORDERS}; {setup}; {mistake}"));
         let version = main.head().unwrap().version();
-        db.execute_batch(later).unwrap();
+        db.execute_batch(&Sql::unchecked(later)).unwrap();
         let request = serde_json::json!({"revert": version.0, "on_conflict": words}).to_string();
         let undone = Undo::parse(&main, &request).unwrap().apply_to_branch(&db, &main).unwrap();
         let listed = format!("{:?}", undone.applied.conflicts);
@@ -542,7 +543,7 @@ fn random_merge(seed: u64) -> usize {
             };
             // A statement may violate a constraint, so only those that succeed are recorded.
             if db
-                .execute_batch(&format!("PRAGMA foreign_keys = ON; {sql}"))
+                .execute_batch(&sql!("PRAGMA foreign_keys = ON; {}", Sql::unchecked(&sql)))
                 .is_ok()
             {
                 script += &format!("{side}: {sql}\n");

@@ -2,10 +2,10 @@
 
 use maniac_merge::{MergeError, Merged, Options};
 use maniac_migrate::{MigrateError, Migration, Observer};
-use maniac_sqlite_host::Branch;
+use maniac_sql::Sql;
+use maniac_sqlite_host::{Branch, Connection};
 use maniac_sync::{Origin, OriginLocation};
 use maniac_system_sqlite::{database, load, rows};
-use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::connection::branch_of;
@@ -28,13 +28,14 @@ pub(crate) fn open(
     script: &str,
 ) -> (Connection, Branch) {
     load(auto_init);
-    let db = Connection::open(format!(
+    let db = rusqlite::Connection::open(format!(
         "file:{}/{store}?vfs=maniac&branch={branch}",
         folder.path().display()
     ))
     .unwrap();
     db.execute_batch(&format!("PRAGMA synchronous = OFF; {script}"))
         .expect(script);
+    let db = Connection::from(db);
     let branch = branch_of(&db, "the test").unwrap();
     (db, branch)
 }
@@ -200,7 +201,7 @@ fn migrate(script: &str, writes: &str, check: impl FnOnce(&Connection, &Branch))
     let (db, main) = open(&folder, "s", "main", BASE);
     let mut migration = Migration::create(&main, "m", script, false, OBSERVER).expect(script);
     migration.prepare().unwrap();
-    db.execute_batch(writes).unwrap();
+    db.execute_batch(&Sql::unchecked(writes)).unwrap();
     drop(migration);
     check(&db, &main);
 }
@@ -262,7 +263,7 @@ fn a_rollback_loses_no_write() {
     ] {
         migrate("ALTER TABLE t ADD b DEFAULT 1", "", |db, main| {
             Migration::cut_over(main, "m", OBSERVER).unwrap();
-            db.execute_batch(later).unwrap();
+            db.execute_batch(&Sql::unchecked(later)).unwrap();
 
             let lost_rows = match Migration::open(main, "m", OBSERVER).unwrap().roll_back() {
                 Ok(_) => 0,
@@ -290,7 +291,10 @@ fn a_held_snapshot_opens_after_its_version_is_pruned() {
         folder.path().display(),
         snapshot.version()
     );
-    assert!(Connection::open(uri).is_err(), "the version is pruned");
+    assert!(
+        rusqlite::Connection::open(uri).is_err(),
+        "the version is pruned"
+    );
     let reader = maniac_sqlite_host::private_connection::to_snapshot(&snapshot).unwrap();
     assert_eq!(rows(&reader, ALL), "1,a 2,b");
 }

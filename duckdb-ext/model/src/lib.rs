@@ -46,4 +46,5 @@ pub mod field;
 pub mod reload;
 pub mod schema;
 pub mod source;
-pub mod sql;
+
+pub use maniac_sql as sql;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use maniac_base::{BranchId, Version};
 use maniac_connection::{BranchWriter, Process};
 use maniac_store::{Snapshot, Store};
-use rusqlite::Connection;
 
+use crate::connection::Connection;
 use crate::error::Result;
 
 /// The VFS through which connections have stores open.
@@ -40,7 +40,7 @@ pub trait Vfs: Sync {
     ///
     /// # Errors
     /// An I/O error has the message of the VFS, which says whether a commit is in doubt.
-    fn execute(&self, db: &Connection, sql: &str) -> Result<()>;
+    fn execute(&self, db: &Connection, sql: &'static str) -> Result<()>;
 
     /// Returns true if the connection's running statement is interrupted.
     fn is_interrupted(&self, db: &Connection) -> bool;

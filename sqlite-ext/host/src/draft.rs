@@ -7,8 +7,9 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use maniac_store::{Draft, Snapshot};
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::OpenFlags;
 
+use crate::connection::Connection;
 use crate::error::{HostError, Result};
 
 thread_local! {
@@ -37,9 +38,9 @@ impl DraftFile {
         OPENING.set(Some(file.clone()));
         let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
         // The path is a placeholder, because the VFS takes the draft from `OPENING`.
-        let db = Connection::open_with_flags("file:/draft?vfs=maniac", flags);
+        let db = rusqlite::Connection::open_with_flags("file:/draft?vfs=maniac", flags);
         OPENING.set(None);
-        Ok((db?, file))
+        Ok((db?.into(), file))
     }
 }
 

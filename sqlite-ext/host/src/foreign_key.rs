@@ -3,8 +3,11 @@
 //! The query reads `pragma_foreign_key_list`. A key that names no columns of its parent refers to
 //! the parent's primary key, whose columns are looked up by position.
 
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use rusqlite::{Connection, Result};
+use rusqlite::Result;
+
+use crate::connection::Connection;
 
 /// A foreign key, which need not be valid. Its names are spelled as they were declared.
 pub struct ForeignKey {
@@ -52,7 +55,7 @@ impl ForeignKey {
     /// Fails if the schema cannot be read.
     pub fn all(db: &Connection, schema: &str) -> Result<Vec<ForeignKey>> {
         // Only ordinary tables are asked for their keys, because other parents may not compile.
-        let mut query = db.prepare(&format!(
+        let mut query = db.prepare(&sql!(
             r#"SELECT s.name, f."table", f.seq, f.on_delete, f.on_update, f."from", CASE
                  WHEN f."to" NOT NULL OR lower(f."table") IN
                    (SELECT lower(name) FROM {0}.sqlite_schema WHERE type != 'trigger' AND NOT rootpage) THEN f."to"

@@ -5,6 +5,7 @@
 //!
 //! The crate has the helpers that they share, and makes no decisions about their work:
 //!
+//! - [`Connection`] runs only typed SQL.
 //! - [`Atomic`] wraps an operation in a transaction or a savepoint.
 //! - [`edit_draft`] runs SQL on a private copy of a snapshot.
 //! - [`private_connection`] opens further connections to a store.
@@ -13,6 +14,7 @@
 #![warn(missing_docs)]
 
 mod branch;
+mod connection;
 mod draft;
 mod error;
 mod foreign_key;
@@ -24,6 +26,7 @@ mod transaction;
 mod values;
 
 pub use branch::{Branch, Vfs};
+pub use connection::{Connection, placeholders};
 pub use draft::{DraftFile, edit_draft};
 pub use error::HostError;
 pub use foreign_key::{ForeignKey, ReferentialAction};

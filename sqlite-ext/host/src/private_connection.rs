@@ -9,9 +9,10 @@ use std::time::Duration;
 use maniac_base::BranchId;
 use maniac_store::{Snapshot, Store};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rusqlite::OpenFlags;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OpenFlags};
 
+use crate::connection::Connection;
 use crate::draft::DraftFile;
 use crate::error::Result;
 
@@ -52,7 +53,9 @@ pub fn to_branch(store: &Arc<Store>, branch: BranchId) -> Result<Connection> {
 /// # Errors
 /// Fails if SQLite is out of memory.
 pub fn in_memory() -> Result<Connection> {
-    let db = Connection::open_in_memory_with_flags_and_vfs(OpenFlags::default(), "maniac")?;
+    let db =
+        rusqlite::Connection::open_in_memory_with_flags_and_vfs(OpenFlags::default(), "maniac")?;
+    let db = Connection::from(db);
     db.pragma_update(None, "temp_store", "memory")?;
     disable_actions(&db)?;
     Ok(db)
@@ -80,7 +83,7 @@ fn open(store: &Arc<Store>, branch: BranchId, parameter: &str) -> Result<Connect
     let flags = OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE)
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
     let uri = format!("{}&{parameter}", branch_uri(store, branch)?);
-    Ok(Connection::open_with_flags(uri, flags)?)
+    Ok(rusqlite::Connection::open_with_flags(uri, flags)?.into())
 }
 
 /// Returns the URI of a branch. `keyfile` is empty because the store is already unlocked, and the

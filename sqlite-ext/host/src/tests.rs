@@ -2,7 +2,7 @@
 
 use maniac_system_sqlite::database;
 
-use crate::{Cause, ForeignKey, error_in_object};
+use crate::{Cause, Connection, ForeignKey, error_in_object};
 
 #[test]
 fn messages_have_their_causes() {
@@ -88,9 +88,9 @@ fn foreign_keys_name_their_parents_columns() {
         ("FOREIGN KEY (x) REFERENCES gone", "gone: x=?"),
         ("FOREIGN KEY (x) REFERENCES v", "v: x=?"),
     ] {
-        let db = database(&format!(
+        let db = Connection::from(database(&format!(
             "{parents}; CREATE TABLE c(x, y, {constraints}); CREATE TEMP TABLE p(z PRIMARY KEY)"
-        ));
+        )));
         let keys = ForeignKey::all(&db, "main")
             .unwrap()
             .into_iter()

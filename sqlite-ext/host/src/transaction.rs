@@ -1,9 +1,10 @@
 //! Makes an operation atomic, whether or not the user has a transaction open.
 
+use maniac_sql::sql;
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use crate::branch::Vfs;
+use crate::connection::Connection;
 use crate::error::Result;
 use crate::temp_triggers;
 
@@ -60,7 +61,7 @@ impl<'c> Atomic<'c> {
         // This write forces a commit. A merge must be recorded even if it changes nothing here, so
         // that later merges do not report the same conflicts.
         let version: i64 = db.query_row("PRAGMA main.user_version", (), |row| row.get(0))?;
-        db.execute_batch(&format!("PRAGMA main.user_version = {version}"))?;
+        db.execute_batch(&sql!("PRAGMA main.user_version = {version}"))?;
         vfs.set_merged(db, Some((source.branch(), source.version())))?;
         let committed = self.commit();
         // Clear the mark even after a failure, or the connection's next commit would carry it.

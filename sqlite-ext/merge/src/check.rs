@@ -8,10 +8,9 @@
 use std::collections::{BTreeSet, HashSet};
 
 use maniac_base::Value;
-use maniac_sqlite_host::Atomic;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Atomic, Connection};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use crate::apply::guard::SettingsGuard;
 use crate::apply::key_collisions::{BranchKeys, misplaced_rows};

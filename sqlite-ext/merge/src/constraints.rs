@@ -7,9 +7,8 @@
 use std::collections::HashSet;
 
 use maniac_sqlite_format::{Schema, Table};
-use maniac_sqlite_host::ForeignKey;
+use maniac_sqlite_host::{Connection, ForeignKey};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use crate::error::Result;
 use crate::rules::Rules;

@@ -1,8 +1,8 @@
 //! Implements `maniac_merge_rule`, which checks a rule and writes it to `maniac_merge_rules`.
 
 use maniac_sqlite_format::{Encoding, Table};
-use maniac_sqlite_host::{Atomic, Vfs};
-use rusqlite::{Connection, OptionalExtension};
+use maniac_sqlite_host::{Atomic, Connection, Vfs};
+use rusqlite::OptionalExtension;
 
 use crate::error::{MergeError, Result};
 use crate::rules::{RULES_TABLE, Rule, referenced_id, splits};

@@ -1,5 +1,6 @@
 //! Extracts the expressions of indexes and generated columns from their CREATE statements.
 
+use maniac_sql::Sql;
 use maniac_sqlite_format::{Token, tokens};
 use maniac_sqlite_host::syntax::ast::Stmt;
 use maniac_sqlite_host::syntax::{Bump, parse_statement};
@@ -10,9 +11,9 @@ use crate::error::{MergeError, Result};
 #[derive(Default)]
 pub(crate) struct IndexExpressions {
     /// Each indexed column or expression.
-    pub terms: Vec<String>,
+    pub terms: Vec<Sql>,
     /// The condition of a partial index.
-    pub filter: Option<String>,
+    pub filter: Option<Sql>,
 }
 
 impl IndexExpressions {
@@ -30,16 +31,16 @@ impl IndexExpressions {
         Ok(IndexExpressions {
             terms: columns
                 .iter()
-                .map(|column| column.expr.to_string())
+                .map(|column| Sql::unchecked(column.expr.to_string()))
                 .collect(),
-            filter: where_clause.map(|filter| filter.to_string()),
+            filter: where_clause.map(|filter| Sql::unchecked(filter.to_string())),
         })
     }
 }
 
 /// Returns the expression of the column with this index in a CREATE TABLE statement, in its
 /// parentheses. Returns `None` unless the column is generated.
-pub(crate) fn generated_expression(sql: &str, column: usize) -> Option<&str> {
+pub(crate) fn generated_expression(sql: &str, column: usize) -> Option<Sql> {
     let tokens = tokens(sql)?;
     let mut depth = 0;
     let mut current_column = 0;
@@ -51,7 +52,7 @@ pub(crate) fn generated_expression(sql: &str, column: usize) -> Option<&str> {
         if depth == 1 && current_column == column && token.is("as") {
             let expression = &tokens[n + 1..];
             let closing = expression.get(parenthesized(expression).len())?;
-            return Some(&sql[expression[0].start..closing.end()]);
+            return Some(Sql::unchecked(&sql[expression[0].start..closing.end()]));
         }
     }
     None

@@ -7,10 +7,9 @@
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::has_same_pages;
 use maniac_history::difference_rows;
-use maniac_sqlite_host::Branch;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Branch, Connection};
 use maniac_store::{MergeBases, Snapshot};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::apply::foreign_keys::Violations;

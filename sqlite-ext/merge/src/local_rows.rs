@@ -17,13 +17,14 @@ use maniac_base::{PageNo, PageSource};
 use maniac_connection::{BranchWriter, ConnectionError};
 use maniac_history::difference_in_pieces;
 use maniac_history::settings::Settings;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Table, quote_identifier, quote_literal};
 use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
-use maniac_sqlite_host::{Branch, is_refusal};
+use maniac_sqlite_host::{Branch, Connection, is_refusal, placeholders};
 use maniac_store::{Durability, STAGING_BRANCH, Snapshot, StoreError, Transaction, VersionRef};
 use maniac_sync::{Divergence, Tracking};
+use rusqlite::params_from_iter;
 use rusqlite::types::ToSqlOutput;
-use rusqlite::{Connection, params_from_iter};
 
 use crate::error::{MergeError, Result};
 use crate::planner::rowid_name;
@@ -115,7 +116,7 @@ impl LocalRows {
         // The pages are pushed, so no deleted value may remain in them.
         db.pragma_update(None, "secure_delete", true)?;
         for (table, rows) in self.selections()? {
-            db.execute_batch(&format!(
+            db.execute_batch(&sql!(
                 "DELETE FROM {} {rows}",
                 quote_identifier(&table.name)
             ))?;
@@ -158,7 +159,7 @@ impl LocalRows {
     /// Returns true if a row of a local table violates a foreign key in `db`.
     fn has_orphans(&self, db: &Connection) -> rusqlite::Result<bool> {
         for table in &self.tables {
-            let check = format!(
+            let check = sql!(
                 "PRAGMA foreign_key_check({})",
                 quote_identifier(&table.name)
             );
@@ -170,18 +171,21 @@ impl LocalRows {
     }
 
     /// Returns the tables that have local rows, each with the clause that selects those.
-    fn selections(&self) -> Result<Vec<(Arc<Table>, String)>> {
-        let names =
-            Vec::from_iter(self.tables.iter().map(|table| quote_literal(&table.name))).join(", ");
+    fn selections(&self) -> Result<Vec<(Arc<Table>, Sql)>> {
+        let names = self
+            .tables
+            .iter()
+            .map(|table| quote_literal(&table.name))
+            .joined(", ");
         let schema = schema_of(&self.snapshot)?;
         let mut selections = Vec::from_iter(
             self.tables
                 .iter()
-                .map(|table| (table.clone(), String::new())),
+                .map(|table| (table.clone(), Sql::default())),
         );
         for (table, column) in BOOKKEEPING {
             if let Some(table) = schema.table(table) {
-                selections.push((table.clone(), format!("WHERE {column} IN ({names})")));
+                selections.push((table.clone(), sql!("WHERE {column} IN ({names})")));
             }
         }
         Ok(selections)
@@ -216,7 +220,7 @@ fn stage(main: &Branch, head: &Snapshot, content: &Snapshot) -> Result<(Branch, 
 fn copy_all(
     from: &Connection,
     to: &Connection,
-    selections: &[(Arc<Table>, String)],
+    selections: &[(Arc<Table>, Sql)],
 ) -> rusqlite::Result<()> {
     for (table, rows) in selections {
         copy(from, to, table, rows)?;
@@ -226,7 +230,7 @@ fn copy_all(
 
 /// Replaces the selected rows of a table with those of another database, rowids included.
 /// `rows` is a WHERE clause, or is empty for all rows.
-fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqlite::Result<()> {
+fn copy(from: &Connection, to: &Connection, table: &Table, rows: &Sql) -> rusqlite::Result<()> {
     // SQLite's own tables keep the rows of other tables, whose rowids could collide with these.
     let keeps_rowid = rows.is_empty() && !table.without_rowid && table.rowid_alias.is_none();
     let mut columns = Vec::from_iter(
@@ -235,17 +239,17 @@ fn copy(from: &Connection, to: &Connection, table: &Table, rows: &str) -> rusqli
             .map(|(_, column)| quote_identifier(&column.name)),
     );
     if keeps_rowid && let Some(rowid) = rowid_name([table]) {
-        columns.push(rowid.to_owned());
+        columns.push(Sql::new(rowid));
     }
     let name = quote_identifier(&table.name);
-    let list = columns.join(", ");
-    let marks = vec!["?"; columns.len()].join(", ");
+    let list = columns.iter().joined(", ");
+    let marks = placeholders(columns.len());
 
-    to.execute_batch(&format!("DELETE FROM {name} {rows}"))?;
-    let mut insert = to.prepare(&format!(
+    to.execute_batch(&sql!("DELETE FROM {name} {rows}"))?;
+    let mut insert = to.prepare(&sql!(
         "INSERT OR ABORT INTO {name}({list}) VALUES ({marks})"
     ))?;
-    let mut query = from.prepare(&format!("SELECT {list} FROM {name} {rows}"))?;
+    let mut query = from.prepare(&sql!("SELECT {list} FROM {name} {rows}"))?;
     let mut source_rows = query.query([])?;
     while let Some(row) = source_rows.next()? {
         insert.execute(params_from_iter(

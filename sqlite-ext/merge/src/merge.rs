@@ -10,11 +10,11 @@
 use std::rc::Rc;
 
 use maniac_history::relations::{self, Rows};
+use maniac_sql::sql;
 use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{Atomic, Branch, Cause, Vfs, edit_draft};
+use maniac_sqlite_host::{Atomic, Branch, Cause, Connection, Vfs, edit_draft};
 use maniac_store::{MergeBases, Snapshot};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::apply::guard::SettingsGuard;
@@ -212,7 +212,7 @@ pub(crate) fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bo
         let _draft_guard = SettingsGuard::new(&draft)?;
         for table in &schema_of(snapshot)?.tables {
             // Compiling an insert resolves all that the table's constraints and indexes need.
-            let insert = format!(
+            let insert = sql!(
                 "INSERT INTO main.{} DEFAULT VALUES",
                 quote_identifier(&table.name)
             );

@@ -6,9 +6,8 @@
 use maniac_base::{PageSource, Version};
 use maniac_connection::{check_is_plain, has_same_pages};
 use maniac_history::relations::Point;
-use maniac_sqlite_host::{Branch, edit_draft};
+use maniac_sqlite_host::{Branch, Connection, edit_draft};
 use maniac_store::{RESERVED_PREFIX, Snapshot, VersionRef};
-use rusqlite::Connection;
 
 use crate::error::{MergeError, Result};
 use crate::identity::ledger::{self, Ledger};

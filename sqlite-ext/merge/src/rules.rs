@@ -13,9 +13,8 @@ use maniac_history::each_row;
 use maniac_sqlite_format::{
     Affinity, Encoding, Generated, ModuleCall, Schema, Table, TableKind, Token, TokenKind, tokens,
 };
-use maniac_sqlite_host::{ForeignKey, ReferentialAction};
+use maniac_sqlite_host::{Connection, ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use crate::conflict::{OURS, Policy, THEIRS};
 use crate::error::{MergeError, Result};
@@ -239,7 +238,7 @@ impl fmt::Display for Rule {
 fn spelled(name: &str) -> String {
     match tokens(name).as_deref() {
         Some([word]) if word.kind == TokenKind::Word && word.text == name => name.to_owned(),
-        _ => maniac_sqlite_format::quote_identifier(name),
+        _ => maniac_sqlite_format::quote_identifier(name).into(),
     }
 }
 

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use maniac_base::BranchId;
 use maniac_sqlite_format::Table;
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{MergeBases, Snapshot};
-use rusqlite::Connection;
 
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};

@@ -2,6 +2,7 @@
 
 use maniac_base::Value;
 use maniac_changeset::push_value;
+use maniac_sqlite_host::Connection;
 use maniac_system_sqlite::{database, rows};
 
 use crate::Policy::{Abort, Ours, Theirs};
@@ -166,9 +167,9 @@ fn a_policy_decides_each_change_on_a_plain_database() {
             "exists omitted, constraint omitted",
         ),
     ] {
-        let db = database(
+        let db = Connection::from(database(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE CHECK (a > 0)); INSERT INTO t VALUES (1, 10), (2, 20)",
-        );
+        ));
         let changeset = Spool::in_memory(&changeset(changes)).unwrap();
         let mut engine = Engine::new(&db, "main", policy);
 
@@ -207,11 +208,11 @@ fn an_invalid_foreign_key_hides_no_violation_of_another() {
         ("a, b", "", "(x) REFERENCES gone", ""),
     ] {
         let violations = |invalid: &str| {
-            let db = database(&format!(
+            let db = Connection::from(database(&format!(
                 "CREATE TABLE k(code); CREATE TABLE p({parent}); INSERT INTO p VALUES (1, 'a'), ('02', 'b');
                  CREATE TABLE c(id PRIMARY KEY, x {column}, code {invalid}, FOREIGN KEY {key}) {options};
                  INSERT INTO c(id, x) VALUES (1, 'a'), (2, 'A'), (3, 1), (4, '1'), (5, 2), (6, NULL), (7, 1.0)"
-            ));
+            )));
             let conflicts = Violations::find(&db, "main", &["C".into()])
                 .unwrap()
                 .since(&Violations::default());

@@ -8,6 +8,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use maniac_changeset::Op;
+use maniac_sql::Sql;
 use maniac_sqlite_format::{Schema, SchemaRow, Token, has_keyword, tokens};
 use maniac_sqlite_host::syntax::ast::fmt::ToTokens;
 use maniac_sqlite_host::syntax::ast::{
@@ -36,7 +37,7 @@ pub(crate) struct Trigger {
     /// The operation that fires the trigger. It is `None` if the trigger cannot be parsed, and
     /// `writes` then has an entry without details for every name in its text.
     pub event: Option<Op>,
-    pub when: Option<String>,
+    pub when: Option<Sql>,
     pub writes: Vec<Write>,
     /// True if it has no query, no RAISE and no conflict clause.
     pub is_plain: bool,
@@ -65,12 +66,12 @@ pub(crate) struct InsertedRow {
     pub columns: Option<Vec<String>>,
     pub values: Vec<InsertedValue>,
     /// The clauses of a SELECT after its expressions.
-    pub clauses: String,
+    pub clauses: Sql,
 }
 
 #[derive(Clone)]
 pub(crate) struct InsertedValue {
-    pub sql: String,
+    pub sql: Sql,
     /// The column `a`, if the value is `new.a`.
     pub copied_column: Option<String>,
     /// True for a string or a number.
@@ -166,7 +167,9 @@ impl Trigger {
                 TriggerEvent::Update | TriggerEvent::UpdateOf(_) => Op::Update,
                 TriggerEvent::Delete => Op::Delete,
             }),
-            when: when_clause.as_ref().map(|when| printer.text(when)),
+            when: when_clause
+                .as_ref()
+                .map(|when| Sql::unchecked(printer.text(when))),
             writes: commands
                 .iter()
                 .filter_map(|command| Write::read(command, printer))
@@ -294,7 +297,7 @@ impl InsertedRow {
         printer: Printer,
     ) -> Option<InsertedRow> {
         let value = |value: &Expr<'_>| InsertedValue {
-            sql: printer.text(value),
+            sql: Sql::unchecked(printer.text(value)),
             copied_column: column_of(value, &["new"]),
             is_literal: matches!(
                 value,
@@ -308,7 +311,7 @@ impl InsertedRow {
             OneSelect::Values(rows) if rows.len() > 1 || select.body.compounds.is_some() => {
                 return None;
             }
-            OneSelect::Values(rows) => (rows.first()?.iter().map(value).collect(), String::new()),
+            OneSelect::Values(rows) => (rows.first()?.iter().map(value).collect(), Sql::default()),
             OneSelect::Select {
                 columns: results, ..
             } => {
@@ -323,7 +326,7 @@ impl InsertedRow {
                 let (_, clauses) = text.split_once(&format!(" {list}"))?;
                 (
                     values.collect::<Option<_>>()?,
-                    clauses.trim_start().to_owned(),
+                    Sql::unchecked(clauses.trim_start()),
                 )
             }
         };
@@ -508,8 +511,11 @@ mod tests {
             let trigger = trigger(&format!("INSERT INTO docs {query}"));
 
             let parts = trigger.writes[0].row.clone().map(|row| {
-                String::from_iter(row.values.into_iter().map(|value| value.sql + "; "))
-                    + &row.clauses
+                String::from_iter(
+                    row.values
+                        .into_iter()
+                        .map(|value| format!("{}; ", value.sql)),
+                ) + &row.clauses
             });
             assert_eq!(parts.as_deref(), expected, "{query}");
         }

@@ -12,10 +12,10 @@ use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
 use maniac_history::migration::{MigrationState, Record, Role, find_branch};
 use maniac_history::schema_of;
+use maniac_sql::sql;
 use maniac_sqlite_host::private_connection::{in_memory, to_branch, to_snapshot};
-use maniac_sqlite_host::{Atomic, Branch, Vfs};
+use maniac_sqlite_host::{Atomic, Branch, Connection, Vfs};
 use maniac_store::{MergedBranch, Snapshot, Task, TaskLock, VersionRef};
-use rusqlite::Connection;
 
 use crate::changes::ChangeFinder;
 use crate::clock::StoppedClock;
@@ -628,12 +628,12 @@ fn plan(record: &Record, source: &Snapshot) -> Result<Plan> {
 /// Estimates the instructions of a statement, as if it ran half of its program for each row.
 fn estimate_steps(db: &Connection, statement: &Statement, table: &str) -> f64 {
     let estimate = || {
-        let count = format!(
+        let count = sql!(
             "SELECT count(*) FROM {}",
             maniac_sqlite_format::quote_identifier(table)
         );
         let instructions = db
-            .prepare(&format!("EXPLAIN {}", statement.sql))?
+            .prepare(&sql!("EXPLAIN {}", statement.sql))?
             .query_map([], |_| Ok(()))?
             .count();
         db.query_row(&count, [], |row| {

@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::schema_of;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{encoded, row_values, sql_value};
+use maniac_sqlite_host::{Connection, encoded, row_values, sql_value};
 use maniac_store::Snapshot;
-use rusqlite::{Connection, OptionalExtension, Statement, params_from_iter};
+use rusqlite::{OptionalExtension, Statement, params_from_iter};
 
 use crate::changes::{ChangeFinder, objects_of};
 use crate::error::{MigrateError, Result};
@@ -179,15 +180,15 @@ fn compare_rows(
         // A constant stands in for a column that this database lacks.
         let values = Vec::from_iter(columns.iter().map(|name| {
             if existing.contains(name) {
-                name
+                name.clone()
             } else {
-                "'(dropped)'"
+                Sql::new("'(dropped)'")
             }
         }));
-        let sql = format!(
+        let sql = sql!(
             "SELECT {} FROM {table} WHERE {} IS ?",
-            values.join(", "),
-            key.join(" IS ? AND ")
+            values.iter().joined(", "),
+            key.iter().joined(" IS ? AND ")
         );
         lookups.push(Some(db.prepare(&sql)?));
     }
@@ -197,9 +198,9 @@ fn compare_rows(
         .into_iter()
         .filter(|side| key_of(&layouts[*side]).len() == key_len)
     {
-        let mut select = dbs[side].prepare(&format!(
+        let mut select = dbs[side].prepare(&sql!(
             "SELECT {} FROM {table}",
-            key_of(&layouts[side]).join(", ")
+            key_of(&layouts[side]).iter().joined(", ")
         ))?;
         for key in select.query_map([], |row| Ok(row_values(row)))? {
             if !should_continue() {

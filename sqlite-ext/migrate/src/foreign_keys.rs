@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Affinity, column_list, quote_identifier};
-use maniac_sqlite_host::{ForeignKey, base_value, encoded, sql_value};
-use rusqlite::{Connection, Row, params_from_iter};
+use maniac_sqlite_host::{Connection, ForeignKey, base_value, encoded, placeholders, sql_value};
+use rusqlite::{Row, params_from_iter};
 
 use crate::analysis::Definition;
 use crate::error::Result;
@@ -47,16 +48,16 @@ impl KeyColumns {
     }
 
     /// Returns a query for a row that has the bound values in these columns.
-    fn query(&self) -> String {
+    fn query(&self) -> Sql {
         let conditions = Vec::from_iter(
             self.columns
                 .iter()
-                .map(|name| format!("{} = ?", quote_identifier(name))),
+                .map(|name| sql!("{} = ?", quote_identifier(name))),
         );
-        format!(
+        sql!(
             "SELECT 1 FROM {} WHERE {}",
             quote_identifier(&self.table),
-            conditions.join(" AND ")
+            conditions.iter().joined(" AND ")
         )
     }
 
@@ -120,7 +121,7 @@ impl CheckedKey {
 
     /// Returns the referring columns as expressions that compare as the referenced ones do.
     /// Returns `None` if a table or a column is missing.
-    fn operands(&self, db: &Connection) -> Option<Vec<String>> {
+    fn operands(&self, db: &Connection) -> Option<Vec<Sql>> {
         let child = Definition::read(db, &self.child.table)?;
         let parent = Definition::read(db, &self.parent.table)?;
         let is_numeric = |affinity| !matches!(affinity, Affinity::Text | Affinity::Blob);
@@ -134,7 +135,7 @@ impl CheckedKey {
             } else {
                 "+"
             };
-            Some(format!(
+            Some(sql!(
                 "{sign}{} COLLATE {}",
                 quote_identifier(&from.name),
                 quote_identifier(to.collation.name())
@@ -151,29 +152,28 @@ impl CheckedKey {
     /// Returns one child for each of the removed parents that has any. Writers may be waiting, so a
     /// table without an index is scanned once for all of them.
     fn children_of(&self, db: &Connection, removed: &[Key]) -> Result<Vec<Orphan<'_>>> {
-        let Some(operands) = self.operands(db).map(|all| all.join(", ")) else {
+        let Some(operands) = self.operands(db).map(|all| all.iter().joined(", ")) else {
             return Ok(Vec::new());
         };
         let columns = column_list(&self.parent.columns);
         let parent = quote_identifier(&self.parent.table);
 
         // Copy the removed keys into a table that has the affinities of the referenced columns.
-        db.execute_batch(&format!(
+        db.execute_batch(&sql!(
             "CREATE TEMP TABLE maniac_removed AS SELECT {columns} FROM {parent} WHERE 0"
         ))?;
-        let marks = vec!["?"; self.parent.columns.len()].join(", ");
-        let mut insert =
-            db.prepare(&format!("INSERT INTO temp.maniac_removed VALUES ({marks})"))?;
+        let marks = placeholders(self.parent.columns.len());
+        let mut insert = db.prepare(&sql!("INSERT INTO temp.maniac_removed VALUES ({marks})"))?;
         for values in removed {
             insert.execute(params_from_iter(values.iter().map(sql_value)))?;
         }
 
         // With `false`, the hidden rowid is not among the selected values.
         let layout = Layout::read(db, &self.child.table, false)?;
-        let stored = layout.values().join(", ");
+        let stored = layout.values().iter().joined(", ");
         let referring = column_list(&self.child.columns);
         let child = layout.quoted_name();
-        let query = format!(
+        let query = sql!(
             "SELECT {stored}, {referring} FROM {child} WHERE ({operands}) IN temp.maniac_removed GROUP BY {operands}"
         );
         let orphan = |row: &Row<'_>| {

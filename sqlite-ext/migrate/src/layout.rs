@@ -5,10 +5,11 @@
 //! *hidden* if no INTEGER PRIMARY KEY holds it.
 
 use maniac_base::Value;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
-use maniac_sqlite_host::{base_value, encoded, row_values, sql_value};
+use maniac_sqlite_host::{Connection, base_value, encoded, placeholders, row_values, sql_value};
 use rusqlite::types::ToSqlOutput;
-use rusqlite::{Connection, OptionalExtension, Row, Statement, params_from_iter};
+use rusqlite::{OptionalExtension, Row, Statement, params_from_iter};
 
 use crate::error::{MigrateError, Result};
 
@@ -28,7 +29,7 @@ pub(crate) struct Layout {
     /// The index of the INTEGER PRIMARY KEY.
     pub id: Option<usize>,
     /// A name of the rowid, unless the table is WITHOUT ROWID.
-    rowid: Option<String>,
+    rowid: Option<Sql>,
     /// True if the rowid is copied as a first value, because no column holds it.
     pub copies_rowid: bool,
 }
@@ -60,9 +61,9 @@ impl Layout {
             table: name.to_owned(),
         })?;
         let has_rowid = db
-            .prepare(&format!("SELECT {free} FROM {}", quote_identifier(name)))
+            .prepare(&sql!("SELECT {free} FROM {}", quote_identifier(name)))
             .is_ok();
-        let rowid = has_rowid.then(|| free.to_string());
+        let rowid = has_rowid.then(|| Sql::new(free));
         let columns: Vec<Column> = all_columns
             .into_iter()
             .filter(|(_, is_hidden)| !is_hidden)
@@ -95,12 +96,12 @@ impl Layout {
         self.copies_rowid || self.id.is_some() || self.rowid.is_none()
     }
 
-    pub(crate) fn quoted_name(&self) -> String {
+    pub(crate) fn quoted_name(&self) -> Sql {
         quote_identifier(&self.name)
     }
 
     /// Returns the quoted names of the copied values.
-    pub(crate) fn values(&self) -> Vec<String> {
+    pub(crate) fn values(&self) -> Vec<Sql> {
         let mut names = Vec::with_capacity(self.columns.len() + 1);
         if self.copies_rowid
             && let Some(rowid) = &self.rowid
@@ -116,7 +117,7 @@ impl Layout {
     }
 
     /// Returns the quoted names that a [`Key`] has values for.
-    pub(crate) fn key(&self) -> Vec<String> {
+    pub(crate) fn key(&self) -> Vec<Sql> {
         match &self.rowid {
             Some(rowid) => vec![rowid.clone()],
             None => self.declared_key(),
@@ -124,7 +125,7 @@ impl Layout {
     }
 
     /// Returns the quoted names of the primary key's columns.
-    pub(crate) fn declared_key(&self) -> Vec<String> {
+    pub(crate) fn declared_key(&self) -> Vec<Sql> {
         self.columns
             .iter()
             .filter(|column| column.is_in_key)
@@ -134,22 +135,22 @@ impl Layout {
 
     /// Returns a condition on the key. It also tells apart keys that only a column's collation
     /// equates.
-    pub(crate) fn has_key(&self) -> String {
+    pub(crate) fn has_key(&self) -> Sql {
         is_exactly(&self.key())
     }
 
     pub(crate) fn select_all<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
-        db.prepare(&format!(
+        db.prepare(&sql!(
             "SELECT {} FROM {}",
-            self.values().join(", "),
+            self.values().iter().joined(", "),
             self.quoted_name()
         ))
     }
 
     pub(crate) fn select_by_key<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
-        db.prepare(&format!(
+        db.prepare(&sql!(
             "SELECT {} FROM {} WHERE {}",
-            self.values().join(", "),
+            self.values().iter().joined(", "),
             self.quoted_name(),
             self.has_key()
         ))
@@ -157,11 +158,11 @@ impl Layout {
 
     pub(crate) fn insert<'c>(&self, db: &'c Connection) -> rusqlite::Result<Statement<'c>> {
         let values = self.values();
-        let marks = vec!["?"; values.len()].join(", ");
-        db.prepare(&format!(
+        let marks = placeholders(values.len());
+        db.prepare(&sql!(
             "INSERT OR ABORT INTO {}({}) VALUES ({marks})",
             self.quoted_name(),
-            values.join(", ")
+            values.iter().joined(", ")
         ))
     }
 
@@ -179,9 +180,9 @@ impl Layout {
         // A table without a key may have equal rows, so the subquery picks one of them.
         db.prepare(&match &self.rowid {
             Some(rowid) => {
-                format!("DELETE FROM {table} WHERE {rowid} = (SELECT {rowid} FROM {table} WHERE {condition})")
+                sql!("DELETE FROM {table} WHERE {rowid} = (SELECT {rowid} FROM {table} WHERE {condition})")
             }
-            None => format!("DELETE FROM {table} WHERE {condition}"),
+            None => sql!("DELETE FROM {table} WHERE {condition}"),
         })
     }
 
@@ -190,7 +191,7 @@ impl Layout {
         db: &Connection,
         keys: impl IntoIterator<Item = &'k Key>,
     ) -> rusqlite::Result<()> {
-        let mut delete = db.prepare(&format!(
+        let mut delete = db.prepare(&sql!(
             "DELETE FROM {} WHERE {}",
             self.quoted_name(),
             self.has_key()
@@ -246,20 +247,19 @@ impl Layout {
 
 /// Compares columns with numbered parameters. The first comparison can use indexes, and the second
 /// one ignores collations and affinities.
-fn is_exactly(columns: &[String]) -> String {
-    let list = |item: &dyn Fn(&str, usize) -> String| {
+fn is_exactly(columns: &[Sql]) -> Sql {
+    let list = |item: &dyn Fn(&Sql, usize) -> Sql| {
         columns
             .iter()
             .zip(1..)
             .map(|(name, n)| item(name, n))
-            .collect::<Vec<_>>()
-            .join(", ")
+            .joined(", ")
     };
-    let names = list(&|name, _| name.to_owned());
-    let marks = list(&|_, n| format!("?{n}"));
-    let exact = list(&|name, _| format!("+{name} COLLATE BINARY, typeof({name})"));
-    let exact_marks = list(&|_, n| format!("?{n}, typeof(?{n})"));
-    format!("({names}) IS ({marks}) AND ({exact}) IS ({exact_marks})")
+    let names = list(&|name, _| name.clone());
+    let marks = list(&|_, n| sql!("?{n}"));
+    let exact = list(&|name, _| sql!("+{name} COLLATE BINARY, typeof({name})"));
+    let exact_marks = list(&|_, n| sql!("?{n}, typeof(?{n})"));
+    sql!("({names}) IS ({marks}) AND ({exact}) IS ({exact_marks})")
 }
 
 /// Runs a statement with the values of a row, and returns the number of changed rows.

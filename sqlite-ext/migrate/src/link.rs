@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
-use rusqlite::Connection;
+use maniac_sqlite_host::Connection;
 
 use crate::layout::Layout;
 
@@ -31,9 +32,9 @@ pub(crate) struct Selection {
     pub columns: BTreeMap<String, String>,
     pub extent: Extent,
     /// The conditions that the rows satisfy.
-    pub filters: Vec<String>,
+    pub filters: Vec<Sql>,
     /// The expressions that a [`Link`] compares.
-    pub values: Vec<String>,
+    pub values: Vec<Sql>,
 }
 
 impl Selection {
@@ -62,7 +63,7 @@ impl Selection {
                 .any(|column| column.is_in_key && column.name.eq_ignore_ascii_case(name))
         };
         let lacks_key = self.columns.values().all(is_key) && self.selects_nulls();
-        let mut program = db.prepare(&format!("EXPLAIN SELECT 1 {}", self.clauses(layout)))?;
+        let mut program = db.prepare(&sql!("EXPLAIN SELECT 1 {}", self.clauses(layout)))?;
         let opcodes: Vec<String> = program
             .query_map([], |row| row.get("opcode"))?
             .collect::<Result<_, _>>()?;
@@ -73,30 +74,30 @@ impl Selection {
     }
 
     /// Returns the FROM and WHERE clauses. The key's columns have the names of [`key_names`].
-    pub(crate) fn clauses(&self, layout: &Layout) -> String {
+    pub(crate) fn clauses(&self, layout: &Layout) -> Sql {
         let key = layout.key();
         let keys = key
             .iter()
             .enumerate()
-            .map(|(n, name)| format!("{name} AS maniac_key{n}"));
+            .map(|(n, name)| sql!("{name} AS maniac_key{n}"));
         // The subquery gives the source's columns the names that the statement uses.
         let renamed = self
             .columns
             .iter()
-            .map(|(to, from)| format!("{} AS {}", quote_identifier(from), quote_identifier(to)));
+            .map(|(to, from)| sql!("{} AS {}", quote_identifier(from), quote_identifier(to)));
         let limit = match &self.extent {
-            Extent::All => String::new(),
-            Extent::SmallestKey => format!("ORDER BY {} LIMIT 1", key.join(", ")),
-            Extent::Largest(id) => format!("ORDER BY {} DESC LIMIT 1", quote_identifier(id)),
+            Extent::All => Sql::default(),
+            Extent::SmallestKey => sql!("ORDER BY {} LIMIT 1", key.iter().joined(", ")),
+            Extent::Largest(id) => sql!("ORDER BY {} DESC LIMIT 1", quote_identifier(id)),
         };
-        let columns = Vec::from_iter(keys.chain(renamed)).join(", ");
+        let columns = keys.chain(renamed).joined(", ");
         let alias = quote_identifier(&self.alias);
         let filter = if self.filters.is_empty() {
-            "1".to_owned()
+            Sql::new("1")
         } else {
-            self.filters.join(") AND (")
+            self.filters.iter().joined(") AND (")
         };
-        format!(
+        sql!(
             "FROM (SELECT {columns} FROM {} {limit}) AS {alias} WHERE ({filter})",
             layout.quoted_name()
         )
@@ -104,8 +105,10 @@ impl Selection {
 }
 
 /// Returns the list of the key's columns in [`Selection::clauses`].
-pub(crate) fn key_names(layout: &Layout) -> String {
-    Vec::from_iter((0..layout.key().len()).map(|n| format!("maniac_key{n}"))).join(", ")
+pub(crate) fn key_names(layout: &Layout) -> Sql {
+    (0..layout.key().len())
+        .map(|n| sql!("maniac_key{n}"))
+        .joined(", ")
 }
 
 /// Each row of `from` needs the rows of `to` that have the same values. Without values, it needs

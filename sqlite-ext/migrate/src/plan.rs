@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::Schema;
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{TableKind, quote_identifier};
-use maniac_sqlite_host::HostError;
-use rusqlite::{Connection, OptionalExtension};
+use maniac_sqlite_host::{Connection, HostError};
+use rusqlite::OptionalExtension;
 
 use crate::analysis::{Analysis, Bounded};
 use crate::error::{MigrateError, Result};
@@ -155,9 +156,7 @@ impl Plan {
             let clauses = rows.clauses(layout);
             let table = &layout.name;
             let is_too_large = source
-                .prepare(&format!(
-                    "SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"
-                ))?
+                .prepare(&sql!("SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"))?
                 .exists([])?;
             if is_too_large {
                 let reason = format!(
@@ -205,7 +204,11 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
                 .map(|name| quote_identifier(name)),
         );
         let repeatable = (0..values.len())
-            .filter(|n| !random.contains(&values[*n].to_ascii_lowercase()))
+            .filter(|n| {
+                !random
+                    .iter()
+                    .any(|name| name.as_str() == values[*n].to_ascii_lowercase())
+            })
             .collect();
         outputs.insert(
             name.clone(),
@@ -242,7 +245,7 @@ fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
         .query_map([], |row| row.get(0))?
         .collect::<Result<_, _>>()?;
     for name in &names {
-        db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name)))?;
+        db.execute_batch(&sql!("DROP TABLE temp.{}", quote_identifier(name)))?;
     }
     Ok(())
 }
@@ -292,7 +295,7 @@ fn copy_schema(
     {
         // A shadow table exists already, so ignore the error of an object that does.
         if let Some(sql) = &row.sql
-            && let Err(error) = scratch.execute_batch(sql)
+            && let Err(error) = scratch.execute_batch(&Sql::unchecked(sql))
             && !scratch
                 .prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?
                 .exists([&row.name])?

@@ -4,6 +4,7 @@
 //! branch.
 
 use maniac_history::migration::{Record, Role};
+use maniac_sql::sql;
 use maniac_sqlite_host::private_connection;
 
 use crate::error::Result;
@@ -16,7 +17,7 @@ const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac
 pub(crate) fn save(record: &Record) -> Result<()> {
     let branch = record.store.refs().branch(&record.branch(Role::State))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;
-    db.execute_batch(&format!("BEGIN IMMEDIATE; {CREATE}"))?;
+    db.execute_batch(&sql!("BEGIN IMMEDIATE; {CREATE}"))?;
     let Record {
         source,
         script,

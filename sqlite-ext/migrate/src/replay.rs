@@ -13,8 +13,9 @@
 use std::collections::HashMap;
 
 use maniac_base::Kind;
-use maniac_sqlite_host::{base_value, encoded, sql_value};
-use rusqlite::{Connection, Row, params_from_iter};
+use maniac_sql::sql;
+use maniac_sqlite_host::{Connection, base_value, encoded, sql_value};
+use rusqlite::{Row, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::{MigrateError, Result};
@@ -90,12 +91,12 @@ impl<'r> Replay<'r> {
             // A counter is partial if it comes from runs that lacked some of the copied rows.
             if table.has_partial_counter && layout.id.is_some() && counters(self.target)?.is_some()
             {
-                let largest = format!(
+                let largest = sql!(
                     "(SELECT max({}) FROM {})",
                     layout.key()[0],
                     layout.quoted_name()
                 );
-                let raise = format!(
+                let raise = sql!(
                     "UPDATE main.sqlite_sequence SET seq = {largest} WHERE name = ? AND seq < {largest}"
                 );
                 self.target.execute(&raise, [&layout.name])?;
@@ -227,7 +228,7 @@ impl<'r> Replay<'r> {
             references.count(table, row, DELETED);
         }
         self.target
-            .execute_batch(&format!("DELETE FROM {}", table.quoted_name()))
+            .execute_batch(&sql!("DELETE FROM {}", table.quoted_name()))
     }
 
     /// Deletes or inserts the rows of one table of `migrated`, except those that are `done`.

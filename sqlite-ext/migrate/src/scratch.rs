@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-use rusqlite::Connection;
+use maniac_sqlite_host::Connection;
 
 use crate::error::Result;
 use crate::layout::counters;

@@ -5,14 +5,15 @@
 
 use std::ffi::CString;
 
+use maniac_sql::Sql;
 use maniac_sqlite_format::{Token, tokens};
-use maniac_sqlite_host::HostError;
 use maniac_sqlite_host::syntax::ast::{
     AlterTableBody, CreateTableBody, InsertBody, OneSelect, PragmaBody, SelectTable, Stmt,
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
+use maniac_sqlite_host::{Connection, HostError};
 use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_ENABLE_FKEY, SQLITE_DBCONFIG_ENABLE_TRIGGER};
-use rusqlite::{Connection, ffi};
+use rusqlite::ffi;
 
 use crate::error::{MigrateError, Result};
 use crate::sections::UpSection;
@@ -66,7 +67,7 @@ pub(crate) enum Action {
 }
 
 pub(crate) struct Statement {
-    pub sql: String,
+    pub sql: Sql,
     /// Counted from 1, including the statements that are ignored.
     number: usize,
     pub action: Action,
@@ -149,7 +150,7 @@ pub(crate) fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
         let sql = &up.sql[tokens[0].start..tokens[tokens.len() - 1].end()];
         let arena = Bump::new();
         let statement = Statement {
-            sql: sql.to_owned(),
+            sql: Sql::unchecked(sql),
             number: index + 1,
             action: Action::Other,
             scanned_table: None,

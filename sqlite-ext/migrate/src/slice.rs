@@ -9,9 +9,10 @@
 
 use std::collections::BTreeMap;
 
+use maniac_sql::{AsSql, Joined, sql};
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{encoded, row_values, sql_value};
-use rusqlite::{Connection, params_from_iter};
+use maniac_sqlite_host::{Connection, encoded, placeholders, row_values, sql_value};
+use rusqlite::params_from_iter;
 
 use crate::changes::Changes;
 use crate::error::{MigrateError, Result};
@@ -153,9 +154,10 @@ fn relevant_changes<'k>(
         layout.key(),
         watched.iter().map(|name| quote_identifier(name)).collect(),
     ]
-    .concat()
-    .join(", ");
-    let sql = format!(
+    .iter()
+    .flatten()
+    .joined(", ");
+    let sql = sql!(
         "SELECT {columns} FROM {} WHERE {}",
         layout.quoted_name(),
         layout.has_key()
@@ -236,21 +238,21 @@ fn follow<'p>(
     let layout = &plan.inputs[&start.table];
     let width = layout.key().len();
     for keys in keys.chunks(MAX_PARAMETERS / width) {
-        let list = vec![vec!["?"; width].join(", "); keys.len()].join("), (");
-        let rows = format!(
+        let list = std::iter::repeat_n(&placeholders(width), keys.len()).joined("), (");
+        let rows = sql!(
             "{} AND ({}) IN (SELECT * FROM (VALUES ({list})))",
             start.clauses(layout),
             key_names(layout)
         );
         if !start.values.is_empty() {
-            let condition = format!(
+            let condition = sql!(
                 "({}) IN (SELECT {} {rows})",
-                end.values.join(", "),
-                start.values.join(", ")
+                end.values.iter().joined(", "),
+                start.values.iter().joined(", ")
             );
             select(plan, db, end, &condition, keys, reached)?;
         } else if db
-            .prepare(&format!("SELECT 1 {rows}"))?
+            .prepare(&sql!("SELECT 1 {rows}"))?
             .exists(parameters(keys))?
         {
             // Without values, one row of `start` needs all rows of `end`.
@@ -265,13 +267,13 @@ fn select<'p>(
     plan: &Plan,
     db: &Connection,
     selection: &'p Selection,
-    condition: &str,
+    condition: impl AsSql,
     keys: &[&Key],
     reached: &mut RowSet<'p>,
 ) -> Result<()> {
     let layout = &plan.inputs[&selection.table];
     let before = reached.count();
-    let sql = format!(
+    let sql = sql!(
         "SELECT {} {} AND {condition}",
         key_names(layout),
         selection.clauses(layout)

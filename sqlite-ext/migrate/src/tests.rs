@@ -1,6 +1,7 @@
 //! Tests scripts and plans on plain databases. `sqlite-ext/src/tests.rs` has whole migrations.
 
 use maniac_history::{Encoding, Schema, SchemaRow};
+use maniac_sqlite_host::Connection;
 use maniac_system_sqlite::database;
 
 use crate::plan::Plan;
@@ -111,12 +112,12 @@ fn statements_are_classified() {
 
 #[test]
 fn a_script_that_needs_a_whole_large_table_is_refused() {
-    let db = database(
+    let db = Connection::from(database(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, a); CREATE TABLE u(a); CREATE TABLE c(t REFERENCES t);
          CREATE TRIGGER g AFTER UPDATE ON c BEGIN SELECT 1; END;
          WITH s(i) AS (SELECT 0 UNION SELECT i + 1 FROM s WHERE i < 10000) INSERT INTO c SELECT i FROM s;
          INSERT INTO t SELECT t, t FROM c; INSERT INTO u SELECT t FROM c",
-    );
+    ));
     let mut objects = db.prepare("SELECT rowid, * FROM sqlite_master").unwrap();
     let objects = objects.query_map([], |row| {
         let (rowid, kind, name, table_name, root, sql) = row.try_into()?;
@@ -238,7 +239,7 @@ fn a_script_that_needs_a_whole_large_table_is_refused() {
         ("-- +goose ENVSUB ON", "environment"),
     ] {
         let plan = parse(script, false)
-            .and_then(|statements| Plan::new(statements, &db, &schema, database("")));
+            .and_then(|statements| Plan::new(statements, &db, &schema, database("").into()));
         let error = plan.and_then(|plan| plan.admit(&db)).expect_err(script);
         assert!(error.to_string().contains(reason), "{script}: {error}");
         assert_eq!(error.kind(), maniac_base::Kind::Input);

@@ -10,8 +10,9 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_merge::{Conflict, Kind};
-use maniac_sqlite_host::{encoded, is_constraint, sql_value};
-use rusqlite::{Connection, params_from_iter};
+use maniac_sql::{Joined, sql};
+use maniac_sqlite_host::{Connection, encoded, is_constraint, sql_value};
+use rusqlite::params_from_iter;
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
@@ -184,18 +185,19 @@ impl Undo<'_> {
         let table = input.quoted_name();
         // The first parameters are the key, which only the UPDATE uses, and the values follow.
         let key_count = input.key().len();
-        let marks =
-            Vec::from_iter((1..=to.len()).map(|n| format!("?{}", key_count + n))).join(", ");
-        let to = to.join(", ");
-        let columns = [output.key(), from].concat().join(", ");
-        let mut select = self.head.prepare(&format!(
+        let marks = (1..=to.len())
+            .map(|n| sql!("?{}", key_count + n))
+            .joined(", ");
+        let to = to.iter().joined(", ");
+        let columns = output.key().iter().chain(&from).joined(", ");
+        let mut select = self.head.prepare(&sql!(
             "SELECT {columns} FROM {table} WHERE {}",
             output.has_key()
         ))?;
-        let mut insert = self.target.prepare(&format!(
-            "INSERT OR ABORT INTO {table}({to}) VALUES ({marks})"
-        ))?;
-        let mut update = self.target.prepare(&format!(
+        let mut insert = self
+            .target
+            .prepare(&sql!("INSERT OR ABORT INTO {table}({to}) VALUES ({marks})"))?;
+        let mut update = self.target.prepare(&sql!(
             "UPDATE OR ABORT {table} SET ({to}) = ({marks}) WHERE {}",
             input.has_key()
         ))?;

@@ -5,7 +5,8 @@
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rusqlite::{Connection, ffi};
+use maniac_sqlite_host::Connection;
+use rusqlite::ffi;
 
 /// The number of SQLite's instructions between two calls.
 pub(crate) const STEP: c_int = 20_000;

@@ -13,9 +13,8 @@ use maniac_base::{PageNo, Version};
 use maniac_route::protocol::{Answer, Cell, Query, Refusal, Request, Tier};
 use maniac_route::{Choice, Engine, Program, Stage, StatementText, Work, estimate_work};
 use maniac_sqlite_format::{Database, Encoding};
-use maniac_sqlite_host::{HostError, Vfs};
+use maniac_sqlite_host::{Connection, HostError, Vfs};
 use parking_lot::Mutex;
-use rusqlite::Connection;
 use serde_json::json;
 
 use crate::environment::{ProgressCheck, compile, describe, holds_snapshot, while_reading};

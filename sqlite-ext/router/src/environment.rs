@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 
 use maniac_route::protocol::{Cell, Query};
 use maniac_route::{Instruction, Parameterized, Program, StatementText};
-use maniac_sqlite_host::is_missing_column;
-use rusqlite::{Connection, Result, Row, Statement, ffi};
+use maniac_sql::{AsSql, Sql, sql};
+use maniac_sqlite_host::{Connection, is_missing_column};
+use rusqlite::{Result, Row, Statement, ffi};
 
 use crate::values::{bind, cell_of, parameter_names};
 
@@ -108,7 +109,7 @@ pub(crate) fn compile(
     sql: &str,
     parameters: &[Cell],
 ) -> Result<(Program, Vec<String>)> {
-    let mut statement = db.prepare(&format!("EXPLAIN {sql}"))?;
+    let mut statement = db.prepare(&sql!("EXPLAIN {}", Sql::unchecked(sql)))?;
     bind(&mut statement, parameters)?;
     let instruction = |row: &Row<'_>| {
         let text = |column: usize| {
@@ -161,15 +162,15 @@ pub(crate) fn describe(
     // checks that NOCASE still ignores the case of ASCII letters only.
     // SQLite reads a name in double quotes as a string if no such column exists.
     let standard = text.with_standard_strings(|sql| {
-        !db.prepare(sql)
+        !db.prepare(&Sql::unchecked(sql))
             .is_err_and(|error| is_missing_column(&error))
     });
     let Parameterized { sql, constants } = StatementText::new(&standard).parameterized(&names);
-    let list: String = constants
+    let list: Sql = constants
         .iter()
-        .flat_map(|constant| [", ", constant])
+        .map(|constant| sql!(", {}", Sql::unchecked(constant)))
         .collect();
-    let mut statement = db.prepare(&format!(
+    let mut statement = db.prepare(&sql!(
         "SELECT 'É' < 'é' COLLATE NOCASE AND 'z' < 'É' COLLATE NOCASE{list}"
     ))?;
     bind(&mut statement, parameters)?;
@@ -194,7 +195,7 @@ pub(crate) fn describe(
         BTreeMap::new()
     };
     if defines(KNOWN_FUNCTIONS) {
-        let names = texts(db, &format!("SELECT {KNOWN_FUNCTIONS}()"))?.concat();
+        let names = texts(db, &sql!("SELECT {KNOWN_FUNCTIONS}()"))?.concat();
         custom_functions.extend(names.split_whitespace().map(String::from));
     }
 
@@ -227,9 +228,7 @@ fn time_zones(db: &Connection, parameters: &[Cell]) -> BTreeMap<String, String> 
             return None;
         }
         let transitions = db
-            .query_row(&format!("SELECT {TRANSITIONS}(?)"), [name], |row| {
-                row.get(0)
-            })
+            .query_row(&sql!("SELECT {TRANSITIONS}(?)"), [name], |row| row.get(0))
             .ok()?;
         Some((name.to_string(), transitions))
     };
@@ -237,7 +236,7 @@ fn time_zones(db: &Connection, parameters: &[Cell]) -> BTreeMap<String, String> 
 }
 
 /// Returns the first column of each row, in lower case.
-fn texts(db: &Connection, sql: &str) -> Result<Vec<String>> {
+fn texts(db: &Connection, sql: impl AsSql) -> Result<Vec<String>> {
     db.prepare(sql)?
         .query_map([], |row| Ok(row.get::<_, String>(0)?.to_ascii_lowercase()))?
         .collect()

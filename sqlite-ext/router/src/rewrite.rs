@@ -7,9 +7,10 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use maniac_route::{Engine, Stage, StatementText};
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{quote_identifier, quote_literal};
-use maniac_sqlite_host::HostError;
-use rusqlite::{Connection, Statement};
+use maniac_sqlite_host::{Connection, HostError};
+use rusqlite::Statement;
 
 use crate::decision::{Decision, Router};
 use crate::environment::while_reading;
@@ -29,7 +30,7 @@ const MAX_PARAMETERS: usize = 1000;
 const MAX_COLUMNS: usize = 1997;
 
 /// Returns the name of the virtual table whose columns have these declared types.
-type TableFor<'t> = &'t dyn Fn(Vec<String>) -> Result<String, HostError>;
+type TableFor<'t> = &'t dyn Fn(Vec<String>) -> Result<Sql, HostError>;
 
 /// Returns the statement to run in place of `sql`, which has the same parameters and columns.
 ///
@@ -55,7 +56,7 @@ pub fn rewrite<'c>(
             // No mirror can answer at this moment, but one may later.
             Ok(Some(sql.to_string()))
         } else {
-            select_from_table(db, sql, table_for)
+            select_from_table(db, sql, table_for).map(|select| select.map(String::from))
         }
     });
     rewritten.unwrap_or_else(|_| Some(sql.to_string()))
@@ -82,12 +83,8 @@ fn belongs_in_sqlite(decision: &Decision) -> bool {
 
 /// Returns a SELECT from the virtual table that routes `sql`, or `None` if that would exceed
 /// SQLite's limits.
-fn select_from_table(
-    db: &Connection,
-    sql: &str,
-    table_for: TableFor<'_>,
-) -> Result<Option<String>> {
-    let statement = db.prepare(sql)?;
+fn select_from_table(db: &Connection, sql: &str, table_for: TableFor<'_>) -> Result<Option<Sql>> {
+    let statement = db.prepare(&Sql::unchecked(sql))?;
     let columns = statement.columns();
     let parameters = parameter_names(&statement);
     if parameters.len() > MAX_PARAMETERS || columns.len() > MAX_COLUMNS {
@@ -103,15 +100,18 @@ fn select_from_table(
     let list = columns
         .iter()
         .enumerate()
-        .map(|(index, column)| format!("c{index} AS {}", quote_identifier(column.name())));
-    let list = list.collect::<Vec<_>>().join(", ");
+        .map(|(index, column)| sql!("c{index} AS {}", quote_identifier(column.name())));
+    let list = list.joined(", ");
     let quoted = quote_literal(sql);
     // All parameters travel in one blob, which nested calls build.
-    let mut packed = "x''".to_string();
+    let mut packed = Sql::new("x''");
     for chunk in parameters.chunks(PARAMETERS_PER_CALL) {
-        packed = format!("{PACK}({packed}, {})", chunk.join(", "));
+        packed = sql!(
+            "{PACK}({packed}, {})",
+            chunk.iter().map(Sql::unchecked).joined(", ")
+        );
     }
-    Ok(Some(format!(
+    Ok(Some(sql!(
         "SELECT {list} FROM main.{table}({quoted}, {}, {packed})",
         signature(&statement)
     )))

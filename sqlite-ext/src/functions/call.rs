@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use maniac_base::{Kind, duration};
 use maniac_history::relations::Point;
-use maniac_sqlite_host::{Branch, Vfs};
+use maniac_sqlite_host::{Branch, Connection, Vfs};
 use maniac_store::{Store, VersionRef};
+use rusqlite::Error;
 use rusqlite::functions::Context;
 use rusqlite::types::{FromSql, Type, ValueRef};
-use rusqlite::{Connection, Error};
 
 use super::progress::ProgressDisplay;
 use crate::connection::{StoreVfs, branch_of, schema_of, with_session};

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use maniac_cluster::{ChangeKind, Config};
+use maniac_sqlite_host::Connection;
 use maniac_store::CommitId;
+use rusqlite::OpenFlags;
 use rusqlite::types::{Null, Value};
-use rusqlite::{Connection, OpenFlags};
 
 use super::call::Call;
 use crate::connection::with_session;
@@ -43,10 +44,11 @@ fn with_named_store<T>(
         call.check_writable()?;
         return call.with_database(work);
     };
-    let named = Connection::open_with_flags(
+    let named = rusqlite::Connection::open_with_flags(
         uri,
         OpenFlags::default().difference(OpenFlags::SQLITE_OPEN_CREATE),
-    )?;
+    )
+    .map(Connection::from)?;
     with_session(&named, |session| work(&mut session.database))
 }
 

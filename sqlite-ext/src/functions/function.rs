@@ -5,9 +5,10 @@ use std::ffi::c_int;
 use std::sync::Arc;
 
 use maniac_history::relations::FunctionInfo;
+use maniac_sqlite_host::Connection;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value;
-use rusqlite::{Connection, Error, Result};
+use rusqlite::{Error, Result};
 
 use super::call::Call;
 use crate::errors::VfsResult;
@@ -70,7 +71,7 @@ impl Function {
                 let call = Call {
                     name: self.name,
                     arguments: context,
-                    db: &db,
+                    db: Connection::from_ref(&db),
                 };
                 self.check_and_run(&call).map_err(|error| {
                     Error::UserFunctionError(registration.error_slot.record(error).into())

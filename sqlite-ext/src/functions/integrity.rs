@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use maniac_base::{Kind, PageNo};
+use maniac_sql::{AsSql, sql};
 use maniac_sqlite_format::{Database, FormatError, TreeWalk, chain, quote_literal};
-use maniac_sqlite_host::Cause;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Cause, Connection};
 use maniac_store::{Snapshot, Store};
-use rusqlite::{Connection, ffi};
+use rusqlite::ffi;
 
 use crate::errors::{VfsError, VfsResult, print_warning};
 
@@ -131,11 +132,11 @@ impl ComputedIndexes {
 /// check passes, and fails with `Corrupt` if it finds a problem.
 fn integrity_check(
     db: &Connection,
-    argument: &str,
+    argument: impl AsSql,
     computed: &mut ComputedIndexes,
 ) -> VfsResult<Option<String>> {
     let mut first_problem = || -> rusqlite::Result<Option<String>> {
-        let mut check = db.prepare(&format!("PRAGMA integrity_check({argument})"))?;
+        let mut check = db.prepare(&sql!("PRAGMA integrity_check({argument})"))?;
         for problem in check.query_map([], |row| row.get::<_, String>(0))? {
             let problem = problem?;
             if problem != "ok" && !computed.explains(&problem) {

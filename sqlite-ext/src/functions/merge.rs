@@ -1,7 +1,7 @@
 //! Implements the functions for changesets, merges and reverts. `catalog` describes each of them.
 
 use maniac_merge::{Conflict, Merged, Options, Policy};
-use rusqlite::Connection;
+use maniac_sqlite_host::Connection;
 use serde_json::{Value, json};
 
 use super::call::Call;

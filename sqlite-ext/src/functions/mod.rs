@@ -24,7 +24,8 @@ mod undo;
 use std::sync::Arc;
 
 use maniac_history::relations::FunctionInfo;
-use rusqlite::{Connection, Result};
+use maniac_sqlite_host::Connection;
+use rusqlite::Result;
 
 use self::catalog::FUNCTIONS;
 use crate::last_error::Registration;

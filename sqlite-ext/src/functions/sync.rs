@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, duration};
 use maniac_merge::{MergeError, Options, SyncWarning};
-use maniac_sqlite_host::Branch;
+use maniac_sqlite_host::{Branch, Connection};
 use maniac_sync::{Origin, OriginLocation, SyncError, Transfer};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use super::call::Call;

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::branch_uri;
 use maniac_store::StoreError;
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::{Connection, OpenFlags, ffi};
+use rusqlite::{OpenFlags, ffi};
 
 use super::call::Call;
 use super::progress::ProgressDisplay;
@@ -189,7 +190,8 @@ pub(crate) fn check_is_path(path: &str) -> VfsResult<()> {
 /// Opens a plain file for reading. It names the platform's VFS, in case ours is the default.
 fn open_file(path: &str) -> VfsResult<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Connection::open_with_flags_and_vfs(path, flags, vfs::platform_name().as_c_str())
+    rusqlite::Connection::open_with_flags_and_vfs(path, flags, vfs::platform_name().as_c_str())
+        .map(Connection::from)
         .map_err(|error| with_context(path, "cannot be opened", error))
 }
 
@@ -199,7 +201,8 @@ fn open_branch(uri: &str) -> VfsResult<Connection> {
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Connection::open_with_flags(uri, flags)
+    rusqlite::Connection::open_with_flags(uri, flags)
+        .map(Connection::from)
         .map_err(|error| with_context(uri, "cannot be opened", error))
 }
 

@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use maniac_base::{BranchId, Kind};
 use maniac_follow::{FileCapture, FollowError};
 use maniac_merge::{MergeError, Undo};
-use maniac_sqlite_host::{Branch, Vfs};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Branch, Connection, Vfs};
 use serde_json::json;
 
 use super::call::Call;

@@ -10,7 +10,8 @@ mod status;
 mod table_function;
 
 use maniac_history::relations::{self, Rows};
-use rusqlite::{Connection, Result};
+use maniac_sqlite_host::Connection;
+use rusqlite::Result;
 
 use self::table_function::{TableFunction, describe};
 use crate::functions;

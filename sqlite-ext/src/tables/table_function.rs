@@ -11,13 +11,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use maniac_base::Version;
 use maniac_history::relations::{Field, FunctionInfo, Point, Relation, Row, Rows, Type};
+use maniac_sql::{Ident, Joined, sql};
+use maniac_sqlite_host::Connection;
 use maniac_store::time_text;
 use rusqlite::types::Value;
 use rusqlite::vtab::{
     Context, Filters, IndexConstraintOp, IndexInfo, Module, VTab, VTabConfig, VTabConnection,
     VTabCursor,
 };
-use rusqlite::{Connection, Result, ffi};
+use rusqlite::{Result, ffi};
 
 use crate::connection::with_session;
 use crate::errors::{VfsError, VfsResult, catch_panic};
@@ -99,17 +101,17 @@ pub(crate) fn register(
 /// Returns the `CREATE TABLE` statement: the result columns, then a hidden column per argument.
 fn declaration(function: &TableFunction) -> CString {
     let column = |(name, kind): &(&str, Type)| match kind {
-        Type::Integer => format!("\"{name}\" INTEGER"),
-        Type::Real => format!("\"{name}\" REAL"),
-        Type::Text | Type::Time => format!("\"{name}\" TEXT"),
+        Type::Integer => sql!("{} INTEGER", Ident(name)),
+        Type::Real => sql!("{} REAL", Ident(name)),
+        Type::Text | Type::Time => sql!("{} TEXT", Ident(name)),
     };
     let columns = function.relation.columns.iter().map(column);
     let arguments = function
         .arguments
         .iter()
-        .map(|(name, kind)| format!("\"{name}\" {kind} HIDDEN"));
-    let all = columns.chain(arguments).collect::<Vec<_>>().join(", ");
-    CString::new(format!("CREATE TABLE x({all})")).expect("names without a zero")
+        .map(|(name, kind)| sql!("{} {kind} HIDDEN", Ident(name)));
+    let all = columns.chain(arguments).joined(", ");
+    CString::new(sql!("CREATE TABLE x({all})").as_str()).expect("names without a zero")
 }
 
 fn value(field: &Field) -> Value {
@@ -151,7 +153,7 @@ unsafe impl<'t> VTab<'t> for Table {
             VTabConfig::DirectOnly
         })?;
         // SAFETY: the handle is kept for as long as the table, which the connection outlives.
-        let db = unsafe { Connection::from_handle(db.handle()) }?;
+        let db = Connection::from(unsafe { rusqlite::Connection::from_handle(db.handle()) }?);
         Ok((
             declaration(function).into(),
             Table {
@@ -378,9 +380,9 @@ impl Arguments {
             Value::Integer(number) => Some(number.to_string()),
             Value::Real(number) => Some(format!("{number:?}")),
             Value::Text(text) => Some(text.clone()),
-            Value::Blob(bytes) => Some(maniac_history::sql_literal(&maniac_base::Value::Blob(
-                bytes.into(),
-            ))),
+            Value::Blob(bytes) => {
+                Some(maniac_history::sql_literal(&maniac_base::Value::Blob(bytes.into())).into())
+            }
         }
     }
 

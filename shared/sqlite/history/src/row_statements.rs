@@ -5,6 +5,7 @@
 
 use maniac_base::Value;
 use maniac_changeset::{Change, TableHeader};
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Schema, Table, TableText, has_keyword, quote_identifier, tokens};
 use maniac_store::Snapshot;
 
@@ -21,7 +22,7 @@ pub(crate) struct RowStatements<'a> {
 
 /// A field of a changeset's records: the rowid or a column.
 struct StatementField {
-    quoted_name: String,
+    quoted_name: Sql,
     /// True if a unique constraint may depend on it.
     may_be_unique: bool,
 }
@@ -61,7 +62,7 @@ impl<'a> RowStatements<'a> {
         &self,
         header: &TableHeader<'_>,
         change: &Change<'_>,
-    ) -> Result<String, HistoryError> {
+    ) -> Result<Sql, HistoryError> {
         let name = quote_identifier(&self.table.name);
         let mut key: Vec<_> = defined(change.keyed().values())
             .filter(|(field, _)| header.is_key(*field))
@@ -69,7 +70,7 @@ impl<'a> RowStatements<'a> {
         // The header has each column's position in the primary key.
         key.sort_by_key(|(field, _)| header.key[*field]);
         let Some(new) = change.new else {
-            return Ok(format!(
+            return Ok(sql!(
                 "DELETE FROM {name} WHERE {};",
                 self.equations(&key, " AND ")
             ));
@@ -85,7 +86,7 @@ impl<'a> RowStatements<'a> {
             .iter()
             .any(|(field, _)| self.fields[*field].may_be_unique)
         {
-            return Ok(format!(
+            return Ok(sql!(
                 "UPDATE {name} SET {} WHERE {};",
                 self.equations(&changed, ", "),
                 self.equations(&key, " AND ")
@@ -121,18 +122,18 @@ impl<'a> RowStatements<'a> {
     }
 
     /// Returns `name = value` for each field, joined by `separator`.
-    fn equations(&self, values: &[(usize, Value<'_>)], separator: &str) -> String {
+    fn equations(&self, values: &[(usize, Value<'_>)], separator: &'static str) -> Sql {
         let equations = values.iter().map(|(field, value)| {
-            format!(
+            sql!(
                 "{} = {}",
                 self.fields[*field].quoted_name,
                 sql_literal(value)
             )
         });
-        equations.collect::<Vec<_>>().join(separator)
+        equations.joined(separator)
     }
 
-    fn whole_row<'v>(&self, verb: &str, values: impl Iterator<Item = Value<'v>>) -> String {
+    fn whole_row<'v>(&self, verb: &'static str, values: impl Iterator<Item = Value<'v>>) -> Sql {
         // A rowid's alias is one of the columns too, so skip the field of the rowid.
         let fields = self
             .fields
@@ -140,19 +141,19 @@ impl<'a> RowStatements<'a> {
             .zip(values)
             .skip(usize::from(self.table.rowid_alias.is_some()));
         let (names, values): (Vec<_>, Vec<_>) = fields
-            .map(|(field, value)| (field.quoted_name.as_str(), sql_literal(&value)))
+            .map(|(field, value)| (&field.quoted_name, sql_literal(&value)))
             .unzip();
-        format!(
+        sql!(
             "{verb} INTO {}({}) VALUES ({});",
             quote_identifier(&self.table.name),
-            names.join(", "),
-            values.join(", ")
+            names.iter().joined(", "),
+            values.iter().joined(", ")
         )
     }
 }
 
 /// Returns a name by which SQL can refer to a table's rowid.
-fn rowid_name(table: &Table) -> Result<String, HistoryError> {
+fn rowid_name(table: &Table) -> Result<Sql, HistoryError> {
     if let Some(alias) = table.rowid_alias {
         return Ok(quote_identifier(&table.columns[alias].name));
     }
@@ -162,7 +163,7 @@ fn rowid_name(table: &Table) -> Result<String, HistoryError> {
             .iter()
             .any(|column| column.name.eq_ignore_ascii_case(name));
         if !is_taken {
-            return Ok(name.to_owned());
+            return Ok(Sql::new(name));
         }
     }
     Err(HistoryError::HiddenRowid {

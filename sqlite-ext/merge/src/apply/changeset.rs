@@ -4,8 +4,7 @@
 //! has. `Atomic` makes all writes one unit, which is rolled back unless it is committed.
 
 use maniac_changeset::Reader;
-use maniac_sqlite_host::{Atomic, Vfs};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Atomic, Connection, Vfs};
 
 use super::engine::Engine;
 use super::foreign_keys::Violations;

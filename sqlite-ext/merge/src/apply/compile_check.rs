@@ -15,10 +15,11 @@
 
 use std::collections::BTreeMap;
 
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{Cause, error_in_object};
+use maniac_sqlite_host::{Cause, Connection, error_in_object};
+use rusqlite::Result;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, Result};
 
 use super::guard::Settings;
 use crate::planner::{ObjectKey, SchemaObject, in_main};
@@ -79,7 +80,7 @@ fn broken_objects(db: &Connection) -> Result<Vec<(SchemaObject, String)>> {
     for view in views {
         let error = compile(
             db,
-            &format!("SELECT * FROM main.{}", quote_identifier(&view.name)),
+            &sql!("SELECT * FROM main.{}", quote_identifier(&view.name)),
         );
         if let Some(error) = error {
             broken.push((view, error));
@@ -178,7 +179,7 @@ fn objects(db: &Connection) -> Result<Vec<SchemaObject>> {
 }
 
 /// Compiles a statement, and returns SQLite's error message if that fails.
-fn compile(db: &Connection, statement: &str) -> Option<String> {
+fn compile(db: &Connection, statement: &Sql) -> Option<String> {
     db.prepare(statement).err().map(|error| error.to_string())
 }
 
@@ -190,7 +191,7 @@ fn has_parents(db: &Connection, table: &str) -> bool {
 }
 
 /// Returns an INSERT, a DELETE and an UPDATE, which together fire all triggers of a table or view.
-fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
+fn statements(db: &Connection, table: &str) -> impl Iterator<Item = Sql> {
     let columns = || {
         let mut statement =
             db.prepare("SELECT name FROM main.pragma_table_xinfo(?1, 'main') WHERE hidden = 0")?;
@@ -199,24 +200,24 @@ fn statements(db: &Connection, table: &str) -> impl Iterator<Item = String> {
     };
     // The columns of a broken view cannot be listed. The UPDATE is then left out.
     let columns = columns().unwrap_or_default();
-    let sets: Vec<String> = columns
+    let sets: Vec<Sql> = columns
         .iter()
-        .map(|column| format!("{0} = {0}", quote_identifier(column)))
+        .map(|column| sql!("{0} = {0}", quote_identifier(column)))
         .collect();
     let table = quote_identifier(table);
     let mut statements = vec![
-        format!("INSERT INTO main.{table} DEFAULT VALUES"),
-        format!("DELETE FROM main.{table}"),
+        sql!("INSERT INTO main.{table} DEFAULT VALUES"),
+        sql!("DELETE FROM main.{table}"),
     ];
     if !sets.is_empty() {
-        statements.push(format!("UPDATE main.{table} SET {}", sets.join(", ")));
+        statements.push(sql!("UPDATE main.{table} SET {}", sets.iter().joined(", ")));
     }
     statements.into_iter()
 }
 
 /// Returns the first error in compiling the statements that fire a table's triggers.
 fn trigger_error(db: &Connection, table: &str) -> Option<String> {
-    let fails = |statement: String| compile(db, &statement);
+    let fails = |statement: Sql| compile(db, &statement);
     // A view rejects every operation for which it has no trigger. That is not a trigger's fault,
     // so skip that error.
     statements(db, table)
@@ -251,7 +252,7 @@ fn broken_triggers(
 /// Drops all triggers, and then creates and tests each alone. The caller must roll this back.
 fn one_by_one(db: &Connection, triggers: Vec<SchemaObject>) -> Result<Vec<(SchemaObject, String)>> {
     let drop_trigger = |trigger: &SchemaObject| {
-        db.execute_batch(&format!(
+        db.execute_batch(&sql!(
             "DROP TRIGGER main.{}",
             quote_identifier(&trigger.name)
         ))
@@ -284,11 +285,11 @@ pub(crate) struct Scratch(Connection);
 impl Scratch {
     /// Creates the copy from objects in the order of `sqlite_schema`.
     pub(crate) fn new(objects: &[SchemaObject]) -> Result<Scratch> {
-        let db = Connection::open_in_memory()?;
+        let db = Connection::from(rusqlite::Connection::open_in_memory()?);
         for kind in ["table", "view", "trigger"] {
             for object in objects.iter().filter(|object| object.kind == kind) {
                 // An application's own functions and modules may be missing here, so ignore errors.
-                let _ = db.execute_batch(&object.sql);
+                let _ = db.execute_batch(&Sql::unchecked(&object.sql));
             }
         }
         Ok(Scratch(db))
@@ -301,7 +302,7 @@ impl Scratch {
     /// Returns true if the index can be created with double-quoted string literals disabled.
     pub(crate) fn accepts_index(&self, sql: &str) -> Result<bool> {
         let _settings = Settings::set(&self.0, &[(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)])?;
-        Ok(self.0.execute_batch(sql).is_ok())
+        Ok(self.0.execute_batch(&Sql::unchecked(sql)).is_ok())
     }
 }
 

@@ -12,9 +12,9 @@ use std::rc::Rc;
 
 use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader, Writer};
 use maniac_history::row;
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{HostError, is_constraint};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Connection, HostError, is_constraint};
 
 use super::table::{CheckedUpdates, RemovedRow, Statements, TargetTable};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
@@ -357,7 +357,7 @@ impl<'c> Engine<'c> {
         let db = self.statements.db;
         if !self.our_unique_indexes.is_empty() {
             for index in std::mem::take(&mut self.our_unique_indexes) {
-                db.execute_batch(&format!(
+                db.execute_batch(&sql!(
                     "DROP INDEX IF EXISTS {}.{}",
                     quote_identifier(self.schema),
                     quote_identifier(index)

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use maniac_sql::{Joined, sql};
 use maniac_sqlite_format::{Schema, quote_identifier};
-use maniac_sqlite_host::{Cause, ForeignKey, is_refusal};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Cause, Connection, ForeignKey, is_refusal};
 
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
@@ -104,7 +104,7 @@ fn check(
         if !is_affected {
             continue;
         }
-        let pragma = format!(
+        let pragma = sql!(
             "PRAGMA {}.foreign_key_check({})",
             quote_identifier(schema),
             quote_identifier(&keys[0].child)
@@ -133,9 +133,9 @@ fn check(
 /// Checks one key with a join. Logs a warning if the parent lacks the referenced columns.
 fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<Vec<Violation>> {
     let [child, parent] = [&key.child, &key.parent]
-        .map(|table| format!("{}.{}", quote_identifier(schema), quote_identifier(table)));
+        .map(|table| sql!("{}.{}", quote_identifier(schema), quote_identifier(table)));
     // A WITHOUT ROWID table rejects this query.
-    let has_rowid = db.prepare(&format!("SELECT _rowid_ FROM {child}")).is_ok();
+    let has_rowid = db.prepare(&sql!("SELECT _rowid_ FROM {child}")).is_ok();
     let rowid = if has_rowid {
         "CAST(c._rowid_ AS INTEGER)"
     } else {
@@ -145,19 +145,19 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
     let mut matches = Vec::new();
     for (from, to) in &key.columns {
         let [from, to] = [from, to.as_deref().unwrap_or_default()].map(quote_identifier);
-        refers.push(format!("c.{from} NOT NULL"));
+        refers.push(sql!("c.{from} NOT NULL"));
         // As in SQLite's own check, only the parent's affinity and collation apply.
-        matches.push(format!("p.{to} = +c.{from}"));
+        matches.push(sql!("p.{to} = +c.{from}"));
     }
-    let refers = refers.join(" AND ");
-    let matches = matches.join(" AND ");
-    let select = format!("SELECT ?1, {rowid}, ?2 FROM {child} c");
-    let mut query = match db.prepare(&format!(
+    let refers = refers.iter().joined(" AND ");
+    let matches = matches.iter().joined(" AND ");
+    let select = sql!("SELECT ?1, {rowid}, ?2 FROM {child} c");
+    let mut query = match db.prepare(&sql!(
         "{select} LEFT JOIN {parent} p ON {matches} WHERE {refers} AND ({matches}) IS NULL"
     )) {
         // Without the parent table, every row that refers to it is an orphan.
         Err(error) if Cause::of(&error) == Some(Cause::MissingTable) => {
-            db.prepare(&format!("{select} WHERE {refers}"))?
+            db.prepare(&sql!("{select} WHERE {refers}"))?
         }
         Err(error) if is_refusal(&error) => {
             tracing::warn!(table = key.child, parent = key.parent, %error, "cannot check an invalid foreign key");

@@ -1,6 +1,7 @@
 //! Overrides connection settings while changes are applied, and restores them afterwards.
 
-use rusqlite::Connection;
+use maniac_sql::sql;
+use maniac_sqlite_host::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::error::Result;
@@ -84,11 +85,11 @@ impl<'c> SettingsGuard<'c> {
         for (flag, required) in FLAGS {
             // A host that was built without this pragma returns no row, so there is nothing to set.
             let on = db
-                .query_row(&format!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0))
+                .query_row(&sql!("PRAGMA {flag}"), (), |row| row.get::<_, bool>(0))
                 .unwrap_or(required);
             if on != required {
                 guard.flags.push((flag, on));
-                db.execute_batch(&format!("PRAGMA {flag} = {required}"))?;
+                db.execute_batch(&sql!("PRAGMA {flag} = {required}"))?;
             }
         }
         Ok(guard)
@@ -108,7 +109,7 @@ impl Drop for SettingsGuard<'_> {
         for (flag, on) in self.flags.drain(..) {
             // This must also work after an interrupt. The parser itself sets these flags, and it
             // checks for interrupts only at white space, so the statement contains none.
-            if let Err(error) = self.db.execute_batch(&format!("PRAGMA[{flag}]={on};")) {
+            if let Err(error) = self.db.execute_batch(&sql!("PRAGMA[{flag}]={on};")) {
                 tracing::warn!(flag, code = ?error.sqlite_error_code(), "cannot restore a pragma");
             }
         }

@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 
 use maniac_history::JsonObject;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{ForeignKey, base_value, sql_value};
-use rusqlite::{Connection, params_from_iter};
+use maniac_sqlite_host::{Connection, ForeignKey, base_value, sql_value};
+use rusqlite::params_from_iter;
 
 use crate::conflict::{Conflict, Kind};
 use crate::planner::{KeyCollision, MergePlan};
@@ -77,9 +78,9 @@ fn references(
     for parent in collisions.iter().map(side.table).collect::<BTreeSet<_>>() {
         // Order the columns by their position in the key, as the values of a collision are.
         let parent_key = key_columns(side.db, parent, "pk")?;
-        let is_parent: Vec<String> = parent_key
+        let is_parent: Vec<Sql> = parent_key
             .iter()
-            .map(|column| format!("p.{} = ?", quote_identifier(column)))
+            .map(|column| sql!("p.{} = ?", quote_identifier(column)))
             .collect();
         for ForeignKey { child, columns, .. } in side
             .keys
@@ -89,24 +90,24 @@ fn references(
             let equal = |(position, (from, to)): (usize, &(String, Option<String>))| {
                 // A foreign key that names no parent columns refers to the primary key.
                 let to = to.as_ref().or(parent_key.get(position))?;
-                Some(format!(
+                Some(sql!(
                     "p.{} = c.{}",
                     quote_identifier(to),
                     quote_identifier(from)
                 ))
             };
-            let join: Vec<String> = columns.iter().enumerate().filter_map(equal).collect();
+            let join: Vec<Sql> = columns.iter().enumerate().filter_map(equal).collect();
             // These columns only describe the row, so they are in the table's order.
             let key = key_columns(side.db, child, "cid")?;
-            let selected: Vec<String> = key
+            let selected: Vec<Sql> = key
                 .iter()
-                .map(|column| format!("c.{}", quote_identifier(column)))
+                .map(|column| sql!("c.{}", quote_identifier(column)))
                 .collect();
-            let selected = selected.join(", ");
-            let condition = [&join[..], &is_parent].concat().join(" AND ");
+            let selected = selected.iter().joined(", ");
+            let condition = join.iter().chain(&is_parent).joined(" AND ");
             let parents = quote_identifier(parent);
             let children = quote_identifier(child);
-            let mut query = side.db.prepare(&format!(
+            let mut query = side.db.prepare(&sql!(
                 "SELECT {selected} FROM main.{parents} p, main.{children} c WHERE {condition}"
             ))?;
 
@@ -135,9 +136,9 @@ fn references(
 
 /// Returns the columns of a table's primary key, or all columns if it has none.
 /// `order` is the column of `table_info` to sort by.
-fn key_columns(db: &Connection, table: &str, order: &str) -> rusqlite::Result<Vec<String>> {
+fn key_columns(db: &Connection, table: &str, order: &'static str) -> rusqlite::Result<Vec<String>> {
     let columns = "main.pragma_table_info(?1, 'main')";
-    let sql = format!(
+    let sql = sql!(
         "SELECT name FROM {columns} WHERE pk OR NOT (SELECT max(pk) FROM {columns}) ORDER BY {order}"
     );
     db.prepare(&sql)?

@@ -1,9 +1,10 @@
 //! Checks only the foreign keys of the rows that an undo changes, so that the check does not hold
 //! the write lock for a scan of their tables. TEMP triggers collect the values to check.
 
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Affinity, Collation, Column, Generated, Schema, quote_identifier};
-use maniac_sqlite_host::ForeignKey;
-use rusqlite::{Connection, Result};
+use maniac_sqlite_host::{Connection, ForeignKey};
+use rusqlite::Result;
 
 use super::foreign_keys::conflict;
 use crate::conflict::Conflict;
@@ -14,16 +15,16 @@ use crate::planner::MergePlan;
 pub(crate) struct KeyWatch {
     keys: Vec<WatchedKey>,
     /// The statements that drop the TEMP objects.
-    cleanup: String,
+    cleanup: Sql,
 }
 
 /// A foreign key, with the statements that check its collected values.
 struct WatchedKey {
     key: ForeignKey,
     /// Deletes the collected values that have a parent row.
-    prune: String,
+    prune: Sql,
     /// Selects the rowids of the rows that refer to the other values.
-    orphans: String,
+    orphans: Sql,
 }
 
 impl KeyWatch {
@@ -41,7 +42,7 @@ impl KeyWatch {
         }
         let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
         let mut watch = KeyWatch::default();
-        let mut setup = String::new();
+        let mut setup = Sql::default();
         for key in ForeignKey::all(db, "main")? {
             if !is_touched(&key.child) && !is_touched(&key.parent) {
                 continue;
@@ -72,18 +73,21 @@ impl KeyWatch {
                 Vec::from_iter(columns.iter().map(|column| quote_identifier(&column.name)))
             });
             let [child, parent] =
-                [&key.child, &key.parent].map(|name| format!("main.{}", quote_identifier(name)));
-            let qualified = |row: &str, columns: &[String]| {
-                format!("{row}.{}", columns.join(&format!(", {row}.")))
+                [&key.child, &key.parent].map(|name| sql!("main.{}", quote_identifier(name)));
+            let qualified = |row: &Sql, columns: &[Sql]| {
+                columns
+                    .iter()
+                    .map(|column| sql!("{row}.{column}"))
+                    .joined(", ")
             };
 
             // Create a table for the values, and triggers that fill it.
             // The table has the parent's affinities, as SQLite's own comparison does.
-            let values = format!("maniac_keys_{}", watch.keys.len());
-            setup += &format!(
+            let values = sql!("maniac_keys_{}", watch.keys.len());
+            setup.push(sql!(
                 "CREATE TEMP TABLE {values} AS SELECT {} FROM {parent} WHERE 0;",
-                to.join(", ")
-            );
+                to.iter().joined(", ")
+            ));
             // An orphan arises when a child takes a new value, or a parent gives up an old one.
             for (name, table, columns, event, row) in [
                 (&key.child, &child, &from, "INSERT", "new"),
@@ -93,40 +97,42 @@ impl KeyWatch {
                     continue;
                 }
                 let events = [
-                    event.to_owned(),
-                    format!("UPDATE OF {}", columns.join(", ")),
+                    Sql::new(event),
+                    sql!("UPDATE OF {}", columns.iter().joined(", ")),
                 ];
                 for (n, event) in events.iter().enumerate() {
-                    setup += &format!(
+                    setup.push(sql!(
                         "CREATE TEMP TRIGGER {values}_{row}{n} AFTER {event} ON {table} \
                          BEGIN INSERT INTO {values} VALUES ({}); END;",
-                        qualified(row, columns)
-                    );
-                    watch.cleanup += &format!("DROP TRIGGER temp.{values}_{row}{n};");
+                        qualified(&row.into(), columns)
+                    ));
+                    watch
+                        .cleanup
+                        .push(sql!("DROP TRIGGER temp.{values}_{row}{n};"));
                 }
             }
-            watch.cleanup += &format!("DROP TABLE temp.{values};");
+            watch.cleanup.push(sql!("DROP TABLE temp.{values};"));
 
             // Prepare the queries that `finish` runs.
             let has_rowid = plan
                 .tables
                 .table(&key.child)
                 .is_some_and(|table| !table.without_rowid);
-            let prune = format!(
+            let prune = sql!(
                 "DELETE FROM temp.{values} WHERE {} ISNULL OR EXISTS (SELECT 1 FROM {parent} p WHERE ({}) = ({}))",
-                to.join(" ISNULL OR "),
-                qualified("p", &to),
+                to.iter().joined(" ISNULL OR "),
+                qualified(&"p".into(), &to),
                 qualified(&values, &to)
             );
             // A limit of 0 saves the scan of a table that has no index on the key.
-            let orphans = format!(
+            let orphans = sql!(
                 "SELECT {} FROM {child} c WHERE ({}) IN temp.{values} LIMIT -EXISTS (SELECT 1 FROM temp.{values})",
                 if has_rowid {
                     "CAST(c._rowid_ AS INTEGER)"
                 } else {
                     "NULL"
                 },
-                qualified("c", &from)
+                qualified(&"c".into(), &from)
             );
             watch.keys.push(WatchedKey {
                 key,

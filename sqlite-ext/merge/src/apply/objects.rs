@@ -11,9 +11,9 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{Cause, is_refusal};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Cause, Connection, is_refusal};
 
 use super::compile_check::{CompileError, CompileErrors, Scratch, compile_errors, create_index};
 use crate::conflict::{Conflict, OURS, Policy, THEIRS};
@@ -272,9 +272,9 @@ impl<'m> Objects<'m> {
             return Ok(false);
         };
 
-        let drop = format!(
+        let drop = sql!(
             "DROP {} IF EXISTS main.{}",
-            object.0,
+            Sql::unchecked(&object.0),
             quote_identifier(&broken.name)
         );
         self.db.execute_batch(&drop)?;

@@ -6,10 +6,10 @@
 //! `applied.rolled_back` tells the caller to roll back.
 
 use maniac_history::{columns, row};
+use maniac_sql::Sql;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{is_constraint, is_refusal};
+use maniac_sqlite_host::{Connection, is_constraint, is_refusal};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use super::combine::combined;
 use super::engine::{Engine, Rejected};
@@ -219,7 +219,7 @@ pub(crate) fn execute_plan(
 }
 
 /// Runs statements until one fails.
-fn execute_all(db: &Connection, statements: &[String]) -> rusqlite::Result<()> {
+fn execute_all(db: &Connection, statements: &[Sql]) -> rusqlite::Result<()> {
     for sql in statements {
         db.execute_batch(sql)?;
     }

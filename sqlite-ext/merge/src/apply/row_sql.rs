@@ -2,6 +2,7 @@
 
 use maniac_changeset::{Change, Record, TableHeader, Target};
 use maniac_history::sql_literal;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 
 use crate::planner::PreferredRowid;
@@ -23,8 +24,8 @@ pub(crate) enum NewValues {
 /// A defined field of a record, spelled for SQL.
 struct SqlField {
     is_key: bool,
-    name: String,
-    value: String,
+    name: Sql,
+    value: Sql,
 }
 
 /// Returns the statement for a change. `names` are the columns of its records.
@@ -33,8 +34,8 @@ pub(crate) fn row_sql(
     header: &TableHeader<'_>,
     change: &Change<'_>,
     meaning: NewValues,
-) -> String {
-    let table = format!("main.{}", quote_identifier(Target::of(header).table));
+) -> Sql {
+    let table = sql!("main.{}", quote_identifier(Target::of(header).table));
     // `defined` leaves out the columns that an update does not change. An appended row also loses
     // its first field, the old rowid.
     let fields = |record: Option<Record<'_>>| {
@@ -58,7 +59,7 @@ pub(crate) fn row_sql(
     {
         // An increment applies to any current value, so only exact changes test the old ones.
         if is_key {
-            tests.push(format!("{name} = {value}"));
+            tests.push(sql!("{name} = {value}"));
         } else if meaning == NewValues::Exact {
             // Text must match exactly, whatever the column's collation is.
             let collate = if value.contains('\'') {
@@ -66,11 +67,11 @@ pub(crate) fn row_sql(
             } else {
                 ""
             };
-            tests.push(format!("{name} IS {value}{collate}"));
+            tests.push(sql!("{name} IS {value}{collate}"));
         }
     }
     if change.new.is_none() {
-        return format!("DELETE FROM {table} WHERE {}", tests.join(" AND "));
+        return sql!("DELETE FROM {table} WHERE {}", tests.iter().joined(" AND "));
     }
 
     let new = fields(change.new)
@@ -81,27 +82,27 @@ pub(crate) fn row_sql(
         if let NewValues::Restored(rowid) = meaning {
             names.push(rowid.column.into());
             // The expression is NULL if the rowid is taken, so that SQLite chooses another.
-            values.push(rowid.expression(&table, &rowid.value.to_string()));
+            values.push(rowid.expression(&table, rowid.value));
         }
-        return format!(
+        return sql!(
             "INSERT OR ABORT INTO {table}({}) VALUES ({})",
-            names.join(", "),
-            values.join(", ")
+            names.iter().joined(", "),
+            values.iter().joined(", ")
         );
     }
 
     let mut sets = Vec::new();
     for (name, value) in new {
         if meaning == NewValues::Exact {
-            sets.push(format!("{name} = {value}"));
+            sets.push(sql!("{name} = {value}"));
         } else {
-            tests.push(format!("typeof({name}) IN ('integer', 'real')"));
-            sets.push(format!("{name} = {name} + {value}"));
+            tests.push(sql!("typeof({name}) IN ('integer', 'real')"));
+            sets.push(sql!("{name} = {name} + {value}"));
         }
     }
-    format!(
+    sql!(
         "UPDATE OR ABORT {table} SET {} WHERE {}",
-        sets.join(", "),
-        tests.join(" AND ")
+        sets.iter().joined(", "),
+        tests.iter().joined(" AND ")
     )
 }

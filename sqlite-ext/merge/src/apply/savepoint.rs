@@ -1,6 +1,6 @@
 //! Lets a merge try a plan, and take it back.
 
-use rusqlite::Connection;
+use maniac_sqlite_host::Connection;
 
 use crate::error::Result;
 

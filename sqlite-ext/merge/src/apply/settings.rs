@@ -1,7 +1,8 @@
 //! Merges the database header's fields and the AUTOINCREMENT counters.
 
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use rusqlite::Connection;
+use maniac_sqlite_host::Connection;
 
 use crate::conflict::Policy;
 use crate::planner::MergePlan;
@@ -15,7 +16,7 @@ pub(crate) fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusql
         &[]
     };
     for (name, number) in plan.numbers.iter().chain(conflicting) {
-        db.execute_batch(&format!("PRAGMA main.{name} = {number}"))?;
+        db.execute_batch(&sql!("PRAGMA main.{name} = {number}"))?;
     }
     for (table, counter) in &plan.counters {
         // `None` means that the table has no counter after the merge.
@@ -46,6 +47,6 @@ fn largest_id(db: &Connection, plan: &MergePlan, name: &str) -> rusqlite::Result
         return Ok(None);
     };
     let column = quote_identifier(&table.columns[id].name);
-    let sql = format!("SELECT max({column}) FROM main.{}", quote_identifier(name));
+    let sql = sql!("SELECT max({column}) FROM main.{}", quote_identifier(name));
     db.query_row(&sql, [], |row| row.get(0))
 }

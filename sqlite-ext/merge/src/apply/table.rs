@@ -9,9 +9,12 @@ use std::collections::HashMap;
 use maniac_base::Value;
 use maniac_changeset::{Change, Record, TableHeader, Target, push_value};
 use maniac_history::JsonObject;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
-use maniac_sqlite_host::{base_value, is_constraint, is_refusal, sql_value};
-use rusqlite::{Connection, Statement};
+use maniac_sqlite_host::{
+    Connection, base_value, is_constraint, is_refusal, placeholders, sql_value,
+};
+use rusqlite::Statement;
 
 use crate::error::{MergeError, Result};
 use crate::planner::PreferredRowid;
@@ -20,7 +23,7 @@ use crate::spool::defined;
 /// A cache of prepared statements, keyed by their SQL.
 pub(crate) struct Statements<'c> {
     pub db: &'c Connection,
-    prepared: HashMap<String, Statement<'c>>,
+    prepared: HashMap<Sql, Statement<'c>>,
 }
 
 impl<'c> Statements<'c> {
@@ -34,11 +37,11 @@ impl<'c> Statements<'c> {
     /// Returns a statement with its parameters bound.
     pub(crate) fn bound<'s, 'v>(
         &'s mut self,
-        sql: &str,
+        sql: &Sql,
         values: impl IntoIterator<Item = Value<'v>>,
     ) -> rusqlite::Result<&'s mut Statement<'c>> {
         if !self.prepared.contains_key(sql) {
-            self.prepared.insert(sql.to_owned(), self.db.prepare(sql)?);
+            self.prepared.insert(sql.clone(), self.db.prepare(sql)?);
         }
         let statement = self.prepared.get_mut(sql).expect("inserted above");
         for (n, value) in values.into_iter().enumerate() {
@@ -50,7 +53,7 @@ impl<'c> Statements<'c> {
     /// Runs a statement and returns the number of changed rows.
     pub(crate) fn run<'v>(
         &mut self,
-        sql: &str,
+        sql: &Sql,
         values: impl IntoIterator<Item = Value<'v>>,
     ) -> rusqlite::Result<usize> {
         self.bound(sql, values)?.raw_execute()
@@ -59,7 +62,7 @@ impl<'c> Statements<'c> {
     /// Returns the first row of a query, encoded as a changeset record.
     fn record<'v>(
         &mut self,
-        sql: &str,
+        sql: &Sql,
         values: impl IntoIterator<Item = Value<'v>>,
     ) -> rusqlite::Result<Option<Vec<u8>>> {
         let statement = self.bound(sql, values)?;
@@ -78,12 +81,11 @@ impl<'c> Statements<'c> {
 
 /// Returns true for a virtual table, which has no root page.
 fn is_virtual(db: &Connection, schema: &str, table: &str) -> Result<bool> {
-    let sql = "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0";
-    let count = db.query_row(
-        &sql.replace("{}", &quote_identifier(schema)),
-        [table],
-        |row| row.get::<_, u32>(0),
-    )?;
+    let sql = sql!(
+        "SELECT count(*) FROM {}.sqlite_master WHERE type = 'table' AND name = ?1 COLLATE NOCASE AND rootpage = 0",
+        quote_identifier(schema)
+    );
+    let count = db.query_row(&sql, [table], |row| row.get::<_, u32>(0))?;
     Ok(count > 0)
 }
 
@@ -126,14 +128,14 @@ struct DeclaredColumn {
 pub(crate) struct TargetTable {
     pub name: String,
     /// The quoted, schema-qualified name.
-    quoted: String,
+    quoted: Sql,
     /// The changeset's columns, quoted for SQL. `names` has them unquoted.
-    columns: Vec<String>,
+    columns: Vec<Sql>,
     pub names: Vec<String>,
     /// The index and `COLLATE` clause of each key column.
-    key: Vec<(usize, String)>,
+    key: Vec<(usize, Sql)>,
     /// The quoted columns that the changeset lacks, including the rowid.
-    rest: Vec<String>,
+    rest: Vec<Sql>,
     /// The declared key's columns, if the changes are for rows with NULL in that key.
     pub null_key: Option<Vec<usize>>,
     pub is_virtual: bool,
@@ -177,13 +179,13 @@ impl TargetTable {
                 .iter()
                 .any(|column| column.name.eq_ignore_ascii_case(name))
         };
-        let rowid = ROWID_NAMES.into_iter().find(is_free).map(str::to_owned);
-        let quoted = format!(
+        let rowid = ROWID_NAMES.into_iter().find(is_free).map(Sql::new);
+        let quoted = sql!(
             "{}.{}",
             quote_identifier(schema),
             quote_identifier(target.table)
         );
-        let has_rowid = |name: &String| db.prepare(&format!("SELECT {name} FROM {quoted}")).is_ok();
+        let has_rowid = |name: &Sql| db.prepare(&sql!("SELECT {name} FROM {quoted}")).is_ok();
         let rowid = rowid.filter(has_rowid);
 
         // Determine the key. Where the rowid identifies the rows, it becomes the first column, and
@@ -209,7 +211,7 @@ impl TargetTable {
             columns.insert(
                 0,
                 DeclaredColumn {
-                    name: rowid.clone(),
+                    name: rowid.to_string(),
                     key_position: 1,
                 },
             );
@@ -228,13 +230,13 @@ impl TargetTable {
 
         // A rowid that is not the first column is kept in `rest`, so that a restored row has it
         // again.
-        let rowid = rowid.filter(|rowid| columns[0].name != *rowid);
+        let rowid = rowid.filter(|rowid| columns[0].name != rowid.as_str());
         let further = columns.split_off(header.columns());
         let collations = key_collations(db, schema, target.table)?;
         let collate = |name: &String| {
             collations
                 .get(name)
-                .map(|collation| format!(" COLLATE {}", quote_identifier(collation)))
+                .map(|collation| sql!(" COLLATE {}", quote_identifier(collation)))
         };
         let key = columns
             .iter()
@@ -262,11 +264,11 @@ impl TargetTable {
     }
 
     /// Returns a ` WHERE` clause on the key, with parameters numbered from `first`.
-    fn by_key(&self, first: usize) -> String {
+    fn by_key(&self, first: usize) -> Sql {
         let parts = self.key.iter().zip(first..);
-        let parts = parts
-            .map(|((column, collate), n)| format!("{} = ?{n}{collate}", self.columns[*column]));
-        format!(" WHERE {}", parts.collect::<Vec<_>>().join(" AND "))
+        let parts =
+            parts.map(|((column, collate), n)| sql!("{} = ?{n}{collate}", self.columns[*column]));
+        sql!(" WHERE {}", parts.joined(" AND "))
     }
 
     /// Returns a record's values of the key columns, as the parameters of [`TargetTable::by_key`].
@@ -282,9 +284,9 @@ impl TargetTable {
         statements: &mut Statements<'_>,
         keyed: Record<'_>,
     ) -> rusqlite::Result<Option<Vec<u8>>> {
-        let sql = format!(
+        let sql = sql!(
             "SELECT {} FROM {}{}",
-            self.columns.join(", "),
+            self.columns.iter().joined(", "),
             self.quoted,
             self.by_key(1)
         );
@@ -300,22 +302,22 @@ impl TargetTable {
     ) -> rusqlite::Result<bool> {
         let others =
             || defined(old).filter(|(n, _)| self.key.iter().all(|(column, _)| column != n));
-        let tests: String = others()
-            .map(|(n, _)| format!(" AND {} IS ?", self.columns[n]))
+        let tests: Sql = others()
+            .map(|(n, _)| sql!(" AND {} IS ?", self.columns[n]))
             .collect();
-        let sql = format!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
+        let sql = sql!("SELECT 1 FROM {}{}{tests}", self.quoted, self.by_key(1));
         let values = self.key_values(old).chain(others().map(|(_, value)| value));
         Ok(statements.record(&sql, values)?.is_some())
     }
 
     /// Returns an UPDATE of the row that has exactly the old values, if one statement can check
     /// that. Its parameters are the defined values of `new` and then of `old`.
-    fn checked_update(&self, old: Record<'_>, new: Record<'_>) -> Option<String> {
-        let sets = Vec::from_iter(defined(new).map(|(n, _)| format!("{} = ?", self.columns[n])));
+    fn checked_update(&self, old: Record<'_>, new: Record<'_>) -> Option<Sql> {
+        let sets = Vec::from_iter(defined(new).map(|(n, _)| sql!("{} = ?", self.columns[n])));
         let tests = Vec::from_iter(defined(old).map(|(n, _)| {
             match self.key.iter().find(|(column, _)| *column == n) {
-                Some((_, collate)) => format!("{} = ?{collate}", self.columns[n]),
-                None => format!("+{} IS ? COLLATE BINARY", self.columns[n]),
+                Some((_, collate)) => sql!("{} = ?{collate}", self.columns[n]),
+                None => sql!("+{} IS ? COLLATE BINARY", self.columns[n]),
             }
         }));
         // The statement needs the whole key and something to set. Virtual tables and rows with a
@@ -327,11 +329,11 @@ impl TargetTable {
         if !is_possible {
             return None;
         }
-        Some(format!(
+        Some(sql!(
             "UPDATE OR ABORT {} SET {} WHERE {}",
             self.quoted,
-            sets.join(", "),
-            tests.join(" AND ")
+            sets.iter().joined(", "),
+            tests.iter().joined(" AND ")
         ))
     }
 
@@ -341,7 +343,7 @@ impl TargetTable {
         keyed: Record<'_>,
     ) -> rusqlite::Result<usize> {
         statements.run(
-            &format!("DELETE FROM {}{}", self.quoted, self.by_key(1)),
+            &sql!("DELETE FROM {}{}", self.quoted, self.by_key(1)),
             self.key_values(keyed),
         )
     }
@@ -359,11 +361,11 @@ impl TargetTable {
             return self.insert_into(statements, &self.columns, new.values(), or_replace);
         };
         let table = &self.quoted;
-        let columns = self.columns.join(", ");
-        let marks = ", ?".repeat(self.columns.len());
+        let columns = self.columns.iter().joined(", ");
+        let marks = Sql::from_iter(std::iter::repeat_n(", ?", self.columns.len()));
         let resolution = resolution(or_replace);
         let value = rowid.expression(table, "?1");
-        let sql = format!(
+        let sql = sql!(
             "INSERT {resolution} INTO {table}({}, {columns}) VALUES({value}{marks})",
             rowid.column
         );
@@ -393,16 +395,16 @@ impl TargetTable {
     fn insert_into<'v>(
         &self,
         statements: &mut Statements<'_>,
-        columns: &[String],
+        columns: &[Sql],
         values: impl Iterator<Item = Option<Value<'v>>>,
         or_replace: bool,
     ) -> rusqlite::Result<usize> {
         let resolution = resolution(or_replace);
-        let marks = vec!["?"; columns.len()].join(", ");
-        let sql = format!(
+        let marks = placeholders(columns.len());
+        let sql = sql!(
             "INSERT {resolution} INTO {}({}) VALUES({marks})",
             self.quoted,
-            columns.join(", ")
+            columns.iter().joined(", ")
         );
         statements.run(&sql, values.map(Option::unwrap_or_default))
     }
@@ -420,14 +422,14 @@ impl TargetTable {
         let mut values = Vec::new();
         for (n, value) in defined(new) {
             values.push(value);
-            sets.push(format!("{} = ?{}", self.columns[n], values.len()));
+            sets.push(sql!("{} = ?{}", self.columns[n], values.len()));
         }
         let row = self.by_key(values.len() + 1);
-        let sql = format!(
+        let sql = sql!(
             "UPDATE {} {} SET {}{row}",
             resolution(or_replace),
             self.quoted,
-            sets.join(", ")
+            sets.iter().joined(", ")
         );
         values.extend(self.key_values(old));
         statements.run(&sql, values)
@@ -444,9 +446,9 @@ impl TargetTable {
         };
         let mut rest = None;
         if !self.rest.is_empty() {
-            let sql = format!(
+            let sql = sql!(
                 "SELECT {} FROM {}{}",
-                self.rest.join(", "),
+                self.rest.iter().joined(", "),
                 self.quoted,
                 self.by_key(1)
             );
@@ -481,7 +483,7 @@ impl TargetTable {
     ) -> rusqlite::Result<usize> {
         let table = &self.quoted;
         let rowid = &self.columns[0];
-        let sql = format!(
+        let sql = sql!(
             "UPDATE {table} SET {rowid} = (SELECT max({rowid}) + 1 FROM {table}) WHERE {rowid} = ?1"
         );
         statements.run(&sql, self.key_values(keyed))

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use maniac_history::{Encoding, Schema, SchemaRow};
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{Cause, HostError};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Cause, Connection, HostError};
 
 use crate::conflict::Conflict;
 use crate::error::Result;
@@ -31,7 +31,7 @@ pub(crate) fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
         )
     });
     for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
-        let prepared = db.prepare(&format!("SELECT 1 FROM main.{}", quote_identifier(table)));
+        let prepared = db.prepare(&sql!("SELECT 1 FROM main.{}", quote_identifier(table)));
         if let Err(error) = prepared
             && matches!(
                 Cause::of(&error),
@@ -84,12 +84,12 @@ fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()>
     let schema = quote_identifier(schema);
     let name = quote_identifier(table);
     let stored = quote_identifier(&format!("{table}_config"));
-    let mut settings = db.prepare(&format!(
+    let mut settings = db.prepare(&sql!(
         "SELECT k, v FROM {schema}.{stored} WHERE k <> 'version'"
     ))?;
     let settings = settings.query_map((), |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))?;
     for setting in settings.collect::<rusqlite::Result<Vec<(String, rusqlite::types::Value)>>>()? {
-        let sql = format!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)");
+        let sql = sql!("INSERT INTO {schema}.{name}({name}, rank) VALUES (?1, ?2)");
         if let Err(error) = db.execute(&sql, setting) {
             // A setting that this version of FTS5 does not know stays stored for later versions.
             let is_unknown = error
@@ -106,7 +106,7 @@ fn configure(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()>
 fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
     let schema = quote_identifier(schema);
     let name = quote_identifier(table);
-    db.execute_batch(&format!(
+    db.execute_batch(&sql!(
         "INSERT INTO {schema}.{name}({name}) VALUES ('rebuild')"
     ))
 }
@@ -114,7 +114,7 @@ fn rebuild(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
 /// Makes a module discard its cached index, by rolling back a savepoint with an empty write to the
 /// table. If the module is not loaded, there is no cache.
 fn reread(db: &Connection, schema: &str, table: &str) -> rusqlite::Result<()> {
-    let sql = format!(
+    let sql = sql!(
         "DELETE FROM {}.{} WHERE 0",
         quote_identifier(schema),
         quote_identifier(table)
@@ -138,8 +138,11 @@ pub(crate) fn translate(db: &Connection, schema: &str, changeset: &[u8]) -> Resu
 }
 
 fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>> {
-    let sql = "SELECT rowid, type, name, tbl_name, ifnull(rootpage, 0), sql FROM {}.sqlite_master WHERE type = 'table'";
-    let mut rows = db.prepare(&sql.replace("{}", &quote_identifier(schema)))?;
+    let sql = sql!(
+        "SELECT rowid, type, name, tbl_name, ifnull(rootpage, 0), sql FROM {}.sqlite_master WHERE type = 'table'",
+        quote_identifier(schema)
+    );
+    let mut rows = db.prepare(&sql)?;
     let rows = rows.query_map((), |row| {
         Ok(SchemaRow {
             rowid: row.get(0)?,
@@ -251,14 +254,14 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
     };
     // The shadow table `_docsize` has a row for each indexed document.
     let id = if raw.module == "fts5" { "id" } else { "docid" };
-    let sizes = format!(
+    let sizes = sql!(
         "{}.{}",
         quote_identifier(schema),
         quote_identifier(&format!("{}_docsize", raw.table))
     );
-    let content = format!("{}.{}", quote_identifier(schema), quote_identifier(content));
+    let content = sql!("{}.{}", quote_identifier(schema), quote_identifier(content));
     let rowid = quote_identifier(rowid);
-    let sql = format!(
+    let sql = sql!(
         "SELECT (SELECT count(*) FROM {sizes}) = (SELECT count(*) FROM {content}) AND NOT EXISTS \
          (SELECT 1 FROM {sizes} WHERE {id} NOT IN (SELECT {rowid} FROM {content}))"
     );
@@ -271,10 +274,7 @@ fn is_complete(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
 fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) -> bool {
     let quoted = quote_identifier(schema);
     let name = quote_identifier(&raw.table);
-    if db
-        .prepare(&format!("SELECT 1 FROM {quoted}.{name}"))
-        .is_err()
-    {
+    if db.prepare(&sql!("SELECT 1 FROM {quoted}.{name}")).is_err() {
         return true;
     }
     match raw.module.as_str() {
@@ -285,7 +285,7 @@ fn passes_integrity_check(db: &Connection, schema: &str, raw: &ShadowChanges) ->
             checked.is_ok_and(|report| report == "ok")
         }
         _ => db
-            .execute_batch(&format!(
+            .execute_batch(&sql!(
                 "INSERT INTO {quoted}.{name}({name}) VALUES ('integrity-check')"
             ))
             .is_ok(),

@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
-use maniac_sqlite_host::{Branch, private_connection};
+use maniac_sqlite_host::{Branch, Connection, private_connection};
 use maniac_sync::{Origin, OriginLocation, SyncError, Tracking};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use crate::conflict::Conflict;

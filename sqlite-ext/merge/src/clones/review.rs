@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
+use maniac_sqlite_host::Connection;
 use maniac_store::{Snapshot, Store, VersionRef};
-use rusqlite::Connection;
 
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;

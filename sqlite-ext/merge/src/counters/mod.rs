@@ -66,7 +66,12 @@ impl Counter {
                     if is_own_row {
                         continue;
                     }
-                    for part in trigger.when.iter().chain([&write.sql]) {
+                    for part in trigger
+                        .when
+                        .as_deref()
+                        .into_iter()
+                        .chain([write.sql.as_str()])
+                    {
                         // Any name after FROM that is also a table's name is taken for a table that
                         // is read.
                         let read = names(part)

@@ -17,9 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_changeset::Op;
 use maniac_diff::match_tables;
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
+use maniac_sqlite_host::Connection;
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use super::history::is_origin;
 use super::ids::{Ids, NewIds, RowsById, changed_ids, tables_with_ids};
@@ -292,7 +293,7 @@ impl Alignment {
                 .iter()
                 .find(|(old, _)| old == table)
                 .map_or(table, |(_, new)| new);
-            db.prepare(&format!(
+            db.prepare(&sql!(
                 "SELECT 1 FROM main.{} WHERE _rowid_ = ?",
                 quote_identifier(merged_name)
             ))

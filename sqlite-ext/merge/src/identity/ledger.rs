@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_base::{BranchId, Version};
-use maniac_sqlite_host::edit_draft;
+use maniac_sql::sql;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Connection, edit_draft};
 use maniac_store::{Snapshot, Store};
-use rusqlite::Connection;
 
 use crate::error::Result;
 use crate::schema_cache::schema_of;
@@ -109,11 +109,11 @@ impl RecordKey {
 
 /// Records that a row has moved to `new`, or is gone.
 pub(crate) fn record(db: &Connection, key: &RecordKey, new: Option<i64>) -> Result<()> {
-    db.execute_batch(&format!(
+    db.execute_batch(&sql!(
         "CREATE TABLE IF NOT EXISTS main.{TABLE}({COLUMNS}, PRIMARY KEY (table_name, event, old_id)) WITHOUT ROWID"
     ))?;
     db.execute(
-        &format!("INSERT OR REPLACE INTO main.{TABLE} VALUES (?, ?, ?, ?)"),
+        &sql!("INSERT OR REPLACE INTO main.{TABLE} VALUES (?, ?, ?, ?)"),
         (&key.event, &key.table, key.old_id, new),
     )?;
     Ok(())
@@ -121,7 +121,7 @@ pub(crate) fn record(db: &Connection, key: &RecordKey, new: Option<i64>) -> Resu
 
 pub(crate) fn remove(db: &Connection, key: &RecordKey) -> Result<()> {
     db.execute(
-        &format!("DELETE FROM main.{TABLE} WHERE (event, table_name, old_id) = (?, ?, ?)"),
+        &sql!("DELETE FROM main.{TABLE} WHERE (event, table_name, old_id) = (?, ?, ?)"),
         (&key.event, &key.table, key.old_id),
     )?;
     Ok(())
@@ -141,7 +141,7 @@ pub(crate) fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<
         "DROP TABLE"
     };
     edit_draft(base, |db| {
-        Ok(db.execute_batch(&format!("{command} main.{TABLE}"))?)
+        Ok(db.execute_batch(&sql!("{command} main.{TABLE}"))?)
     })
 }
 
@@ -162,7 +162,7 @@ impl Ledger {
 
     /// Returns the number of records.
     pub(crate) fn count(&self) -> Result<i64> {
-        let sql = format!("SELECT count(*) FROM {TABLE}");
+        let sql = sql!("SELECT count(*) FROM {TABLE}");
         let mut count = 0;
         for db in &self.0 {
             count += db.query_row(&sql, [], |row| row.get::<_, i64>(0))?;
@@ -172,7 +172,7 @@ impl Ledger {
 
     /// Returns the number of records, without those that matter only once the log is pruned.
     pub(crate) fn count_of_changed_ids(&self) -> Result<i64> {
-        let sql = format!(
+        let sql = sql!(
             "SELECT count(*) FROM {TABLE} WHERE event NOT GLOB '{REPLACED}*' AND event NOT GLOB '{RESTORED}*'"
         );
         let mut count = 0;
@@ -185,9 +185,8 @@ impl Ledger {
     /// Returns true if a merge or an undo in this store has changed an id of the table.
     pub(crate) fn has_moves(&self, store: &Store, table: &str) -> Result<bool> {
         // The range selects the events with a prefix, because '~' sorts after their characters.
-        let sql = format!(
-            "SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
-        );
+        let sql =
+            sql!("SELECT 1 FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'");
         for db in &self.0 {
             for operation in ["merge", "undo"] {
                 let prefix = format!("{operation}/{}/", name_of(store));
@@ -201,7 +200,7 @@ impl Ledger {
 
     /// Returns true if any record gives a row of the table another id.
     pub(crate) fn has_moves_of_any_clone(&self, table: &str) -> Result<bool> {
-        let sql = format!("SELECT 1 FROM {TABLE} WHERE table_name = ? AND new_id <> old_id");
+        let sql = sql!("SELECT 1 FROM {TABLE} WHERE table_name = ? AND new_id <> old_id");
         for db in &self.0 {
             if db.prepare(&sql)?.exists([table])? {
                 return Ok(true);
@@ -213,7 +212,7 @@ impl Ledger {
     /// Returns the old and the new id of each recorded move in the table.
     fn moves(&self, table: &str) -> Result<Vec<[i64; 2]>> {
         let sql =
-            format!("SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND new_id NOT NULL");
+            sql!("SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND new_id NOT NULL");
         let mut moves = Vec::new();
         for db in &self.0 {
             let mut query = db.prepare(&sql)?;
@@ -255,7 +254,7 @@ impl Ledger {
         }
         edit_draft(earlier, |target| {
             for db in &self.0 {
-                let mut query = db.prepare(&format!("SELECT * FROM {TABLE}"))?;
+                let mut query = db.prepare(&sql!("SELECT * FROM {TABLE}"))?;
                 let mut rows = query.query([])?;
                 while let Some(row) = rows.next()? {
                     let key = RecordKey {
@@ -274,7 +273,7 @@ impl Ledger {
     pub(crate) fn of_event(&self, event: &str, table: &str) -> Result<BTreeMap<i64, Option<i64>>> {
         let mut ids = Vec::new();
         for db in &self.0 {
-            let mut query = db.prepare(&format!(
+            let mut query = db.prepare(&sql!(
                 "SELECT old_id, new_id FROM {TABLE} WHERE table_name = ? AND event = ?"
             ))?;
             ids.extend(query.query_map([table, event], |row| Ok((row.get(0)?, row.get(1)?)))?);
@@ -295,7 +294,7 @@ impl Ledger {
     /// Returns the keys of the table's records whose events begin with `prefix`.
     fn records(&self, prefix: &str, table: &str) -> rusqlite::Result<BTreeSet<RecordKey>> {
         // The range selects the prefix, because '~' sorts after the characters of an event.
-        let sql = format!(
+        let sql = sql!(
             "SELECT event, old_id FROM {TABLE} WHERE table_name = ?1 AND event BETWEEN ?2 AND ?2 || '~'"
         );
         let mut keys = Vec::new();

@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 
 use maniac_base::{JsonObject, Value, Version};
 use maniac_changeset::Op;
+use maniac_sql::sql;
 use maniac_sqlite_format::{has_keyword, quote_identifier};
-use maniac_sqlite_host::base_value;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Connection, base_value};
 use maniac_store::{Parents, Snapshot};
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::OptionalExtension;
 use serde_json::Map;
 
 use super::history::{is_pruned, restored_versions};
@@ -93,7 +94,7 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
 
         // Walk down from the largest id, until the first row that is unchanged.
         let mut lowest = None;
-        let mut ids = db.prepare(&format!(
+        let mut ids = db.prepare(&sql!(
             "SELECT _rowid_ FROM {} ORDER BY 1 DESC",
             quote_identifier(table)
         ))?;
@@ -306,7 +307,7 @@ fn has_equal_values(columns: &[String], rows: [&str; 2]) -> bool {
 
 /// Returns the row with an id as a JSON object, or `None` if there is none.
 fn row_json(db: &Connection, table: &str, id: i64) -> Result<Option<String>> {
-    let sql = format!(
+    let sql = sql!(
         "SELECT * FROM {} WHERE _rowid_ = ?",
         quote_identifier(table)
     );

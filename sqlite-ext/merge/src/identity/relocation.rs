@@ -3,10 +3,10 @@
 //! A merge does this so that a row has one id in all three versions. A *draft* is a private, edited
 //! copy of a snapshot. `SettingsGuard` turns off triggers and foreign key actions.
 
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{HostError, edit_draft};
+use maniac_sqlite_host::{Connection, HostError, edit_draft};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use super::ids::NewIds;
 use crate::apply::guard::SettingsGuard;
@@ -105,7 +105,7 @@ fn update(
     for (table, column) in columns {
         let table = quote_identifier(table);
         let column = quote_identifier(column);
-        db.execute_batch(&format!(
+        db.execute_batch(&sql!(
             "UPDATE OR ABORT main.{table} SET {column} = (SELECT new FROM temp.maniac_ids WHERE old = +{table}.{column}) \
              WHERE {column} IN (SELECT +old FROM temp.maniac_ids)"
         ))?;

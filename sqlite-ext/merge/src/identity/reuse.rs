@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use maniac_changeset::Op;
+use maniac_sql::{Joined, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::private_connection::{to_branch, to_snapshot};
 use maniac_sqlite_host::{Atomic, Branch, ForeignKey, edit_draft};
@@ -80,13 +81,11 @@ pub(crate) fn add_children(
         let ids = parents
             .iter()
             .filter(|(table, _)| table.eq_ignore_ascii_case(&parent))
-            .map(|(_, id)| id.to_string());
+            .map(|(_, id)| id);
         let table = quote_identifier(&child);
         let from = quote_identifier(from);
-        let ids = Vec::from_iter(ids).join(", ");
-        let mut query = db.prepare(&format!(
-            "SELECT _rowid_ FROM {table} WHERE {from} IN ({ids})"
-        ))?;
+        let ids = ids.joined(", ");
+        let mut query = db.prepare(&sql!("SELECT _rowid_ FROM {table} WHERE {from} IN ({ids})"))?;
         for id in query.query_map([], |row| row.get(0))? {
             let id = id?;
             if old.has(id)? && old.record(id)? != new.record(id)? {
@@ -103,7 +102,7 @@ pub(crate) fn without(base: &Snapshot, rows: &BTreeSet<(String, i64)>) -> Result
         let _guard = SettingsGuard::new(db)?;
         for (table, id) in rows {
             db.execute(
-                &format!(
+                &sql!(
                     "DELETE FROM main.{} WHERE _rowid_ = ?",
                     quote_identifier(table)
                 ),

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use maniac_changeset::Op;
+use maniac_sql::{Joined, sql};
 use maniac_sqlite_format::{Table, column_list, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{row_values, sql_value};
@@ -137,15 +138,12 @@ impl Uniter<'_> {
         let from = quote_identifier(&table.name);
         let tests = columns
             .iter()
-            .map(|column| format!("{} = ?", quote_identifier(column)));
-        let read = format!(
+            .map(|column| sql!("{} = ?", quote_identifier(column)));
+        let read = sql!(
             "SELECT {} FROM {from} WHERE _rowid_ = ?",
             column_list(columns)
         );
-        let find = format!(
-            "SELECT _rowid_ FROM {from} WHERE {}",
-            Vec::from_iter(tests).join(" AND ")
-        );
+        let find = sql!("SELECT _rowid_ FROM {from} WHERE {}", tests.joined(" AND "));
         let mover = to_snapshot(&self.mover)?;
         let keeper = to_snapshot(self.keeper)?;
         // The keeper may lack the table or a column, and then has no such row.

@@ -60,7 +60,7 @@ fn effects(plan: &MergePlan) -> Result<BTreeSet<(String, String, Vec<u8>)>, Merg
         add(
             statement.kind,
             &statement.name,
-            statement.sql.clone().into_bytes(),
+            statement.sql.as_bytes().to_vec(),
         );
     }
     for object in &plan.objects {

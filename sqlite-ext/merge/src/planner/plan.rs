@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use maniac_base::Value;
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{Schema, SchemaRow, quote_identifier};
 
 use super::rowids::Rowids;
@@ -129,7 +130,7 @@ pub struct Renumbered {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Statement {
     /// The SQL text to execute.
-    pub sql: String,
+    pub sql: Sql,
     /// The type of the affected object: `table`, `index`, `view` or `trigger`.
     pub kind: &'static str,
     /// The name of the affected object.
@@ -138,7 +139,7 @@ pub(crate) struct Statement {
     pub fills: bool,
     /// Equivalent statements to run if this one fails. SQLite cannot rename a table that a TEMP
     /// table shadows.
-    pub otherwise: Vec<String>,
+    pub otherwise: Vec<Sql>,
 }
 
 /// A table, index, view or trigger, as `sqlite_schema` lists it.
@@ -189,7 +190,7 @@ pub(crate) struct KeyCollision {
 
 impl MergePlan {
     /// Adds a statement about the object of this type and name.
-    pub(super) fn push(&mut self, kind: &'static str, name: &str, sql: String) {
+    pub(super) fn push(&mut self, kind: &'static str, name: &str, sql: Sql) {
         self.statements.push(Statement {
             sql,
             kind,
@@ -200,11 +201,11 @@ impl MergePlan {
     }
 
     /// Adds a statement that consists of `command` and the name of a table.
-    pub(super) fn push_for_table(&mut self, command: &str, table: &str) {
+    pub(super) fn push_for_table(&mut self, command: &'static str, table: &str) {
         self.push(
             "table",
             table,
-            format!("{command} main.{}", quote_identifier(table)),
+            sql!("{command} main.{}", quote_identifier(table)),
         );
     }
 
@@ -221,12 +222,12 @@ impl MergePlan {
     }
 
     /// Returns the statements that create and that drop TEMP copies of `index_triggers`.
-    pub(crate) fn temp_triggers(&self) -> [Vec<String>; 2] {
+    pub(crate) fn temp_triggers(&self) -> [Vec<Sql>; 2] {
         let mut creates = Vec::new();
         let mut drops = Vec::new();
         for SchemaObject { name, sql, .. } in &self.index_triggers {
-            creates.push(sql.replacen("CREATE", "CREATE TEMP", 1));
-            drops.push(format!("DROP TRIGGER temp.{}", quote_identifier(name)));
+            creates.push(Sql::unchecked(sql.replacen("CREATE", "CREATE TEMP", 1)));
+            drops.push(sql!("DROP TRIGGER temp.{}", quote_identifier(name)));
         }
         [creates, drops]
     }

@@ -6,11 +6,12 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 
 use maniac_changeset::{Record, TableHeader};
+use maniac_sql::{Joined, Sql, SqlPart, sql};
 use maniac_sqlite_format::{Collation, ROWID_NAMES, Table, TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{is_refusal, sql_value};
+use maniac_sqlite_host::{Connection, is_refusal, sql_value};
 use maniac_store::{Snapshot, StoreError};
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::OptionalExtension;
 
 use crate::error::MergeError;
 
@@ -49,7 +50,7 @@ struct RowidQuery {
     /// A name for the rowid that no column shadows.
     column: &'static str,
     /// Its parameters are numbered by the positions in the primary key.
-    sql: String,
+    sql: Sql,
 }
 
 impl RowidQuery {
@@ -63,15 +64,15 @@ impl RowidQuery {
             // The connection to a snapshot lacks the application's collations, so name only
             // SQLite's.
             let collation = match part.collation {
-                Collation::Unset | Collation::Other(_) => String::new(),
-                _ => format!(" COLLATE {}", part.collation.name()),
+                Collation::Unset | Collation::Other(_) => Sql::default(),
+                _ => sql!(" COLLATE {}", Sql::unchecked(part.collation.name())),
             };
             let name = quote_identifier(&stored.columns[part.column].name);
             let position = stored.key_position(part.column);
-            format!("{name} = ?{position}{collation}")
+            sql!("{name} = ?{position}{collation}")
         });
-        let tests = Vec::from_iter(tests).join(" AND ");
-        let sql = format!(
+        let tests = tests.joined(" AND ");
+        let sql = sql!(
             "SELECT {rowid} FROM {} WHERE {tests}",
             quote_identifier(&stored.name)
         );
@@ -88,8 +89,8 @@ pub(crate) struct PreferredRowid {
 
 impl PreferredRowid {
     /// Returns an expression that is `value` if that is free in the quoted `table`, and else NULL.
-    pub(crate) fn expression(&self, table: &str, value: &str) -> String {
-        format!(
+    pub(crate) fn expression(&self, table: &Sql, value: impl SqlPart) -> Sql {
+        sql!(
             "(SELECT {value} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {} = {value}))",
             self.column
         )

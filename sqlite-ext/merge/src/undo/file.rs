@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_connection::ConnectionError;
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{Atomic, Branch, HostError, is_refusal};
+use maniac_sqlite_host::{Atomic, Branch, Connection, HostError, is_refusal};
 use maniac_store::{Snapshot, Store};
-use rusqlite::Connection;
 
 use super::computed::{self, tables_with_formulas};
 use super::repetition::record_around;
@@ -122,7 +122,7 @@ fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
         .query_map([], |row| row.get(0))?
         .collect::<rusqlite::Result<Vec<String>>>()?
     {
-        match db.prepare(&format!("REINDEX main.{}", quote_identifier(&name))) {
+        match db.prepare(&sql!("REINDEX main.{}", quote_identifier(&name))) {
             // SQLite cannot compile the statement without the index's functions and collations.
             Err(error) if is_refusal(&error) => {
                 return refuse(

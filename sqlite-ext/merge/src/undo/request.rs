@@ -6,9 +6,8 @@
 
 use maniac_base::{BranchId, Kind, PageSource, Version};
 use maniac_history::relations::{self, Rows};
-use maniac_sqlite_host::Branch;
+use maniac_sqlite_host::{Branch, Connection};
 use maniac_store::{Snapshot, VersionRef};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use serde_json::{Map, Value};
 

@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_changeset::Op;
+use maniac_sql::{Joined, sql};
 use maniac_sqlite_format::{Schema, quote_identifier};
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use crate::column_names::likely_references;
 use crate::conflict::{Conflict, Kind, object_key};
@@ -146,9 +147,9 @@ impl ReusedIds {
             if let Some(ids) = taken.get(&*parent.name)
                 && constraints.foreign_keys.iter().all(|key| key.child != name)
             {
-                let ids = Vec::from_iter(ids.iter().map(i64::to_string)).join(", ");
+                let ids = ids.iter().joined(", ");
                 let target = format!("{}.{}", table.name, column.name);
-                let sql = format!(
+                let sql = sql!(
                     "SELECT 1 FROM {} WHERE {} IN ({ids})",
                     quote_identifier(&name.0),
                     quote_identifier(&name.1)

@@ -11,6 +11,7 @@ use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::relations::{Field, Rows};
 use maniac_history::{columns, sql_literal};
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{Schema, has_keyword, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, StoreError};
@@ -39,8 +40,8 @@ const CHECK: &str = "UPDATE OR ROLLBACK maniac_check SET";
 
 /// The lines before and after those of the rows.
 struct Frame {
-    head: Vec<String>,
-    tail: Vec<String>,
+    head: Vec<Sql>,
+    tail: Vec<Sql>,
 }
 
 impl Undo {
@@ -92,7 +93,7 @@ impl Undo {
                 .map(Ok)
                 .chain(row_lines(plan, changes))
                 .chain(tail.into_iter().map(Ok));
-            Box::new(lines.map(|line| Ok(vec![Field::Text(line?)])))
+            Box::new(lines.map(|line| Ok(vec![Field::Text(line?.into())])))
         };
         Ok((
             Merged {
@@ -108,7 +109,7 @@ impl Undo {
 fn row_lines(
     plan: MergePlan,
     changes: Spool,
-) -> impl Iterator<Item = std::result::Result<String, StoreError>> {
+) -> impl Iterator<Item = std::result::Result<Sql, StoreError>> {
     let MergePlan {
         appended,
         increments,
@@ -151,15 +152,15 @@ fn row_lines(
 }
 
 /// Returns the line for a change. An UPDATE or a DELETE must change exactly one row.
-fn row_line(sql: &str, op: Op) -> String {
+fn row_line(sql: &Sql, op: Op) -> Sql {
     if op == Op::Insert {
-        format!("; {sql}")
+        sql!("; {sql}")
     } else {
-        format!("; {sql}\n;   {CHECK} changed_rows = changes()")
+        sql!("; {sql}\n;   {CHECK} changed_rows = changes()")
     }
 }
 
-fn literal(text: &str) -> String {
+fn literal(text: &str) -> Sql {
     sql_literal(&Value::text(text))
 }
 
@@ -191,10 +192,10 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         .map(|sql| sql.chars().count())
         .sum();
     let mut head = vec![
-        "PRAGMA busy_timeout = 10000".to_owned(),
-        "BEGIN IMMEDIATE".to_owned(),
-        CHECK_TABLE.to_owned(),
-        format!(
+        "PRAGMA busy_timeout = 10000".into(),
+        "BEGIN IMMEDIATE".into(),
+        CHECK_TABLE.into(),
+        sql!(
             "INSERT OR ROLLBACK INTO maniac_check SELECT 1, total(length(sql)) = {length}, 0 FROM main.sqlite_master"
         ),
     ];
@@ -210,7 +211,7 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
     let orphans =
         "SELECT \"table\", rowid, parent, count(*) FROM pragma_foreign_key_check GROUP BY 1, 2, 3";
     if checks_keys {
-        head.push(format!("CREATE TEMP TABLE maniac_orphans AS {orphans}"));
+        head.push(sql!("CREATE TEMP TABLE maniac_orphans AS {orphans}"));
     }
 
     // SQL cannot turn triggers off, so drop them. They are recreated in their order, which is that
@@ -222,11 +223,11 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         .filter(|row| row.kind == "trigger" && is_touched(&row.table_name))
     {
         let sql = trigger.sql.as_deref().unwrap_or_default();
-        head.push(format!(
+        head.push(sql!(
             "{CHECK} same_schema = EXISTS (SELECT 1 FROM main.sqlite_master WHERE sql = {})",
             literal(sql)
         ));
-        head.push(format!(
+        head.push(sql!(
             "DROP TRIGGER main.{}",
             quote_identifier(&trigger.name)
         ));
@@ -260,12 +261,13 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
     // An index of a touched table may still exist, so create each object only if it is missing.
     tail.extend(
         missing
-            .map(|object| in_main(&object.sql).replacen("\"main\".", "IF NOT EXISTS \"main\".", 1)),
+            .map(|object| in_main(&object.sql).replacen("\"main\".", "IF NOT EXISTS \"main\".", 1))
+            .map(Sql::unchecked),
     );
     tail.extend(triggers.into_iter().map(in_main));
     tail.extend(settings(plan));
     if checks_keys {
-        tail.push(format!(
+        tail.push(sql!(
             "{CHECK} orphans = EXISTS ({orphans} EXCEPT SELECT * FROM maniac_orphans)"
         ));
         tail.push("DROP TABLE temp.maniac_orphans".into());
@@ -278,8 +280,9 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         let is_stored = ["CREATE TABLE", "CREATE INDEX", "CREATE UNIQUE"]
             .iter()
             .any(|start| line.starts_with(start));
-        *line = format!(
-            "; {line}{}",
+        *line = sql!(
+            "; {}{}",
+            *line,
             if is_stored { "; SELECT 0 WHERE 0" } else { "" }
         );
     }
@@ -291,19 +294,19 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
 }
 
 /// Returns the statements for full-text indexes, header fields and AUTOINCREMENT counters.
-fn settings(plan: &MergePlan) -> Vec<String> {
+fn settings(plan: &MergePlan) -> Vec<Sql> {
     let mut lines = Vec::from_iter(
         plan.numbers
             .iter()
-            .map(|(name, number)| format!("PRAGMA main.{name} = {number}")),
+            .map(|(name, number)| sql!("PRAGMA main.{name} = {number}")),
     );
     for index in &plan.indexes {
         let [name, config] =
             ["", "_config"].map(|suffix| quote_identifier(&format!("{}{suffix}", index.table)));
         lines.push(match index.step {
-            IndexStep::Rebuild => format!("INSERT INTO main.{name}({name}) VALUES ('rebuild')"),
+            IndexStep::Rebuild => sql!("INSERT INTO main.{name}({name}) VALUES ('rebuild')"),
             IndexStep::Configure => {
-                format!("INSERT INTO main.{name}({name}, rank) SELECT k, v FROM main.{config} WHERE k <> 'version' ORDER BY +k")
+                sql!("INSERT INTO main.{name}({name}, rank) SELECT k, v FROM main.{config} WHERE k <> 'version' ORDER BY +k")
             }
             IndexStep::Write | IndexStep::Reread | IndexStep::RebuildAfterConflicts => continue,
         });
@@ -315,10 +318,10 @@ fn settings(plan: &MergePlan) -> Vec<String> {
         };
         let table = literal(table);
         let sequence = "main.sqlite_sequence";
-        lines.push(format!(
+        lines.push(sql!(
             "INSERT INTO {sequence} SELECT {table}, 0 WHERE {table} NOT IN (SELECT name FROM {sequence})"
         ));
-        lines.push(format!(
+        lines.push(sql!(
             "UPDATE {sequence} SET seq = max(seq, {counter}) WHERE name = {table}"
         ));
     }

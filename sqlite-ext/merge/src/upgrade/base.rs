@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use maniac_changeset::Target;
 use maniac_history::settings::Settings;
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{ModuleCall, Schema, SchemaRow, Table, TableKind, quote_identifier};
-use maniac_sqlite_host::edit_draft;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Connection, edit_draft};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_TRIGGER};
 
 use super::attribution::{Attribution, UNATTRIBUTED};
@@ -158,7 +158,7 @@ impl Builder<'_> {
 
         for index in stale_indexes.into_iter().map(|name| quote_identifier(name)) {
             self.db
-                .execute_batch(&format!("INSERT INTO {index}({index}) VALUES ('rebuild')"))?;
+                .execute_batch(&sql!("INSERT INTO {index}({index}) VALUES ('rebuild')"))?;
         }
         // Remove the counters. Without one in the base, the larger one of the two sides wins.
         if schema.table("sqlite_sequence").is_some() {
@@ -231,9 +231,9 @@ impl Builder<'_> {
                     && (is_optional(row) || is_new)
                     && !row.name.starts_with("sqlite_"))
             {
-                self.db.execute_batch(&format!(
+                self.db.execute_batch(&sql!(
                     "DROP {} IF EXISTS {}",
-                    row.kind,
+                    Sql::unchecked(&row.kind),
                     quote_identifier(&row.name)
                 ))?;
             }
@@ -246,7 +246,7 @@ impl Builder<'_> {
                 && !has(ours, row)
                 && let Some(sql) = &row.sql
             {
-                self.db.execute_batch(sql)?;
+                self.db.execute_batch(&Sql::unchecked(sql))?;
             }
         }
         Ok(())

@@ -9,8 +9,7 @@ use std::rc::Rc;
 
 use maniac_sqlite_format::Schema;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{ForeignKey, encoded};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Connection, ForeignKey, encoded};
 
 use super::edits::{Edit, Edits, UpgradedSide};
 use super::row::{Cell, Layout, Row};

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use maniac_changeset::Op;
+use maniac_sql::sql;
 use maniac_sqlite_format::{Table, column_list, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{encoded, row_values};
@@ -130,7 +131,7 @@ impl Lookup<'_> {
     /// Returns the identifying values of a side's differing rows, by their ids.
     fn read(&self, side: &UpgradedSide) -> Result<BTreeMap<i64, Vec<Cell>>> {
         let columns = column_list(&self.columns);
-        let sql = format!(
+        let sql = sql!(
             "SELECT {columns} FROM {} WHERE _rowid_ = ?",
             quote_identifier(self.table)
         );

@@ -9,9 +9,12 @@ use std::rc::Rc;
 use maniac_base::{JsonObject, Value};
 use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target};
 use maniac_history::columns;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{KeyForm, Schema, column_list, quote_identifier};
-use maniac_sqlite_host::{ForeignKey, encoded, is_constraint, is_refusal, row_values, sql_value};
-use rusqlite::{Connection, OptionalExtension, params_from_iter};
+use maniac_sqlite_host::{
+    Connection, ForeignKey, encoded, is_constraint, is_refusal, placeholders, row_values, sql_value,
+};
+use rusqlite::{OptionalExtension, params_from_iter};
 
 use crate::error::Result;
 use crate::spool::Spool;
@@ -33,7 +36,7 @@ pub(crate) struct Layout {
     /// True for the rows that have NULL in their declared key.
     pub null_key: bool,
     /// The end of a statement about the row with a given key.
-    selection: String,
+    selection: Sql,
 }
 
 impl Layout {
@@ -68,16 +71,16 @@ impl Layout {
             .enumerate()
             .filter(|(_, (n, _))| table.key_position(*n) != 0);
         let (declared_key, nulls): (Vec<_>, Vec<_>) = in_key
-            .map(|(n, (_, column))| (n, format!("{} ISNULL", quote_identifier(&column.name))))
+            .map(|(n, (_, column))| (n, sql!("{} ISNULL", quote_identifier(&column.name))))
             .unzip();
         let key = if by_rowid { vec![0] } else { declared_key };
         let mut terms: Vec<_> = key
             .iter()
-            .map(|n| format!("{} = ?", quote_identifier(&columns[*n])))
+            .map(|n| sql!("{} = ?", quote_identifier(&columns[*n])))
             .collect();
         // This rowid may now belong to a row whose key is complete, which must not match.
         if target.null_key && !nulls.is_empty() {
-            terms.push(format!("({})", nulls.join(" OR ")));
+            terms.push(sql!("({})", nulls.iter().joined(" OR ")));
         }
 
         let parent = |column: &String| {
@@ -96,10 +99,10 @@ impl Layout {
             columns,
             key,
             null_key: target.null_key,
-            selection: format!(
+            selection: sql!(
                 "FROM main.{} WHERE {}",
                 quote_identifier(&table.name),
-                terms.join(" AND ")
+                terms.iter().joined(" AND ")
             ),
         }))
     }
@@ -114,7 +117,7 @@ impl Layout {
 
     /// Returns the row with a key, if `db` has it.
     pub(crate) fn read(self: &Rc<Self>, db: &Connection, key: &[Cell]) -> Result<Option<Row>> {
-        let mut select = db.prepare(&format!(
+        let mut select = db.prepare(&sql!(
             "SELECT {} {}",
             column_list(&self.columns),
             self.selection
@@ -129,7 +132,7 @@ impl Layout {
     }
 
     pub(crate) fn delete(&self, db: &Connection, key: &[Cell]) -> Result<()> {
-        db.prepare(&format!("DELETE {}", self.selection))?
+        db.prepare(&sql!("DELETE {}", self.selection))?
             .execute(params_from_iter(key.iter().map(sql_value)))?;
         Ok(())
     }
@@ -205,8 +208,8 @@ impl Row {
     /// Inserts the row. Returns false if a constraint or an indexed expression refuses it.
     pub(crate) fn insert(&self, db: &Connection) -> Result<bool> {
         let table = quote_identifier(&self.layout.table);
-        let marks = vec!["?"; self.values.len()].join(", ");
-        let sql = format!(
+        let marks = placeholders(self.values.len());
+        let sql = sql!(
             "INSERT OR IGNORE INTO main.{table}({}) VALUES ({marks})",
             column_list(&self.layout.columns)
         );

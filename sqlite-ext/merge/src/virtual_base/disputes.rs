@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use maniac_changeset::{Change, Op, TableHeader, Target};
 use maniac_history::{columns, row, sql_literal};
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
 use maniac_sqlite_host::{edit_draft, is_constraint, is_refusal};
 use maniac_store::Snapshot;
@@ -32,7 +33,7 @@ pub(crate) struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 fn written<'n>(
     names: &'n [String],
     change: &Change<'_>,
-) -> impl Iterator<Item = (&'n String, String)> {
+) -> impl Iterator<Item = (&'n String, Sql)> {
     change
         .new
         .into_iter()
@@ -42,10 +43,10 @@ fn written<'n>(
 
 /// Runs statements on a draft, and also returns the labels of those that SQLite has rejected.
 /// Each statement is given as a label and its SQL.
-fn edited(
+fn edited<L: Ord>(
     snapshot: &Snapshot,
-    statements: impl IntoIterator<Item = (String, String)>,
-) -> Result<(Snapshot, BTreeSet<String>)> {
+    statements: impl IntoIterator<Item = (L, Sql)>,
+) -> Result<(Snapshot, BTreeSet<L>)> {
     let mut rejected = BTreeSet::new();
     let draft = edit_draft(snapshot, |db| {
         // Run no triggers or foreign key actions. The draft is only compared, so it may violate
@@ -133,7 +134,7 @@ impl Disputes {
         names: &'n [String],
         header: &TableHeader<'_>,
         change: &Change<'_>,
-    ) -> Option<Vec<(&'n String, String)>> {
+    ) -> Option<Vec<(&'n String, Sql)>> {
         let disputed = self.0.get(&(header.name.to_owned(), change.key(header)))?;
         // An inserted row cannot be written in part, so all its values count.
         let is_disputed = |name| {
@@ -218,18 +219,18 @@ impl Disputes {
         [base, side]: [&Schema; 2],
         header: &TableHeader<'_>,
         change: &Change<'_>,
-    ) -> Option<String> {
+    ) -> Option<Sql> {
         let names = columns(side, header);
         let base_columns = &base.table(header.name)?.columns;
         let values = self.values(&names, header, change)?.into_iter();
         let values =
             values.filter(|(name, _)| base_columns.iter().any(|column| column.name == **name));
-        let lists = |pairs: Vec<(&String, String)>| {
+        let lists = |pairs: Vec<(&String, Sql)>| {
             let (names, values): (Vec<_>, Vec<_>) = pairs
                 .into_iter()
                 .map(|(name, value)| (quote_identifier(name), value))
                 .unzip();
-            (names.join(", "), values.join(", "))
+            (names.iter().joined(", "), values.iter().joined(", "))
         };
         let key = defined(change.keyed()).filter(|(n, _)| header.is_key(*n));
         let (key, id) = lists(
@@ -239,11 +240,11 @@ impl Disputes {
         let table = quote_identifier(header.name);
         let (names, values) = lists(values.collect());
         Some(match change.op {
-            Op::Delete => format!("DELETE FROM {table} WHERE ({key}) = ({id})"),
-            Op::Insert => format!("INSERT OR ABORT INTO {table}({names}) VALUES ({values})"),
+            Op::Delete => sql!("DELETE FROM {table} WHERE ({key}) = ({id})"),
+            Op::Insert => sql!("INSERT OR ABORT INTO {table}({names}) VALUES ({values})"),
             Op::Update if names.is_empty() => return None,
             Op::Update => {
-                format!("UPDATE OR ABORT {table} SET ({names}) = ({values}) WHERE ({key}) = ({id})")
+                sql!("UPDATE OR ABORT {table} SET ({names}) = ({values}) WHERE ({key}) = ({id})")
             }
         })
     }

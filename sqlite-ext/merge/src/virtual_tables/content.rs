@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, Token, quote_identifier, tokens};
 
 use super::triggers::feeds;
@@ -178,7 +179,7 @@ pub(crate) fn undeclared_index(
 
 /// Returns a query for the indexed columns of the content table, if `sql` creates an
 /// external-content full-text table.
-pub(crate) fn content_query(sql: &str) -> Option<String> {
+pub(crate) fn content_query(sql: &str) -> Option<Sql> {
     let call = ModuleCall::parse(sql)?;
     if !["fts4", "fts5"].contains(&call.module.as_str()) {
         return None;
@@ -193,14 +194,14 @@ pub(crate) fn content_query(sql: &str) -> Option<String> {
         .iter()
         .filter(|argument| argument.value.is_none() && is_column(&argument.text));
     // Columns are qualified, since SQLite reads an unknown bare "name" as a string literal.
-    let rowid = rowid.map_or_else(|| "rowid".to_owned(), |name| quote_identifier(&name));
+    let rowid = rowid.map_or(Sql::new("rowid"), |name| quote_identifier(&name));
     let named = [rowid]
         .into_iter()
         .chain(columns.map(|argument| quote_identifier(&argument.name)));
-    let named: Vec<String> = named.map(|name| format!("content.{name}")).collect();
-    Some(format!(
+    let named: Vec<Sql> = named.map(|name| sql!("content.{name}")).collect();
+    Some(sql!(
         "SELECT {} FROM main.{} AS content",
-        named.join(", "),
+        named.iter().joined(", "),
         quote_identifier(&table)
     ))
 }

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 
+use maniac_sql::sql;
 use maniac_sqlite_format::{Affinity, has_keyword};
 use maniac_sqlite_host::syntax::ast::{Expr, Id, Name, Operator, Stmt, TriggerCmd, TriggerEvent};
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
-use maniac_sqlite_host::{ForeignKey, ReferentialAction};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Connection, ForeignKey, ReferentialAction};
 
 use super::catalog::{Definition, OBJECTS, Reason, calls_random};
 use super::query::{Equality, Nulls, Query, Scan, Term};
@@ -167,7 +167,7 @@ impl Writes {
 }
 
 fn triggers(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
-    let query = format!("SELECT sql FROM {OBJECTS} WHERE type = 'trigger' AND lower(tbl_name) = ?");
+    let query = sql!("SELECT sql FROM {OBJECTS} WHERE type = 'trigger' AND lower(tbl_name) = ?");
     db.prepare(&query)?
         .query_map([table], |row| row.get(0))?
         .collect()

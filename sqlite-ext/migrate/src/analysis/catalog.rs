@@ -5,8 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use maniac_sql::{AsSql, sql};
 use maniac_sqlite_format::{Affinity, Collation, Encoding, Generated, ROWID_NAMES, Table};
-use rusqlite::{Connection, OptionalExtension};
+use maniac_sqlite_host::Connection;
+use rusqlite::OptionalExtension;
 
 use crate::script::with_actions;
 
@@ -44,9 +46,8 @@ pub(crate) struct Definition {
 impl Definition {
     /// Returns `None` for a view, a virtual table or a missing table.
     pub(crate) fn read(db: &Connection, name: &str) -> Option<Definition> {
-        let query = format!(
-            "SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?"
-        );
+        let query =
+            sql!("SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?");
         let sql: String = db.query_row(&query, [name], |row| row.get(0)).ok()?;
         let name = name.to_owned();
         let table = Table::from_sql(&name, &sql, Encoding::Utf8).ok()?;
@@ -169,12 +170,12 @@ impl Program {
     /// that includes the checks and the actions of foreign keys.
     pub(crate) fn compile(
         db: &Connection,
-        sql: &str,
+        sql: impl AsSql,
         has_foreign_keys: bool,
     ) -> rusqlite::Result<Program> {
         // `with_actions` enables triggers, so that their programs are listed too.
         let instructions: Vec<Instruction> = with_actions(db, has_foreign_keys, || {
-            db.prepare(&format!("EXPLAIN {sql}"))?
+            db.prepare(&sql!("EXPLAIN {sql}"))?
                 .query_map([], Instruction::read)?
                 .collect()
         })?;
@@ -184,7 +185,7 @@ impl Program {
         let creates_table = instructions
             .iter()
             .any(|instruction| instruction.opcode == "CreateBtree");
-        let mut owner = db.prepare(&format!(
+        let mut owner = db.prepare(&sql!(
             "SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"
         ))?;
         let mut program = Program::default();

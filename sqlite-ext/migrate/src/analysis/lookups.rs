@@ -6,6 +6,7 @@
 //! results, and all others are *lookups*. A table's *origins* are the tables of the source from
 //! which its rows come, and a *free* row belongs to no single row of those.
 
+use maniac_sql::sql;
 use maniac_sqlite_format::{Collation, has_keyword};
 
 use super::catalog::Reason;
@@ -246,7 +247,7 @@ fn collated(left: &Term, right: &Term) -> Option<(Term, Term)> {
         _ => return None,
     };
     let with_collation = |term: &Term| Term {
-        sql: format!("({}){suffix}", term.sql),
+        sql: sql!("({}){suffix}", term.sql),
         ..term.clone()
     };
     Some((with_collation(left), with_collation(right)))

@@ -23,9 +23,10 @@ mod syntax;
 
 use std::collections::BTreeSet;
 
+use maniac_sql::sql;
 use maniac_sqlite_format::tokens;
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::name_of;
-use rusqlite::Connection;
 
 use self::actions::{Event, Referrer};
 pub(crate) use self::catalog::Definition;
@@ -491,7 +492,7 @@ fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Re
 
 /// Returns the schema number and the lower-case name of each table.
 fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, String)>> {
-    let query = format!("SELECT db, lower(name) FROM {OBJECTS} WHERE type = 'table'");
+    let query = sql!("SELECT db, lower(name) FROM {OBJECTS} WHERE type = 'table'");
     db.prepare(&query)?
         .query_map([], |row| row.try_into())?
         .collect()

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 
 use super::catalog::{Column, Definition};
@@ -15,7 +16,7 @@ use super::catalog::{Column, Definition};
 pub(crate) struct Term {
     /// An index into [`Query::scans`].
     pub scan: usize,
-    pub sql: String,
+    pub sql: Sql,
     /// The column for each name in `sql`.
     pub columns: BTreeMap<String, Column>,
     pub is_column: bool,
@@ -48,7 +49,7 @@ impl Term {
             return None;
         }
         Some(Term {
-            sql: format!("({}) IS NULL", self.sql),
+            sql: sql!("({}) IS NULL", self.sql),
             is_column: false,
             ..self.clone()
         })

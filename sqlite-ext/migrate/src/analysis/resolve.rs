@@ -7,12 +7,13 @@
 //! scan's row. An expression is *opaque* if it may depend on anything else. An error is the reason
 //! why the statement cannot be traced row by row.
 
+use maniac_sql::{Sql, sql};
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::ast::{
     As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name,
     OneSelect, Operator, ResultColumn, Select, SelectTable, With,
 };
 use maniac_sqlite_host::syntax::name_of;
-use rusqlite::Connection;
 
 use super::catalog::{Column, Definition, Reason, is_random};
 use super::query::{Equality, Nulls, Scan, Term};
@@ -81,7 +82,7 @@ impl<'c> Resolver<'c> {
         let tables = with.map_or(&[][..], |with| with.ctes);
         self.common_tables
             .extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
-        let find_object = format!(
+        let find_object = sql!(
             "SELECT 1 FROM {} WHERE lower(name) = ?",
             super::catalog::OBJECTS
         );
@@ -376,7 +377,10 @@ impl<'c> Resolver<'c> {
             columns.len() == 1
                 && self.scope.scans.contains(&term.scan)
                 && !self.scans[term.scan].is_optional
-                && (!is_grouped || groups.iter().any(|group| group.to_string() == term.sql))
+                && (!is_grouped
+                    || groups
+                        .iter()
+                        .any(|group| group.to_string() == term.sql.as_str()))
         }))
     }
 
@@ -579,7 +583,7 @@ fn term_of(value: &Expr<'_>, uses: &Uses) -> Option<Term> {
     }
     Some(Term {
         scan,
-        sql: value.to_string(),
+        sql: Sql::unchecked(value.to_string()),
         columns: uses
             .columns
             .iter()

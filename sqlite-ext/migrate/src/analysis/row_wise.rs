@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use rusqlite::Connection;
+use maniac_sqlite_host::Connection;
 
 use super::actions::{Event, Writes, triggers_mention};
 use super::catalog::{Column, Definition, Reason};

@@ -6,12 +6,12 @@
 //! statement cannot be traced row by row.
 
 use maniac_sqlite_format::tokens;
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::ast::{
     CreateTableBody, Distinctness, Expr, InsertBody, OneSelect, ResolveType, ResultColumn, Select,
     Stmt,
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
-use rusqlite::Connection;
 
 use super::catalog::Reason;
 use super::query::{Query, Stored, Term};

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use maniac_base::{PageError, PageNo, PageSource, Value};
 use maniac_changeset::{Item, Reader};
 use maniac_diff::{TableFilter, Tracker};
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{Schema, SchemaRow, Selection, quote_identifier, tokens};
 use maniac_store::Snapshot;
 
@@ -120,7 +121,7 @@ pub fn diff_sql(
     let (new_tables, new_others) = replaced(new);
 
     // Write the statements that come before and after those for the rows.
-    let mut start = vec!["PRAGMA foreign_keys = OFF;".to_owned(), "BEGIN;".to_owned()];
+    let mut start = vec!["PRAGMA foreign_keys = OFF;".into(), "BEGIN;".into()];
     start.extend(
         old_others
             .into_iter()
@@ -135,7 +136,7 @@ pub fn diff_sql(
         &written,
         only.is_none(),
     ));
-    end.push("COMMIT;".to_owned());
+    end.push("COMMIT;".into());
 
     // The statements for the rows are written on demand, one piece at a time.
     let snapshots = [from.clone(), to.clone()];
@@ -152,7 +153,7 @@ pub fn diff_sql(
         match batch {
             Ok(statements) => statements
                 .into_iter()
-                .map(|sql| Ok(vec![Field::Text(sql)]))
+                .map(|sql| Ok(vec![Field::Text(sql.into())]))
                 .collect(),
             Err(error) => vec![Err(error)],
         }
@@ -178,35 +179,35 @@ fn is_relation(row: &SchemaRow) -> bool {
     row.kind == "table" || row.kind == "view"
 }
 
-fn text(text: &str) -> String {
+fn text(text: &str) -> Sql {
     sql_literal(&Value::text(text))
 }
 
 /// As in the shell's `.dump`, a virtual table is defined without calling its module.
-fn edit_schema(statement: String) -> Vec<String> {
+fn edit_schema(statement: Sql) -> Vec<Sql> {
     vec![
-        "PRAGMA writable_schema = ON;".to_owned(),
+        "PRAGMA writable_schema = ON;".into(),
         statement,
-        "PRAGMA writable_schema = RESET;".to_owned(),
+        "PRAGMA writable_schema = RESET;".into(),
     ]
 }
 
 /// Returns the statements that drop an object. A table without a root page is a virtual table.
-fn drop_object(row: &SchemaRow) -> Vec<String> {
+fn drop_object(row: &SchemaRow) -> Vec<Sql> {
     match (&*row.kind, row.root) {
-        ("table", 0) => edit_schema(format!(
+        ("table", 0) => edit_schema(sql!(
             "DELETE FROM sqlite_schema WHERE type = 'table' AND name = {};",
             text(&row.name)
         )),
-        (kind, _) => vec![format!(
+        (kind, _) => vec![sql!(
             "DROP {} {};",
-            kind.to_ascii_uppercase(),
+            Sql::unchecked(kind.to_ascii_uppercase()),
             quote_identifier(&row.name)
         )],
     }
 }
 
-fn create_object(row: &SchemaRow) -> Vec<String> {
+fn create_object(row: &SchemaRow) -> Vec<Sql> {
     let name = text(&row.name);
     let sql = row.sql.as_deref().unwrap_or_default();
     // A trailing comment would swallow the semicolon, so end the statement at its last token.
@@ -214,27 +215,22 @@ fn create_object(row: &SchemaRow) -> Vec<String> {
         .and_then(|tokens| Some(tokens.last()?.end()))
         .unwrap_or(sql.len());
     match (&*row.kind, row.root) {
-        ("table", 0) => edit_schema(format!(
+        ("table", 0) => edit_schema(sql!(
             "INSERT INTO sqlite_schema VALUES ('table', {name}, {name}, 0, {});",
             text(sql)
         )),
-        _ => vec![format!("{};", &sql[..end])],
+        _ => vec![sql!("{};", Sql::unchecked(&sql[..end]))],
     }
 }
 
 /// Sets the counters of the `written` tables, and if `is_whole` also the other changed settings.
-fn settings(
-    old: &Settings,
-    new: &Settings,
-    written: &HashSet<String>,
-    is_whole: bool,
-) -> Vec<String> {
+fn settings(old: &Settings, new: &Settings, written: &HashSet<String>, is_whole: bool) -> Vec<Sql> {
     let header = new
         .header
         .iter()
         .filter(|(name, value)| is_whole && old.header[*name] != **value);
     let mut statements: Vec<_> = header
-        .map(|(name, value)| format!("PRAGMA {name} = {value};"))
+        .map(|(name, value)| sql!("PRAGMA {name} = {value};"))
         .collect();
     let tables: BTreeSet<_> = old.sequences.keys().chain(new.sequences.keys()).collect();
     for table in tables {
@@ -243,9 +239,9 @@ fn settings(
         if written.contains(&table.to_ascii_lowercase())
             || (is_whole && old.sequences.get(table) != counter)
         {
-            statements.push(format!("DELETE FROM sqlite_sequence WHERE name = {name};"));
+            statements.push(sql!("DELETE FROM sqlite_sequence WHERE name = {name};"));
             if let Some(counter) = counter {
-                statements.push(format!(
+                statements.push(sql!(
                     "INSERT INTO sqlite_sequence VALUES ({name}, {counter});"
                 ));
             }
@@ -255,7 +251,7 @@ fn settings(
 }
 
 /// Returns a statement for each change in `piece`, a changeset that leads to `to`.
-fn statements(piece: &[u8], to: &Snapshot, schema: &Schema) -> Result<Vec<String>, HistoryError> {
+fn statements(piece: &[u8], to: &Snapshot, schema: &Schema) -> Result<Vec<Sql>, HistoryError> {
     let mut statements = Vec::new();
     let mut current = None;
     for item in Reader::new(piece) {

@@ -1,5 +1,7 @@
 //! Tokenizes schema statements, and quotes and unquotes identifiers.
 
+use maniac_sql::{Joined, Sql};
+
 /// The lexical class of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -61,23 +63,21 @@ impl<'t> Token<'t> {
 }
 
 /// Returns `name` as a double-quoted SQL identifier.
-pub fn quote_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+pub fn quote_identifier(name: &str) -> Sql {
+    maniac_sql::ident(name)
 }
 
 /// Returns the quoted names, separated by commas.
-pub fn column_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    let quoted = Vec::from_iter(
-        names
-            .into_iter()
-            .map(|name| quote_identifier(name.as_ref())),
-    );
-    quoted.join(", ")
+pub fn column_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> Sql {
+    names
+        .into_iter()
+        .map(|name| quote_identifier(name.as_ref()))
+        .joined(", ")
 }
 
 /// Returns `text` as an SQL string literal.
-pub fn quote_literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
+pub fn quote_literal(text: &str) -> Sql {
+    maniac_sql::literal(text)
 }
 
 /// Removes the quotes from a name or string and unescapes doubled quotes.

@@ -22,9 +22,9 @@ mod row;
 mod state;
 mod suspects;
 
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use self::model::Model;
 use self::resolver::Resolver;

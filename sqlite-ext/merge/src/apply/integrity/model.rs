@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{Generated, Schema, Table, TableKind, Token, quote_identifier, tokens};
-use maniac_sqlite_host::{ForeignKey, ReferentialAction};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Connection, ForeignKey, ReferentialAction};
 
 use crate::error::Result;
 use crate::expressions::{IndexExpressions, parenthesized};
@@ -44,9 +44,9 @@ pub(crate) struct Relation {
 #[derive(Default)]
 pub(crate) struct UniqueKey {
     /// The SQL of each indexed column or expression, with its collation.
-    pub terms: Vec<String>,
+    pub terms: Vec<Sql>,
     /// The condition of a partial index.
-    pub filter: Option<String>,
+    pub filter: Option<Sql>,
     /// The columns in the terms.
     pub columns: Vec<usize>,
     /// True for the primary key, and if a rule says that rows with equal values are one row.
@@ -191,7 +191,7 @@ impl Relation {
                 .filter_map(|name| table.position(name)),
         );
         for (n, key) in unique_keys.iter_mut().enumerate() {
-            let named_columns = |sql: &String| columns(&tokens(sql).unwrap_or_default());
+            let named_columns = |sql: &Sql| columns(&tokens(sql).unwrap_or_default());
             key.columns = key.terms.iter().flat_map(named_columns).collect();
             // If the table has a primary key, it is the first of the unique keys.
             key.identifies = (n == 0 && !table.key.is_empty())
@@ -258,7 +258,7 @@ impl Relation {
             let key = unique_keys
                 .last_mut()
                 .expect("a key begins with its first term");
-            key.terms.push(format!(
+            key.terms.push(sql!(
                 "({expression}) COLLATE {}",
                 quote_identifier(&collation)
             ));
@@ -267,12 +267,12 @@ impl Relation {
     }
 
     /// Returns the table's name for SQL.
-    pub(crate) fn quoted(&self) -> String {
-        format!("main.{}", quote_identifier(&self.table.name))
+    pub(crate) fn quoted(&self) -> Sql {
+        sql!("main.{}", quote_identifier(&self.table.name))
     }
 
     /// Returns a column's name for SQL.
-    pub(crate) fn column(&self, n: usize) -> String {
+    pub(crate) fn column(&self, n: usize) -> Sql {
         quote_identifier(&self.table.columns[n].name)
     }
 

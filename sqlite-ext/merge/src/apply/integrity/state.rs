@@ -8,9 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use maniac_base::Value;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Affinity, Collation, Column, quote_identifier};
-use maniac_sqlite_host::{base_value, is_constraint};
-use rusqlite::{Connection, Result, StatementStatus};
+use maniac_sqlite_host::{Connection, base_value, is_constraint};
+use rusqlite::{Result, StatementStatus};
 
 use super::model::{Model, Reference, Relation, UniqueKey};
 use super::row::{Row, Values};
@@ -114,7 +115,7 @@ impl<'c> Rows<'c> {
     fn select<'m>(
         &self,
         relation: &'m Relation,
-        condition: &str,
+        condition: &Sql,
         values: Values,
     ) -> Result<Vec<Row<'m>>> {
         // A side that lacks the table has none of its rows.
@@ -141,9 +142,9 @@ impl<'c> Rows<'c> {
                 "NULL".into()
             }
         }));
-        let columns = columns.join(", ");
+        let columns = columns.iter().joined(", ");
         let rowid = relation.rowid.unwrap_or("NULL");
-        let sql = format!(
+        let sql = sql!(
             "SELECT {columns}, {rowid} FROM {} WHERE {condition}",
             relation.quoted()
         );
@@ -166,17 +167,17 @@ impl<'c> Rows<'c> {
     }
 
     /// Returns the condition that selects a row by its key, with its parameters.
-    fn address(&self, row: &Row<'_>) -> (String, Values) {
+    fn address(&self, row: &Row<'_>) -> (Sql, Values) {
         let relation = row.relation;
         if row.primary_key().is_none() {
             let rowid = row.rowid.map_or(Value::Null, Value::Integer);
             return (
-                format!("{} = ?", relation.rowid.unwrap_or("NULL")),
+                sql!("{} = ?", relation.rowid.unwrap_or("NULL")),
                 vec![rowid],
             );
         }
         let parts = relation.table.key.iter().map(|part| {
-            let test = format!(
+            let test = sql!(
                 "{} = ? {}",
                 relation.column(part.column),
                 self.collate(&part.collation)
@@ -187,14 +188,14 @@ impl<'c> Rows<'c> {
             )
         });
         let (tests, values): (Vec<_>, _) = parts.unzip();
-        (tests.join(" AND "), values)
+        (tests.iter().joined(" AND "), values)
     }
 
-    fn collate(&self, collation: &Collation) -> String {
+    fn collate(&self, collation: &Collation) -> Sql {
         match collation {
             // A side's connection lacks the application's collations, so compare bytewise there.
             Collation::Other(_) if self.tables.is_some() => "COLLATE BINARY".into(),
-            _ => format!("COLLATE {}", quote_identifier(collation.name())),
+            _ => sql!("COLLATE {}", quote_identifier(collation.name())),
         }
     }
 
@@ -214,7 +215,7 @@ impl<'c> Rows<'c> {
         values: &Values,
     ) -> Result<Vec<Row<'m>>> {
         let test = |&n: &usize| {
-            format!(
+            sql!(
                 "{} IS ? {}",
                 relation.column(n),
                 self.collate(&relation.table.columns[n].collation)
@@ -226,7 +227,7 @@ impl<'c> Rows<'c> {
             .map(|(&n, value)| self.exchanged(relation, n, value));
         self.select(
             relation,
-            &Vec::from_iter(columns.iter().map(test)).join(" AND "),
+            &columns.iter().map(test).joined(" AND "),
             values.collect(),
         )
     }
@@ -273,12 +274,12 @@ impl<'c> Rows<'c> {
             // The first test can use an index, and the second one is exact.
             // A parent's text also matches a child's number, which SQLite converts to text.
             let candidates = match to.affinity {
-                Affinity::Text => format!("IN (?{n}, CAST(?{n} AS NUMERIC))"),
-                _ => format!("= {typed}"),
+                Affinity::Text => sql!("IN (?{n}, CAST(?{n} AS NUMERIC))"),
+                _ => sql!("= {typed}"),
             };
-            format!("{from} {collate} {candidates} AND +{from} = {typed} {collate}")
+            sql!("{from} {collate} {candidates} AND +{from} = {typed} {collate}")
         });
-        self.select(child, &Vec::from_iter(tests).join(" AND "), values.clone())
+        self.select(child, &tests.joined(" AND "), values.clone())
     }
 
     /// Returns all rows that violate a foreign key, in one pass over their table.
@@ -286,21 +287,19 @@ impl<'c> Rows<'c> {
         let [child, parent] = model.ends(key);
         // The unary `+` removes the child's affinity, so that only the parent's applies.
         let tests = key.from.iter().zip(&key.to).map(|(&from, &to)| {
-            let from = format!("{}.{}", child.quoted(), child.column(from));
+            let from = sql!("{}.{}", child.quoted(), child.column(from));
             (
-                format!("{from} NOT NULL"),
-                format!("maniac_parent.{} = +{from}", parent.column(to)),
+                sql!("{from} NOT NULL"),
+                sql!("maniac_parent.{} = +{from}", parent.column(to)),
             )
         });
         let (refers, matches): (Vec<_>, Vec<_>) = tests.unzip();
-        let refers = refers.join(" AND ");
-        let matches = matches.join(" AND ");
+        let refers = refers.iter().joined(" AND ");
+        let matches = matches.iter().joined(" AND ");
         let parent = parent.quoted();
         self.select(
             child,
-            &format!(
-                "{refers} AND NOT EXISTS (SELECT 1 FROM {parent} maniac_parent WHERE {matches})"
-            ),
+            &sql!("{refers} AND NOT EXISTS (SELECT 1 FROM {parent} maniac_parent WHERE {matches})"),
             Vec::new(),
         )
     }
@@ -340,27 +339,27 @@ impl<'c> Rows<'c> {
             .zip(&row.values)
             .enumerate()
             .map(|(n, (column, value))| {
-                format!(
+                sql!(
                     "{} {} AS {}",
                     typed(n + 1, value, column),
                     self.collate(&column.collation),
                     relation.column(n)
                 )
             });
-        let given = format!(
+        let given = sql!(
             "(SELECT {}) {}",
-            Vec::from_iter(fields).join(", "),
+            fields.joined(", "),
             quote_identifier(&relation.table.name)
         );
         for key in keys {
-            let filter = key.filter.as_deref().unwrap_or("1");
+            let filter = key.filter.clone().unwrap_or(Sql::new("1"));
             let tests = key
                 .terms
                 .iter()
-                .map(|term| format!(" AND {term} = +(SELECT {term} FROM {given} WHERE {filter})"));
+                .map(|term| sql!(" AND {term} = +(SELECT {term} FROM {given} WHERE {filter})"));
             rows.extend(self.select(
                 relation,
-                &format!("({filter}){}", String::from_iter(tests)),
+                &sql!("({filter}){}", Sql::from_iter(tests)),
                 row.values.clone(),
             )?);
         }
@@ -373,7 +372,7 @@ impl<'c> Rows<'c> {
         let evaluate = |column: &Column| match (&column.default, &column.default_sql) {
             (None, Some(sql)) => {
                 let db = self.statements.borrow().db;
-                db.query_row(&format!("SELECT {sql}"), [], |row| {
+                db.query_row(&sql!("SELECT {}", Sql::unchecked(sql)), [], |row| {
                     Ok(base_value(row.get_ref(0)?).into_owned())
                 })
             }
@@ -385,7 +384,7 @@ impl<'c> Rows<'c> {
             .collect()
     }
 
-    pub(crate) fn execute(&self, sql: &str) -> Result<()> {
+    pub(crate) fn execute(&self, sql: &'static str) -> Result<()> {
         self.statements.borrow().db.execute_batch(sql)
     }
 
@@ -394,7 +393,7 @@ impl<'c> Rows<'c> {
         let last = rowids.entry(row.relation.table.name.clone()).or_default();
         *last = row.rowid.unwrap_or(0).max(*last);
         let (condition, values) = self.address(row);
-        let sql = format!("DELETE FROM {} WHERE {condition}", row.relation.quoted());
+        let sql = sql!("DELETE FROM {} WHERE {condition}", row.relation.quoted());
         self.statements.borrow_mut().run(&sql, values)?;
         Ok(())
     }
@@ -407,11 +406,11 @@ impl<'c> Rows<'c> {
             .writable()
             .map(|n| (relation.column(n), row.values[n].clone()))
             .unzip();
-        let mut marks = vec!["?".to_owned(); names.len()];
+        let mut marks = vec![Sql::new("?"); names.len()];
         if let Some(name) = relation.rowid {
             // Prefer the row's own rowid, then one after all deleted rows, then SQLite's choice.
             names.push(name.into());
-            marks.push(format!(
+            marks.push(sql!(
                 "coalesce((SELECT :id WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {name} = :id)), \
                  (SELECT :next WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {name} >= :next)))"
             ));
@@ -422,10 +421,10 @@ impl<'c> Rows<'c> {
                 .and_then(|last| last.checked_add(1));
             values.extend([row.rowid, next].map(|rowid| rowid.map_or(Value::Null, Value::Integer)));
         }
-        let sql = format!(
+        let sql = sql!(
             "INSERT OR ABORT INTO {table}({}) VALUES ({})",
-            names.join(", "),
-            marks.join(", ")
+            names.iter().joined(", "),
+            marks.iter().joined(", ")
         );
         self.write(&sql, values, |db| Row {
             rowid: Some(db.last_insert_rowid()),
@@ -448,13 +447,11 @@ impl<'c> Rows<'c> {
         if columns.is_empty() || sets_generated || clears_rowid {
             return Ok(Err("the column cannot take the value".into()));
         }
-        let sets = Vec::from_iter(
-            columns
-                .iter()
-                .map(|&n| format!("{} = ?", relation.column(n))),
-        )
-        .join(", ");
-        let sql = format!(
+        let sets = columns
+            .iter()
+            .map(|&n| sql!("{} = ?", relation.column(n)))
+            .joined(", ");
+        let sql = sql!(
             "UPDATE OR ABORT {} SET {sets} WHERE {condition}",
             relation.quoted()
         );
@@ -467,7 +464,7 @@ impl<'c> Rows<'c> {
     /// Runs a write, and reads its row back. `written` returns a row with the key to read.
     fn write<'m>(
         &self,
-        sql: &str,
+        sql: &Sql,
         values: Values,
         written: impl Fn(&Connection) -> Row<'m>,
     ) -> Attempt<Row<'m>> {
@@ -484,11 +481,11 @@ impl<'c> Rows<'c> {
 }
 
 /// Returns parameter `n`, which holds a value of `column`, with the affinity of that column.
-fn typed(n: usize, value: &Value<'_>, column: &Column) -> String {
+fn typed(n: usize, value: &Value<'_>, column: &Column) -> Sql {
     match (column.affinity, value) {
-        (Affinity::Text, Value::Text(_)) => format!("CAST(?{n} AS TEXT)"),
+        (Affinity::Text, Value::Text(_)) => sql!("CAST(?{n} AS TEXT)"),
         (Affinity::Text | Affinity::Blob, _)
-        | (_, Value::Null | Value::Text(_) | Value::Blob(_)) => format!("?{n}"),
-        _ => format!("CAST(?{n} AS NUMERIC)"),
+        | (_, Value::Null | Value::Text(_) | Value::Blob(_)) => sql!("?{n}"),
+        _ => sql!("CAST(?{n} AS NUMERIC)"),
     }
 }

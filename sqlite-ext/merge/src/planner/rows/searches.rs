@@ -13,11 +13,11 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
+use maniac_sql::sql;
 use maniac_sqlite_format::{ModuleCall, Schema, Table, has_keyword};
-use maniac_sqlite_host::is_refusal;
 use maniac_sqlite_host::private_connection::to_snapshot;
+use maniac_sqlite_host::{Connection, is_refusal};
 use maniac_store::{Draft, Snapshot};
-use rusqlite::Connection;
 
 use crate::conflict::{Conflict, THEIRS};
 use crate::error::Result;
@@ -511,7 +511,7 @@ impl Definition<'_> {
             return Ok(true);
         };
         // Compare the number of all documents with the sum of the numbers of each kind.
-        let mut sql = format!(
+        let mut sql = sql!(
             "SELECT (SELECT count(*) FROM {}) = 0",
             shadow_table(self.name(), "content")
         );
@@ -519,10 +519,10 @@ impl Definition<'_> {
             let Some(theirs) = &search.versions[THEIR_VERSION] else {
                 continue;
             };
-            sql += &format!(
+            sql.push(sql!(
                 " + (SELECT count(*) FROM ({}))",
                 Reader::new(db, &theirs.table, search)?.documents_sql
-            );
+            ));
         }
         Ok(db.query_row(&sql, [], |row| row.get(0))?)
     }

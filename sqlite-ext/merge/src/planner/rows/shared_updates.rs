@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use maniac_changeset::{Change, Op, TableHeader};
+use maniac_sql::sql;
 use maniac_sqlite_format::{Schema, TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{row_values, sql_value};
+use maniac_sqlite_host::{Connection, row_values, sql_value};
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use super::reused_keys::{ReusedKeys, RowId};
 use crate::conflict::{Conflict, Kind};
@@ -196,10 +196,10 @@ fn ids_with_moved_value(
     ids: &BTreeSet<i64>,
 ) -> Result<BTreeSet<i64>> {
     let from = quote_identifier(table);
-    let name = format!("t.{}", quote_identifier(column));
+    let name = sql!("t.{}", quote_identifier(column));
     let read_sql =
-        format!("SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'");
-    let find_sql = format!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?");
+        sql!("SELECT {name} FROM {from} t WHERE _rowid_ = ? AND typeof({name}) = 'text'");
+    let find_sql = sql!("SELECT 1 FROM {from} t WHERE _rowid_ <> ? AND {name} = ?");
     let mut moved = BTreeSet::new();
     for (one, other) in [(before, after), (after, before)] {
         // A version may lack the table or the column, and then proves nothing.

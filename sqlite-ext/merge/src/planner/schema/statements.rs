@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{
     Generated, Schema, Table, TableKind, column_list, has_keyword, merged_statement,
     quote_identifier, same_statement, tokens,
@@ -145,7 +146,7 @@ pub(crate) fn plan(
             plan.push(
                 kind,
                 name,
-                format!("DROP {kind} IF EXISTS main.{}", quote_identifier(name)),
+                sql!("DROP {kind} IF EXISTS main.{}", quote_identifier(name)),
             );
         }
     }
@@ -310,7 +311,7 @@ fn plan_tables(
         let Some(ours) = &lineage.ours else { continue };
         let table = &*ours.table;
         let name = ours.table.name.clone();
-        let sql = format!(
+        let sql = sql!(
             "ALTER TABLE main.{} RENAME TO {}",
             quote_identifier(&name),
             quote_identifier(temporary)
@@ -363,20 +364,20 @@ fn plan_tables(
 }
 
 /// Returns statements that move a table's rows to a new table without ALTER TABLE.
-fn moved_by_copy(table: &Table, temporary: &str) -> Vec<String> {
+fn moved_by_copy(table: &Table, temporary: &str) -> Vec<Sql> {
     let columns = column_list(table.changeset_columns().map(|(_, column)| &column.name));
     let name = quote_identifier(&table.name);
     let temporary = quote_identifier(temporary);
     let rowid = match rowid_name([table]) {
-        Some(rowid) if !table.without_rowid => format!("{rowid}, "),
-        _ => String::new(),
+        Some(rowid) if !table.without_rowid => sql!("{rowid}, "),
+        _ => Sql::default(),
     };
     vec![
-        format!("CREATE TABLE main.{temporary} AS SELECT {columns} FROM main.{name} WHERE 0"),
-        format!(
+        sql!("CREATE TABLE main.{temporary} AS SELECT {columns} FROM main.{name} WHERE 0"),
+        sql!(
             "INSERT INTO main.{temporary}({rowid}{columns}) SELECT {rowid}{columns} FROM main.{name}"
         ),
-        format!("DROP TABLE main.{name}"),
+        sql!("DROP TABLE main.{name}"),
     ]
 }
 
@@ -403,8 +404,8 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
         && new.rowid_alias.is_none()
         && let Some(rowid) = rowid_name([&**old, new])
     {
-        to.push(rowid.to_owned());
-        from.push(rowid.to_owned());
+        to.push(Sql::new(rowid));
+        from.push(Sql::new(rowid));
     }
     debug_assert!(matches!(
         new.kind,
@@ -412,9 +413,9 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
     ));
 
     let name = quote_identifier(&new.name);
-    let to = to.join(", ");
-    let from = from.join(", ");
-    let sql = format!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{temporary}");
+    let to = to.iter().joined(", ");
+    let from = from.iter().joined(", ");
+    let sql = sql!("INSERT OR ABORT INTO main.{name}({to}) SELECT {from} FROM main.{temporary}");
     plan.statements.push(Statement {
         sql,
         kind: "table",
@@ -422,14 +423,14 @@ fn copy(lineage: &Lineage, merged: &MergedTable, temporary: &str, plan: &mut Mer
         fills: true,
         otherwise: Vec::new(),
     });
-    plan.push("table", &new.name, format!("DROP TABLE main.{temporary}"));
+    plan.push("table", &new.name, sql!("DROP TABLE main.{temporary}"));
     // The copy may convert values to new affinities, so they cannot be compared with old ones.
     plan.reshaped.push(new.name.clone());
 }
 
 /// Qualifies the name in a stored CREATE statement. SQLite would otherwise create an index or a
 /// trigger on a TEMP table of the same name.
-pub(crate) fn in_main(create: &str) -> String {
+pub(crate) fn in_main(create: &str) -> Sql {
     let tokens = tokens(create).unwrap_or_default();
     let after_kind = tokens
         .splitn(2, |token| {
@@ -444,13 +445,13 @@ pub(crate) fn in_main(create: &str) -> String {
     match from_name {
         // A name that a dot follows is a schema's name, so the statement is qualified already.
         [name, next, ..] if !next.is_sign(".") => {
-            format!(
+            sql!(
                 "{}\"main\".{}",
-                &create[..name.start],
-                &create[name.start..]
+                Sql::unchecked(&create[..name.start]),
+                Sql::unchecked(&create[name.start..])
             )
         }
-        _ => create.to_owned(),
+        _ => Sql::unchecked(create),
     }
 }
 

@@ -6,9 +6,10 @@ use std::fmt;
 
 use maniac_base::Value;
 use maniac_history::sql_literal;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{Generated, Table, column_list, quote_identifier, tokens};
-use maniac_sqlite_host::{is_refusal, row_values, sql_value};
-use rusqlite::{Connection, OptionalExtension, params_from_iter};
+use maniac_sqlite_host::{Connection, is_refusal, row_values, sql_value};
+use rusqlite::{OptionalExtension, params_from_iter};
 
 use super::operations::Operations;
 use crate::error::Result;
@@ -41,10 +42,7 @@ impl fmt::Display for RowKey {
 /// Where a database keeps the result of a formula.
 enum Storage {
     Column(String),
-    Index {
-        name: String,
-        filter: Option<String>,
-    },
+    Index { name: String, filter: Option<Sql> },
 }
 
 /// Expressions whose results a database stores.
@@ -53,9 +51,9 @@ pub(super) struct Formula {
     /// The words for a message, such as `index by_price`.
     pub description: String,
     storage: Storage,
-    terms: Vec<String>,
+    terms: Vec<Sql>,
     /// The expressions, followed by those of the generated columns that they read.
-    all_expressions: Vec<String>,
+    all_expressions: Vec<Sql>,
     /// The ordinary columns on which the result depends.
     inputs: Vec<String>,
     /// True if the result is that of a generated column, or depends on one.
@@ -76,12 +74,7 @@ impl Formula {
             {
                 let description = format!("column {}.{}", table.name, column.name);
                 let storage = Storage::Column(column.name.clone());
-                formulas.push(Formula::new(
-                    table,
-                    description,
-                    storage,
-                    vec![expression.to_owned()],
-                ));
+                formulas.push(Formula::new(table, description, storage, vec![expression]));
             }
         }
         let mut query = db.prepare(COMPUTED_INDEXES)?;
@@ -103,7 +96,7 @@ impl Formula {
         Ok(formulas)
     }
 
-    fn new(table: &Table, description: String, storage: Storage, terms: Vec<String>) -> Formula {
+    fn new(table: &Table, description: String, storage: Storage, terms: Vec<Sql>) -> Formula {
         let mut all_expressions = terms.clone();
         if let Storage::Index { filter, .. } = &storage {
             all_expressions.extend(filter.clone());
@@ -121,7 +114,7 @@ impl Formula {
                     continue;
                 };
                 match generated_expression(&table.sql, n) {
-                    Some(generated) => all_expressions.push(generated.to_owned()),
+                    Some(generated) => all_expressions.push(generated),
                     None => inputs.push(table.columns[n].name.clone()),
                 }
             }
@@ -168,7 +161,7 @@ impl Formula {
     /// Returns the keys of all rows of the table.
     pub(super) fn keys(&self, db: &Connection) -> Result<Vec<RowKey>> {
         let table = quote_identifier(&self.table);
-        let mut query = db.prepare(&format!("SELECT {} FROM {table}", column_list(&self.key)))?;
+        let mut query = db.prepare(&sql!("SELECT {} FROM {table}", column_list(&self.key)))?;
         let mut keys = Vec::new();
         for values in query.query_map([], |row| Ok(row_values(row)))? {
             keys.push(RowKey {
@@ -212,10 +205,10 @@ impl Formula {
     /// Returns true if the database holds what this SQLite computes for a row, or lacks the row.
     pub(super) fn is_reproduced(&self, db: &Connection, key: &RowKey) -> Result<bool> {
         let (index, filter) = match &self.storage {
-            Storage::Index { name, filter } => (name, filter.as_deref().unwrap_or("1")),
+            Storage::Index { name, filter } => (name, filter.clone().unwrap_or(Sql::new("1"))),
             Storage::Column(column) => {
                 // The comparison gives the result the column's affinity, as storing it does.
-                let is_equal = format!(
+                let is_equal = sql!(
                     "{} COLLATE BINARY IS {}",
                     quote_identifier(column),
                     self.terms[0]
@@ -226,8 +219,8 @@ impl Formula {
         };
 
         let mut selected = Vec::from_iter(self.locator.iter().map(|name| quote_identifier(name)));
-        let mut tests = Vec::from_iter(selected.iter().map(|column| format!("{column} = ?")));
-        selected.push(format!("({filter}) IS TRUE"));
+        let mut tests = Vec::from_iter(selected.iter().map(|column| sql!("{column} = ?")));
+        selected.push(sql!("({filter}) IS TRUE"));
         let (Some(mut values), Some(results)) =
             (self.select(db, &selected, key)?, self.results_of(db, key)?)
         else {
@@ -237,12 +230,12 @@ impl Formula {
 
         // SQLite seeks the entry by these values, and takes the index's own condition for granted.
         values.extend(results);
-        tests.extend(self.terms.iter().map(|term| format!("({term}) IS ?")));
-        let sql = format!(
+        tests.extend(self.terms.iter().map(|term| sql!("({term}) IS ?")));
+        let sql = sql!(
             "SELECT 1 FROM {} INDEXED BY {} WHERE ({filter}) AND {}",
             quote_identifier(&self.table),
             quote_identifier(index),
-            tests.join(" AND ")
+            tests.iter().joined(" AND ")
         );
         let has_entry = db
             .prepare(&sql)?
@@ -262,23 +255,23 @@ impl Formula {
     fn select(
         &self,
         db: &Connection,
-        items: &[String],
+        items: &[Sql],
         key: &RowKey,
     ) -> rusqlite::Result<Option<Values>> {
         let tests = key
             .columns
             .iter()
-            .map(|column| format!("{} IS ?", quote_identifier(column)));
+            .map(|column| sql!("{} IS ?", quote_identifier(column)));
         // A constant expression has no inputs, but a query needs a column.
         let items = if items.is_empty() {
-            "1".to_owned()
+            Sql::new("1")
         } else {
-            items.join(", ")
+            items.iter().joined(", ")
         };
-        let sql = format!(
+        let sql = sql!(
             "SELECT {items} FROM {} WHERE {}",
             quote_identifier(&self.table),
-            Vec::from_iter(tests).join(" AND ")
+            tests.joined(" AND ")
         );
         let parameters = params_from_iter(key.values.iter().map(sql_value));
         db.prepare(&sql)?
@@ -294,7 +287,7 @@ fn terms_of_constraint(db: &Connection, index: &str) -> Result<IndexExpressions>
     let mut terms = Vec::new();
     for term in query.query_map([index], |row| row.try_into())? {
         let (column, collation): (String, String) = term?;
-        terms.push(format!(
+        terms.push(sql!(
             "{} COLLATE {}",
             quote_identifier(&column),
             quote_identifier(&collation)

@@ -14,9 +14,9 @@ use maniac_base::Value;
 use maniac_changeset::Target;
 use maniac_history::columns;
 use maniac_sqlite_format::{Schema, TableKind};
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use self::formula::{Formula, RowKey};
 use crate::error::Result;

@@ -2,6 +2,7 @@
 
 use maniac_base::Value;
 use maniac_sqlite_format::Table;
+use maniac_sqlite_host::Connection;
 use maniac_system_sqlite::database;
 
 use super::formula::{Formula, RowKey};
@@ -15,12 +16,12 @@ const OURS: &str = "max(n, 1)";
 /// Returns a version in which `writer` has computed the values of a row with this `n`, if any.
 fn version(schema: &str, writer: &str, n: Option<&str>) -> Formulas {
     let insert = n.map(|n| format!("INSERT INTO t(k, n) VALUES ('k', {n})"));
-    let db = database(&format!(
+    let db = Connection::from(database(&format!(
         "{}; {}; PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, '{writer}', '{OURS}');
          PRAGMA writable_schema = RESET",
         schema.replace('?', writer),
         insert.unwrap_or_default()
-    ));
+    )));
     let sql: String = db
         .query_row(
             "SELECT sql FROM sqlite_schema WHERE name = 't'",

@@ -7,7 +7,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use maniac_base::Value;
-use rusqlite::Connection;
+use maniac_sql::Sql;
+use maniac_sqlite_host::Connection;
 
 use crate::spool::Spool;
 
@@ -52,11 +53,11 @@ pub(crate) struct Link {
     /// The column of the index that has the key, or `None` for its rowid.
     pub column: Option<usize>,
     /// If tables share the index: the column that distinguishes them, and this table's literal.
-    pub kind: Option<(usize, String)>,
+    pub kind: Option<(usize, Sql)>,
     /// For each column of the index, an SQL expression over the row `new`, if one is known.
-    pub formulas: Vec<Option<String>>,
+    pub formulas: Vec<Option<Sql>>,
     /// An expression that is true if the row `new` has a document.
-    pub condition: Option<String>,
+    pub condition: Option<Sql>,
 }
 
 /// The database as it is in the merge base, or on one side.

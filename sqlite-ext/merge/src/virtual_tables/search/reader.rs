@@ -10,9 +10,10 @@ use std::collections::HashMap;
 
 use maniac_base::Value;
 use maniac_history::sql_literal;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::{quote_identifier, tokens};
-use maniac_sqlite_host::{base_value, is_refusal, row_values, sql_value};
-use rusqlite::{Connection, OptionalExtension, Result, Statement, params_from_iter};
+use maniac_sqlite_host::{Connection, base_value, is_refusal, row_values, sql_value};
+use rusqlite::{OptionalExtension, Result, Statement, params_from_iter};
 
 use super::index::{Document, SearchIndex, Storage};
 
@@ -31,12 +32,12 @@ pub(crate) struct Row {
     pub columns: Vec<Term>,
 }
 
-pub(crate) fn shadow_table(index: &str, suffix: &str) -> String {
-    format!("main.{}", quote_identifier(&format!("{index}_{suffix}")))
+pub(crate) fn shadow_table(index: &str, suffix: &str) -> Sql {
+    sql!("main.{}", quote_identifier(&format!("{index}_{suffix}")))
 }
 
 /// Returns `None` if the statement names something that the connection lacks.
-pub(crate) fn prepare_if_valid<'c>(db: &'c Connection, sql: &str) -> Result<Option<Statement<'c>>> {
+pub(crate) fn prepare_if_valid<'c>(db: &'c Connection, sql: &Sql) -> Result<Option<Statement<'c>>> {
     match db.prepare(sql) {
         Ok(statement) => Ok(Some(statement)),
         Err(error) if is_refusal(&error) => Ok(None),
@@ -48,7 +49,9 @@ pub(crate) fn prepare_if_valid<'c>(db: &'c Connection, sql: &str) -> Result<Opti
 fn spelling(key: &Value<'_>) -> String {
     match key {
         Value::Real(number) => number.to_string(),
-        key => key.as_str().map_or_else(|| sql_literal(key), str::to_owned),
+        key => key
+            .as_str()
+            .map_or_else(|| sql_literal(key).into(), str::to_owned),
     }
 }
 
@@ -57,7 +60,7 @@ fn spelling(key: &Value<'_>) -> String {
 fn restricted_names(db: &Connection) -> Result<Vec<String>> {
     let direct_only = rusqlite::ffi::SQLITE_DIRECTONLY;
     let innocuous = rusqlite::ffi::SQLITE_INNOCUOUS;
-    let mut names = db.prepare(&format!(
+    let mut names = db.prepare(&sql!(
         "SELECT lower(name) FROM pragma_function_list, pragma_trusted_schema \
          WHERE flags & {direct_only} OR NOT (trusted_schema OR flags & {innocuous}) \
          UNION ALL SELECT lower(name) FROM pragma_module_list WHERE name NOT LIKE 'json%'"
@@ -74,7 +77,7 @@ pub(crate) struct Reader<'c> {
     by_key: Statement<'c>,
     by_identity: Statement<'c>,
     /// Selects the rowid and the `key` of all documents of the table.
-    pub documents_sql: String,
+    pub documents_sql: Sql,
     document: Statement<'c>,
     /// The rowids of the documents that [`Reader::locate`] has found, by their keys.
     located: HashMap<String, Vec<i64>>,
@@ -88,27 +91,25 @@ impl<'c> Reader<'c> {
         index: &'c SearchIndex,
     ) -> Result<Reader<'c>> {
         let link = &index.link;
-        let from = format!("FROM main.{} AS new", quote_identifier(table));
-        let field = |name: &String| format!("new.{}", quote_identifier(name));
+        let from = sql!("FROM main.{} AS new", quote_identifier(table));
+        let field = |name: &String| sql!("new.{}", quote_identifier(name));
 
         // Select the key, the identity, and each term that this connection may and can compute.
         let restricted = restricted_names(db)?;
         // Refuse an expression with a restricted name, unless that is a column after `new.`.
-        let is_allowed = |sql: &String| {
+        let is_allowed = |sql: &Sql| {
             let is_restricted = |name: String| restricted.contains(&name.to_ascii_lowercase());
             tokens(sql).unwrap_or_default().windows(3).all(|three| {
                 (three[0].is("new") && three[1].is_sign(".")) || !is_restricted(three[2].unquoted())
             })
         };
-        let condition = link.condition.as_deref().unwrap_or("1");
+        let condition = link.condition.clone().unwrap_or(Sql::new("1"));
         // A formula may fail for a row that is not indexed, so the condition guards it.
-        let formulas = link.formulas.iter().map(|formula| {
-            Some(format!(
-                "CASE WHEN {condition} THEN {} END",
-                formula.as_ref()?
-            ))
-        });
-        let terms = [Some(format!("CASE WHEN {condition} THEN 1 END"))]
+        let formulas = link
+            .formulas
+            .iter()
+            .map(|formula| Some(sql!("CASE WHEN {condition} THEN {} END", formula.as_ref()?)));
+        let terms = [Some(sql!("CASE WHEN {condition} THEN 1 END"))]
             .into_iter()
             .chain(formulas);
         let mut selected =
@@ -117,7 +118,7 @@ impl<'c> Reader<'c> {
         for term in terms.chain(index.row_columns.iter().map(|name| Some(field(name)))) {
             if let Some(term) = term
                 && is_allowed(&term)
-                && prepare_if_valid(db, &format!("SELECT {term} {from}"))?.is_some()
+                && prepare_if_valid(db, &sql!("SELECT {term} {from}"))?.is_some()
             {
                 is_known.push(true);
                 selected.push(term);
@@ -126,28 +127,30 @@ impl<'c> Reader<'c> {
             }
         }
         let select_by = |names: &[String]| {
-            let tests = Vec::from_iter(names.iter().map(|name| format!("{} = ?", field(name))))
-                .join(" AND ");
-            db.prepare(&format!(
+            let tests = names
+                .iter()
+                .map(|name| sql!("{} = ?", field(name)))
+                .joined(" AND ");
+            db.prepare(&sql!(
                 "SELECT {} {from} WHERE {tests}",
-                selected.join(", ")
+                selected.iter().joined(", ")
             ))
         };
 
         // The shadow table's first column is the rowid, and the index's columns follow.
         let shadow = shadow_table(&index.name, index.storage.shadow());
-        let document = db.prepare(&format!("SELECT * FROM {shadow} WHERE rowid = ?"))?;
+        let document = db.prepare(&sql!("SELECT * FROM {shadow} WHERE rowid = ?"))?;
         let stored = |column: Option<usize>| {
             document
                 .column_name(column.map_or(0, |n| n + 1))
                 .map(quote_identifier)
         };
-        let mut documents_sql = format!(
+        let mut documents_sql = sql!(
             "SELECT rowid, {} AS key FROM {shadow}",
             stored(link.column)?
         );
         if let Some((column, kind)) = &link.kind {
-            documents_sql += &format!(" WHERE {} = {kind}", stored(Some(*column))?);
+            documents_sql.push(sql!(" WHERE {} = {kind}", stored(Some(*column))?));
         }
 
         let by_key = select_by(std::slice::from_ref(&link.key))?;

@@ -4,6 +4,7 @@
 //! expressions itself.
 
 use maniac_changeset::Op;
+use maniac_sql::{Sql, sql};
 
 use super::index::ROWID;
 use crate::trigger::{InsertedRow, InsertedValue, Trigger};
@@ -13,13 +14,13 @@ pub(crate) struct Insert {
     /// True if an INSERT fires the trigger.
     pub is_on_insert: bool,
     /// The trigger's WHEN clause.
-    when: Option<String>,
+    when: Option<Sql>,
     /// The columns that the statement names.
     targets: Vec<String>,
     /// The expression for each of them.
     values: Vec<InsertedValue>,
     /// The clauses of a SELECT after its expressions.
-    clauses: String,
+    clauses: Sql,
 }
 
 /// Returns [`ROWID`] for any name of a rowid, and other names in lower case.
@@ -86,22 +87,23 @@ impl Insert {
     }
 
     /// Returns an expression for the value of `target`.
-    pub(crate) fn formula(&self, target: &str) -> String {
-        format!(
+    pub(crate) fn formula(&self, target: &str) -> Sql {
+        sql!(
             "(SELECT {} {})",
-            self.value(target).map_or("NULL", |value| &value.sql),
+            self.value(target)
+                .map_or(Sql::new("NULL"), |value| value.sql.clone()),
             self.clauses
         )
     }
 
     /// Returns an expression that is true if a new row gets a document.
-    pub(crate) fn condition(&self) -> String {
+    pub(crate) fn condition(&self) -> Sql {
         // The WHEN clause of another trigger is about the change, and may read `old`.
         let when = match &self.when {
-            Some(when) if self.is_on_insert => when,
-            _ => "1",
+            Some(when) if self.is_on_insert => when.clone(),
+            _ => Sql::new("1"),
         };
-        format!("({when}) AND EXISTS (SELECT 1 {})", self.clauses)
+        sql!("({when}) AND EXISTS (SELECT 1 {})", self.clauses)
     }
 
     /// Returns true if both statements give a row's document the same values.

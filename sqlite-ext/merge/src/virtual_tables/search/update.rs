@@ -11,9 +11,10 @@ use std::collections::HashSet;
 
 use maniac_base::Value;
 use maniac_history::JsonObject;
+use maniac_sql::{AsSql, Sql, sql};
 use maniac_sqlite_format::{column_list, quote_identifier};
-use maniac_sqlite_host::{HostError, base_value, sql_value};
-use rusqlite::{Connection, ErrorCode, Statement, params_from_iter};
+use maniac_sqlite_host::{Connection, HostError, base_value, sql_value};
+use rusqlite::{ErrorCode, Statement, params_from_iter};
 
 use super::documents::{DocumentMerge, Entry};
 use super::index::{Document, OUR_VERSION, SearchIndex, Storage};
@@ -31,8 +32,8 @@ const EVENTS: [(&str, &[&str]); 3] = [
 ];
 
 /// Returns the name of the TEMP table that collects the keys for the index with this number.
-fn key_table(n: usize) -> String {
-    format!("maniac_search_{n}")
+fn key_table(n: usize) -> Sql {
+    sql!("maniac_search_{n}")
 }
 
 /// Starts collecting keys. Must be called before any row changes.
@@ -40,17 +41,17 @@ pub(crate) fn begin(db: &Connection, indexes: &[SearchIndex]) -> Result<()> {
     for (n, index) in indexes.iter().enumerate() {
         let [table, key] = [&index.link.table, &index.link.key].map(|name| quote_identifier(name));
         let keys = key_table(n);
-        db.execute_batch(&format!("CREATE TEMP TABLE IF NOT EXISTS {keys}(key)"))?;
+        db.execute_batch(&sql!("CREATE TEMP TABLE IF NOT EXISTS {keys}(key)"))?;
         // All rows will be examined, so no keys need collecting.
         if index.examines_all {
             continue;
         }
         for (event, rows) in EVENTS {
-            let body = String::from_iter(
+            let body = Sql::from_iter(
                 rows.iter()
-                    .map(|row| format!("INSERT INTO {keys} VALUES ({row}.{key});")),
+                    .map(|row| sql!("INSERT INTO {keys} VALUES ({row}.{key});")),
             );
-            db.execute_batch(&format!(
+            db.execute_batch(&sql!(
                 "CREATE TEMP TRIGGER {keys}_{event} AFTER {event} ON main.{table} BEGIN {body} END"
             ))?;
         }
@@ -71,16 +72,14 @@ pub(crate) fn finish(
             |error| HostError::from(error).context(format!("table {}", index.name));
         if index.examines_all
             || index.changed_documents.rows() > 0
-            || db
-                .prepare(&format!("SELECT 1 FROM temp.{keys}"))?
-                .exists([])?
+            || db.prepare(&sql!("SELECT 1 FROM temp.{keys}"))?.exists([])?
         {
             let mut update = IndexUpdate::new(db, index, policy).map_err(with_table_name)?;
             update.add_keys_of_changed_documents(&keys)?;
             conflicts.extend(update.run(&keys).map_err(with_table_name)?);
         }
         for (event, _) in EVENTS {
-            db.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{keys}_{event}"))?;
+            db.execute_batch(&sql!("DROP TRIGGER IF EXISTS temp.{keys}_{event}"))?;
         }
         drop_temp_table(db, &keys)?;
     }
@@ -88,8 +87,8 @@ pub(crate) fn finish(
 }
 
 /// Empties a TEMP table, and drops it if that is possible.
-pub(crate) fn drop_temp_table(db: &Connection, name: &str) -> rusqlite::Result<()> {
-    match db.execute_batch(&format!("DELETE FROM temp.{name}; DROP TABLE temp.{name}")) {
+pub(crate) fn drop_temp_table(db: &Connection, name: impl AsSql) -> rusqlite::Result<()> {
+    match db.execute_batch(&sql!("DELETE FROM temp.{name}; DROP TABLE temp.{name}")) {
         // SQLite drops no table while the calling statement reads one. The next merge reuses it.
         Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseLocked) => Ok(()),
         dropped => dropped,
@@ -119,14 +118,14 @@ impl<'c> IndexUpdate<'c> {
         policy: Policy,
     ) -> rusqlite::Result<IndexUpdate<'c>> {
         let name = quote_identifier(&index.name);
-        let marks = ", ?".repeat(index.columns.len());
+        let marks = Sql::from_iter(std::iter::repeat_n(", ?", index.columns.len()));
         let columns = column_list(&index.columns);
         // Without stored documents, FTS5 needs the indexed values to remove one.
         let delete = match index.storage {
             Storage::Own | Storage::Contentless { can_delete: true } => {
-                format!("DELETE FROM main.{name} WHERE rowid = ?")
+                sql!("DELETE FROM main.{name} WHERE rowid = ?")
             }
-            _ => format!(
+            _ => sql!(
                 "INSERT INTO main.{name}({name}, rowid, {columns}) VALUES ('delete', ?{marks})"
             ),
         };
@@ -145,7 +144,7 @@ impl<'c> IndexUpdate<'c> {
             merged,
             versions,
             vacated: index.old_keys.values().copied().collect(),
-            insert: db.prepare(&format!(
+            insert: db.prepare(&sql!(
                 "INSERT INTO main.{name}(rowid, {columns}) VALUES (?{marks})"
             ))?,
             delete: db.prepare(&delete)?,
@@ -155,10 +154,10 @@ impl<'c> IndexUpdate<'c> {
     }
 
     /// Adds to the table `keys` the merged key of each document that a side has changed.
-    fn add_keys_of_changed_documents(&mut self, keys: &str) -> Result<()> {
+    fn add_keys_of_changed_documents(&mut self, keys: &Sql) -> Result<()> {
         let mut insert = self
             .db
-            .prepare(&format!("INSERT INTO temp.{keys} VALUES (?)"))?;
+            .prepare(&sql!("INSERT INTO temp.{keys} VALUES (?)"))?;
         self.index.changed_documents.try_for_each(&mut |_, change| {
             // The first column of the shadow table is the document's rowid.
             let Some(Some(Value::Integer(rowid))) = change.keyed().values().next() else {
@@ -179,14 +178,14 @@ impl<'c> IndexUpdate<'c> {
     }
 
     /// Corrects the documents of the keys in the table `keys`, and returns the conflicts.
-    fn run(mut self, keys: &str) -> rusqlite::Result<Vec<Conflict>> {
+    fn run(mut self, keys: &Sql) -> rusqlite::Result<Vec<Conflict>> {
         let db = self.db;
         let index = self.index;
         let [name, table, key] =
             [&index.name, &index.link.table, &index.link.key].map(|name| quote_identifier(name));
         // Examine all rows, and all documents, which include those without a row.
         if index.examines_all {
-            db.execute_batch(&format!(
+            db.execute_batch(&sql!(
                 "INSERT INTO temp.{keys} SELECT t.{key} FROM main.{table} t UNION ALL SELECT key FROM ({})",
                 self.merged.documents_sql
             ))?;
@@ -194,7 +193,7 @@ impl<'c> IndexUpdate<'c> {
 
         // Group the keys as `Reader::locate` compares them, and sort them, because FTS is fastest
         // with ascending rowids.
-        let mut sorted = db.prepare(&format!(
+        let mut sorted = db.prepare(&sql!(
             "SELECT min(key) FROM (SELECT DISTINCT key FROM temp.{keys}) \
              GROUP BY iif(typeof(key) = 'blob', key, CAST(key AS TEXT)) ORDER BY 1"
         ))?;
@@ -216,9 +215,7 @@ impl<'c> IndexUpdate<'c> {
         }
 
         if self.is_incomplete && index.storage == Storage::External {
-            db.execute_batch(&format!(
-                "INSERT INTO main.{name}({name}) VALUES ('rebuild')"
-            ))?;
+            db.execute_batch(&sql!("INSERT INTO main.{name}({name}) VALUES ('rebuild')"))?;
         } else if self.is_incomplete {
             let reason = "it has documents that its triggers have not written, and does not store their text; to \
                           merge the rest, drop this table on both branches and recreate it afterwards";

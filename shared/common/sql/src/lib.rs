@@ -1,7 +1,11 @@
 //! Typed SQL: a name or a value cannot reach a statement without being quoted.
 //!
+//! The statements for SQLite and for DuckDB are both built by [`sql!`], and are run as [`AsSql`].
+//! The two dialects quote names and strings alike. Other values are left to the crates that know a
+//! dialect.
+//!
 //! ```
-//! use maniac_model::sql::{Joined, ident, literal, sql};
+//! use maniac_sql::{Joined, ident, literal, sql};
 //!
 //! let columns = ["id", "first name"].into_iter().map(ident).joined(", ");
 //! let query = sql!("SELECT {columns} FROM t WHERE city = {} LIMIT {}", literal("L'Aquila"), 5);
@@ -12,13 +16,15 @@
 //!
 //! ```compile_fail
 //! let table = String::from("orders");
-//! maniac_model::sql::sql!("DROP TABLE {table}");
+//! maniac_sql::sql!("DROP TABLE {table}");
 //! ```
 //!
 //! ```compile_fail
 //! let table = String::from("orders");
-//! maniac_model::sql::sql!("DROP TABLE {}", table.as_str());
+//! maniac_sql::sql!("DROP TABLE {}", table.as_str());
 //! ```
+
+#![warn(missing_docs)]
 
 use std::borrow::{Borrow, Cow};
 use std::fmt::{self, Write};
@@ -27,17 +33,15 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 /// Builds [`Sql`] as `format!` builds a string. Every argument must be a [`SqlPart`].
-#[doc(hidden)]
 #[macro_export]
-macro_rules! __sql {
+macro_rules! sql {
     ($template:literal $(, $argument:expr)* $(,)?) => {
-        $crate::sql::Sql::unchecked($crate::sql::checked_format!(
-            ($crate::sql::require_part) ($template) $(($argument))*
+        $crate::Sql::unchecked($crate::checked_format!(
+            ($crate::require_part) ($template) $(($argument))*
         ))
     };
 }
-#[doc(inline)]
-pub use __sql as sql;
+
 #[doc(hidden)]
 pub use maniac_sql_macro::checked_format;
 
@@ -59,7 +63,7 @@ impl Sql {
         Sql(Cow::Borrowed(constant))
     }
 
-    /// Accepts text that is SQL already: the user wrote it as SQL, or DuckDB returned it as SQL.
+    /// Accepts text that is SQL already: the user wrote it as SQL, or a database returned it.
     ///
     /// Never pass a name or a value. Use [`ident`] or [`literal`] for those.
     pub fn unchecked(text: impl Into<String>) -> Sql {

@@ -1,4 +1,4 @@
-//! Implements `maniac_model::sql::sql!`, which documents and tests the behaviour.
+//! Implements `maniac_sql::sql!`, which documents and tests the behaviour.
 //!
 //! A declarative macro cannot see the variables that a format string captures, as in `"{name}"`.
 //! This crate finds those names. Which types may appear in SQL is left to the function that `sql!`
