@@ -1,6 +1,4 @@
 //! Finds the store that a connection has open, and presents it to merges, migrations and routing.
-//!
-//! A `Session` is the state that the VFS keeps for one open store of a connection.
 
 #![allow(unsafe_code)]
 

@@ -1,8 +1,5 @@
 //! `sqlite3_maniac_init`: called when the extension is loaded, and again for each connection opened
 //! afterwards.
-//!
-//! The "host" is the SQLite library that loads the extension, and passes it a table of its
-//! functions.
 
 #![allow(unsafe_code)]
 

@@ -1,7 +1,4 @@
-//! Keeps a connection that was opened with `follow=` as current as its file.
-//!
-//! The file is a plain SQLite database. A "capture" reads its commits and records them in the
-//! store.
+//! Keeps a connection that was opened with `follow=` as current as its plain SQLite file.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! This crate is a shell: it registers, converts arguments and rows, and maps errors. Merges,
 //! migrations and routing are in the crates beside it.
 //!
+//! The *host* is the SQLite library that loads the extension, and passes it a table of its
+//! functions.
+//!
 //! Start reading at one of these modules:
 //!
 //! - `entry_point` is what SQLite calls when it loads the extension.

@@ -1,10 +1,8 @@
 //! The virtual tables through which routed queries return their rows.
 //!
 //! Drivers convert values by their declared types, so a connection gets one table for each list of
-//! types. Its arguments are the query, the signature of its columns, and its packed parameters.
-//!
-//! A routed query runs in SQLite or in a mirror, as the router decides at each execution. The
-//! "signature" is a hash of the columns' names and types when the query was rewritten.
+//! types. Its arguments are the query, the [signature](maniac_router::signature) that its columns
+//! had when it was rewritten, and its packed parameters.
 
 #![allow(unsafe_code)]
 

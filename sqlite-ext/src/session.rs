@@ -1,7 +1,4 @@
 //! Holds a connection's database together with the state of its SQL functions.
-//!
-//! A "capture" records the commits of a plain SQLite file in the store's main branch. The "router"
-//! chooses between SQLite and a mirror for each query.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -1,7 +1,4 @@
 //! The branch that a connection has open, and the calls to its VFS that SQL cannot express.
-//!
-//! The VFS is the layer through which SQLite reads and writes a store. In a cluster, a commit is
-//! "pending", or "acknowledged early", if it was reported as successful before a quorum had it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +10,7 @@ use maniac_store::{Snapshot, Store};
 use crate::connection::Connection;
 use crate::error::Result;
 
-/// The VFS through which connections have stores open.
+/// The VFS: the layer through which the connections of SQLite read and write stores.
 pub trait Vfs: Sync {
     /// Returns the state that all databases of this process share.
     fn process(&self) -> &Arc<Process>;

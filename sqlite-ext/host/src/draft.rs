@@ -1,7 +1,4 @@
-//! Runs SQL on a private copy of a snapshot.
-//!
-//! Such a copy is a "draft". It keeps only the pages that differ from the snapshot, and nothing is
-//! committed to the store.
+//! Runs SQL on a [`Draft`] of a snapshot. Nothing is committed to the store.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,4 @@
 //! Opens the extension's own connections to a store that this process has open already.
-//!
-//! A "draft" is a private copy of a snapshot, whose changes are never committed to the store. The
-//! "shadow tables" of a virtual table store its content.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,4 @@
 //! Finds the keys of the rows that have changed between two snapshots.
-//!
-//! An online migration uses this to find the rows that it must migrate again. A key is the rowid,
-//! or the primary key of a WITHOUT ROWID table.
 
 use std::collections::{BTreeMap, BTreeSet};
 

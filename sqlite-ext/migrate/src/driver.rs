@@ -1,10 +1,4 @@
 //! Advances a migration through its states. Every step can be repeated after a crash.
-//!
-//! The *source* is the branch to migrate. The script runs on a fork of it, the *work branch*. Each
-//! *round* of the *replay* then migrates the source's newer writes, until the *cutover* gives the
-//! source the work branch's pages. The *state branch* holds the migration's record, and an *undo
-//! branch* prepares a rollback. A migration is *held* while a rejected row keeps it from its
-//! cutover.
 
 use std::time::{Duration, Instant};
 

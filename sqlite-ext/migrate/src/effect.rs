@@ -2,8 +2,6 @@
 //!
 //! The log does not mark a reset or a revert. So each definition and row that the cutover changed
 //! is compared with the head. docs/guides/migrations.md has the rules, under "Run a script again".
-//!
-//! The *cutover* is the commit by which the branch has got the migration's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,6 @@
 //! Finds the references that a replay or a rollback leaves without a parent.
 //!
 //! SQLite cannot enforce them during a replay, whose deletions would run their actions.
-//!
-//! A *replay* carries the writes of a branch to its migrated copy, in *rounds* that delete old rows
-//! and insert new ones. A *rollback* carries them back to the old schema. An *orphan* is a row
-//! whose foreign key refers to no row.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,5 @@
-//! The statements that move a table's rows between two connections.
-//!
-//! An online migration copies rows between the source, its migrated branch and a database in
-//! memory. A row's *key* here is its rowid, or the primary key of a WITHOUT ROWID table. A rowid is
-//! *hidden* if no INTEGER PRIMARY KEY holds it.
+//! Builds the statements that copy a table's rows between the source, the work branch and the
+//! database in memory.
 
 use maniac_base::Value;
 use maniac_sql::{Joined, Sql, sql};
@@ -13,7 +10,7 @@ use rusqlite::{OptionalExtension, Row, Statement, params_from_iter};
 
 use crate::error::{MigrateError, Result};
 
-/// The values of a row's key.
+/// The values of a row's key: its rowid, or the primary key of a WITHOUT ROWID table.
 pub(crate) type Key = Vec<Value<'static>>;
 
 pub(crate) struct Column {

@@ -11,6 +11,19 @@
 //! undoes that. The crate leaves the SQL functions that call these to the extension, the stored
 //! record to `maniac-history`, and connections to `maniac-sqlite-host`.
 //!
+//! The crate uses these terms:
+//!
+//! - The *source* is the branch to migrate, which the application keeps writing to. It has the
+//!   schema from before the *script*, the migration's SQL.
+//! - The script runs on a fork of the source, the *work branch*. See
+//!   [`Role`](maniac_history::migration::Role) for all branches of a migration.
+//! - The *replay* migrates the source's newer writes, in *rounds* that delete old rows from the
+//!   work branch and insert new ones.
+//! - A *run* executes the script on some of the source's rows, in memory.
+//! - The *cutover* is the commit that gives the source the work branch's pages. A migration is
+//!   *held* while a rejected row keeps it from its cutover.
+//! - A *rollback* carries the writes since the cutover back to the old schema.
+//!
 //! The modules, in the order of a migration:
 //!
 //! - `sections` and `script` find the statements. `analysis` derives a `plan` from them, whose

@@ -1,7 +1,4 @@
 //! Describes which rows of the source a script needs in order to migrate another row.
-//!
-//! The *source* is the database before the migration script. An online migration runs the script
-//! again on each changed row, together with the rows that these links lead to.
 
 use std::collections::{BTreeMap, BTreeSet};
 

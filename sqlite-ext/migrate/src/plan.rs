@@ -1,8 +1,4 @@
 //! Holds what a replay needs to know about a script: its tables, and which rows belong together.
-//!
-//! The *source* is the database before the script. The *replay* migrates its later writes by *runs*
-//! of the script on some rows, in the in-memory database `scratch`. A `Link` says which other rows
-//! a row needs in a run, and *pinned* rows take part in all runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,6 @@
 //! Writes the stored state of a migration, which `maniac_history::migration` reads.
 //!
-//! Each migration has a *state branch* of its own, so that its record never reaches the migrated
-//! branch.
+//! The record has a branch of its own, so that it never reaches the migrated branch.
 
 use maniac_history::migration::{Record, Role};
 use maniac_sql::sql;

@@ -1,14 +1,8 @@
 //! Applies the source's changes to the migrated database.
 //!
-//! The changed rows are extended to a slice. The script's result for the old version of that slice
-//! is deleted, and its result for the new version is inserted. Rows of tables that the script does
-//! not change are copied as they are.
-//!
-//! The *source* is the branch that the application keeps writing to, and `target` is its copy on
-//! which the migration script has run. A *slice* is a set of rows with all rows that the script
-//! needs to migrate them. A *run* executes the script on a slice in memory. An *output* is a table
-//! that the script changes or creates. It is *whole* if every run produces all its rows. A value is
-//! *repeatable* unless it is random.
+//! The changed rows are extended to a [slice](crate::slice). The script's result for the old
+//! version of that slice is deleted, and its result for the new version is inserted. Rows of tables
+//! that the script does not change are copied as they are.
 
 use std::collections::HashMap;
 
@@ -25,7 +19,7 @@ use crate::plan::{Output, Plan};
 use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
 use crate::slice::{RowSet, affected, slice};
 
-/// The databases of one round. `target` has a transaction open.
+/// The databases of one round. `target` is the work branch, and has a transaction open.
 pub(crate) struct Replay<'r> {
     pub plan: &'r Plan,
     /// The source as `target` has it so far.

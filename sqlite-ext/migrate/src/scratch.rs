@@ -1,7 +1,4 @@
-//! Runs the script in memory, on some rows of the source.
-//!
-//! The *source* is the branch to migrate. A *slice* is a set of its rows with all rows that the
-//! script needs to migrate them, so the result is a part of that on the whole source.
+//! Runs the script in memory, on a [slice](crate::slice) of the source.
 
 use std::ops::Deref;
 

@@ -1,7 +1,7 @@
 //! Splits a migration script into statements, and runs them.
 //!
-//! The script's *tool* is the migration tool that it was written for, such as goose. That tool may
-//! run it in a transaction, in which `PRAGMA foreign_keys` has no effect.
+//! The migration tool that the script was written for, such as goose, may run it in a transaction,
+//! in which `PRAGMA foreign_keys` has no effect.
 
 use std::ffi::CString;
 

@@ -1,11 +1,7 @@
 //! Follows a plan's links through the source, from changed rows to the rows that are related.
 //!
-//! A slice is a set of rows that includes all rows that its rows need. The script's result on a
-//! slice is a part of its result on the whole source.
-//!
-//! The *source* is the branch to migrate. A `Link` says that each row of `from` needs the rows of
-//! `to` with the same values. The plan's *pinned* rows are part of every slice, and its *outputs*
-//! are the tables that the script changes or creates.
+//! A *slice* is a set of rows that includes the plan's pinned rows, and all rows that its rows
+//! need. The script's result on a slice is a part of its result on the whole source.
 
 use std::collections::BTreeMap;
 

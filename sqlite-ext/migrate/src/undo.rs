@@ -3,9 +3,8 @@
 //! A script has no inverse, so each row is converted by the names of its columns. The result counts
 //! only if the script, run on it, gives back exactly the row that the application wrote.
 //!
-//! The *cutover* has given the source branch the migrated tables, and `head` is its current state.
-//! A table's `input` is its layout before the script, and its `output` the one after it. An output
-//! is *whole* if each of its rows may depend on all rows of its inputs.
+//! `head` is the source's current state. A table's `input` is its layout before the script, and its
+//! `output` the one after it.
 
 use std::collections::{HashMap, HashSet};
 

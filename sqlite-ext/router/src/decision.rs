@@ -1,10 +1,4 @@
 //! Decides where one execution of a statement runs, and runs it if that is a mirror.
-//!
-//! The engines are SQLite, called the "store", and DuckDB on a mirror. A "rule" keeps a statement
-//! in SQLite whatever it costs, and a "hint" is a comment that asks for an engine. A "shape" is a
-//! hash that is equal for statements that differ only in their literals. A "tier" says whether the
-//! mirror's tables are native to DuckDB, in a lake, or both. Costs are pairs of milliseconds, in
-//! SQLite and in the mirror.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

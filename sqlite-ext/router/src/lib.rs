@@ -6,6 +6,10 @@
 //!   maniac_route(query) ──────> Decision ── a mirror, or else the query itself in SQLite
 //! ```
 //!
+//! The two engines are SQLite, which the code calls the *store*, and DuckDB on a mirror. A *rule*
+//! keeps a statement in SQLite whatever it costs, and a *hint* is a comment that asks for an
+//! engine.
+//!
 //! Start from [`rewrite()`], which replaces a query by one that is routed, and from [`Decision`],
 //! which routes one execution. [`Router`] describes the connection, and [`RouterState`] is what it
 //! remembers between queries. The crate leaves the cost model and the protocol to `maniac-route`,

@@ -1,8 +1,7 @@
 //! Rewrites a query into one that is routed whenever it is executed.
 //!
-//! To route is to choose between SQLite, called the "store", and a mirror. The new statement is a
-//! SELECT from a virtual table, whose arguments are the query, the signature of its columns, and
-//! its parameters packed into one blob.
+//! The new statement is a SELECT from a virtual table, whose arguments are the query, the
+//! [`signature`] of its columns, and its parameters packed into one blob.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,7 +1,5 @@
-//! Holds what the router remembers for one connection.
-//!
-//! The router chooses between SQLite and a mirror for each query. A "shape" is a hash that is equal
-//! for statements that differ only in their literals.
+//! Holds what the router remembers for one connection, mostly by the
+//! [shape](maniac_route::StatementText::shape) of a query.
 
 use std::collections::VecDeque;
 use std::num::NonZero;

@@ -1,8 +1,7 @@
 //! Shares the times of queries in SQLite among a process's connections. A web application opens
 //! one for each request, and would otherwise repeat each estimate that is too low.
 //!
-//! The "formula" estimates a query's time from its `Work`. A "shape" is a hash that is equal for
-//! statements that differ only in their literals.
+//! Each time is kept as a ratio to the estimate from the query's [`Work`](maniac_route::Work).
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};

@@ -1,7 +1,4 @@
 //! Implements the functions that run and change a cluster. `catalog` describes each of them.
-//!
-//! A "node" is a store that belongs to a cluster. A "learner" is a node that receives the log, but
-//! does not vote. A commit is "in doubt" if it is unknown whether it has reached a quorum.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,8 +1,4 @@
 //! Implements `maniac_erase`, and lists the places that may still hold erased data.
-//!
-//! A "holder" is a branch or a tag through which older data outlives the erasure. A "diverged
-//! history" is a separate folder of the bucket, with commits that the main history lacks. A
-//! "followed file" is a plain SQLite file whose commits the store records.
 
 use std::sync::Arc;
 

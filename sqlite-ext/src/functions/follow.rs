@@ -1,6 +1,5 @@
-//! Implements `maniac_follow` and `_maniac_store_of`, the functions for plain SQLite files.
-//!
-//! A store "follows" such a file if a "capture" records the file's commits in its main branch.
+//! Implements `maniac_follow` and `_maniac_store_of`, the functions for the plain SQLite files that
+//! a store [follows](maniac_follow).
 
 use std::path::Path;
 use std::time::Duration;

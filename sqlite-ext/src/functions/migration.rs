@@ -1,7 +1,4 @@
 //! Implements the functions for online migrations. `catalog` describes each of them.
-//!
-//! A migration runs its script on a branch of its own, and replays there what the application
-//! commits meanwhile. In the "cutover", the migrated branch takes that content.
 
 use maniac_history::migration::MigrationState;
 use maniac_migrate::{MigrateError, Migration, Observer};

@@ -1,9 +1,4 @@
 //! Implements the functions for object storage. `catalog` describes each of them.
-//!
-//! A "prefix" is a store's folder in a bucket, and its "root" is the object that describes the
-//! uploaded history. A "lease" decides which instance may write to the prefix. A writer is "fenced"
-//! if the prefix has another writer, or commits that it lacks. A "diverged history" has such
-//! commits, and is kept in a folder of its own.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,4 @@
 //! Implements the functions for clones. `catalog` describes each of them.
-//!
-//! A clone is a store that pulls from and pushes to an "origin" in object storage. `words` are the
-//! options of a merge, such as its policy for conflicts.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Implements `maniac_undo` and the checks with which the command prepares it.
 //!
-//! An undo reverses versions, either in a branch or in a "followed file": a plain SQLite file whose
-//! commits a "capture" records in the store. A "resync" is a version of such a file that may stand
-//! for several of its transactions.
+//! An undo reverses versions, either in a branch or in a plain SQLite file that the store
+//! [follows](maniac_follow).
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,8 +1,4 @@
 //! The tables that read a branch's history: its versions, changes, events, differences and schema.
-//!
-//! A "point" is an argument that names a branch, version, time or tag. `filters` are conditions of
-//! the WHERE clause that SQLite passes in, each as a column's index and an operator. They only save
-//! work, since SQLite checks them again.
 
 use maniac_base::Version;
 use maniac_history::relations::{self, ChangesOf, EventsOf, LogOf, Point, Rows};

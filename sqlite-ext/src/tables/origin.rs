@@ -1,7 +1,4 @@
 //! `maniac_origin` and `maniac_sync_check`, which describe a store as a clone.
-//!
-//! A clone pulls from and pushes to an "origin" in object storage. Its "tracking branch" has the
-//! origin's commits, as far as they have been fetched.
 
 use maniac_base::BranchId;
 use maniac_history::relations::{Field, Relation, Rows, Type};

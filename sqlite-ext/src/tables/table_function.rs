@@ -1,7 +1,6 @@
 //! Adapts functions that return rows to SQLite's virtual table interface.
 //!
-//! SQLite passes a table-valued function its arguments as equality constraints on hidden columns. A
-//! "slot" is the place of one argument or filter among the values of a call.
+//! SQLite passes a table-valued function its arguments as equality constraints on hidden columns.
 
 #![allow(unsafe_code)]
 
@@ -170,7 +169,8 @@ unsafe impl<'t> VTab<'t> for Table {
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
         let function = self.function;
 
-        // There is a slot for each argument, and then for each filter. Find their constraints.
+        // A call's values have a slot for each argument, and then for each filter. Find their
+        // constraints.
         let mut constraint_of_slot = vec![None; function.arguments.len() + function.filters.len()];
         for (index, constraint) in info.constraints().enumerate() {
             let column = constraint.column() as usize;
@@ -347,7 +347,7 @@ impl Arguments {
         &self.values[self.declared.len()..]
     }
 
-    /// Reads an argument that refers to a point in history.
+    /// Reads an argument that refers to a point in history: a branch, version, time or tag.
     pub(crate) fn point(&self, name: &str) -> VfsResult<Option<Point>> {
         match self.named(name) {
             Value::Null => Ok(None),

@@ -1,10 +1,7 @@
 //! Presents a connection to a store as an SQLite database file.
 //!
-//! A "node" is a store that belongs to a cluster, and its "read level" says how far behind a read
-//! may be. A "replica" is a local, read-only copy of the store at a bucket's or a cluster's URL.
-//! `Store::is_replica`, however, is true for the stores of a cluster. A commit is "pending" if it
-//! was acknowledged before a quorum had it. A store is "in place" unless its directory has been
-//! deleted, moved or replaced.
+//! The file may be a replica: a local, read-only copy of the store at a bucket's or a cluster's
+//! URL. `Store::is_replica`, however, is true for the stores of a cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

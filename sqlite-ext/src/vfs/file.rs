@@ -1,7 +1,7 @@
 //! Implements `sqlite3_io_methods` for a database and its journal.
 //!
-//! A file is a branch of a store, a rollback journal, or a "draft": a private copy of a snapshot. A
-//! store's commit does not happen in `xSync`, but in the file controls `SQLITE_FCNTL_SYNC` and
+//! A file is a branch of a store, a rollback journal, or a [`DraftFile`]. A store's commit does not
+//! happen in `xSync`, but in the file controls `SQLITE_FCNTL_SYNC` and
 //! `SQLITE_FCNTL_COMMIT_PHASETWO`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};

@@ -3,6 +3,9 @@
 //! Temporary files and super-journals go to the platform's VFS. A panic is caught at the C boundary
 //! and becomes an error, which fails any commit in progress.
 //!
+//! The VFS that ours wraps is its *parent*. A *super-journal* is the file by which SQLite commits
+//! several databases atomically. The stores among them wait in a *group* of its name.
+//!
 //! A second VFS, `maniac-default`, serves hosts that cannot select a VFS. It opens the names of
 //! stores (see `uri`), and forwards all other names to the previous default VFS:
 //!

@@ -1,8 +1,6 @@
 //! Implements `xDelete`, `xAccess` and `xFullPathname`.
 //!
-//! Each forwards to the "parent", the VFS that ours wraps. A super-journal is the file by which
-//! SQLite commits several databases atomically, and its deletion is the commit. The stores in such
-//! a transaction wait in a "group" of that name.
+//! Each forwards to the parent VFS. The deletion of a super-journal commits its group of stores.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 

@@ -1,9 +1,4 @@
 //! Implements `xOpen`: opens stores and their journals, and forwards other files to the parent VFS.
-//!
-//! The parent is the VFS that ours wraps. `maniac-default` is our second VFS, which opens only the
-//! names of stores itself. A "draft" is a private copy of a snapshot. A super-journal is the file
-//! by which SQLite commits several databases atomically, and the stores among them wait in a
-//! "group" of its name.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::PathBuf;

@@ -1,7 +1,6 @@
 //! Parses a database name into a store path and options.
 //!
-//! `maniac-default` is the VFS for hosts that cannot select one. It must recognize stores by their
-//! names.
+//! For `maniac-default`, it also recognizes stores by their names.
 
 use std::borrow::Cow;
 use std::path::PathBuf;

@@ -10,8 +10,6 @@
 //! SQLite releases all locks before it calls the busy handler. The next writer therefore gets the
 //! lock before it reads, and its snapshot is never stale. The busy handler decides the total wait.
 //! A handler that does not use `xSleep` polls instead.
-//!
-//! A "ticket" is a connection's place in the queue of a branch's writers.
 
 #![allow(unsafe_code)]
 

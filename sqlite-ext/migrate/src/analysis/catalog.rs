@@ -1,7 +1,7 @@
 //! Reads the schema that a statement of the script meets, and the statement's compiled program.
 //!
-//! The *script* is the SQL of an online migration. Its analysis runs on an empty copy of the
-//! schema, and needs to know which tables and functions each statement uses.
+//! The analysis runs on an empty copy of the schema, and needs to know which tables and functions
+//! each statement uses.
 
 use std::collections::BTreeSet;
 

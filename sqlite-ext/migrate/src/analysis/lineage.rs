@@ -1,7 +1,4 @@
 //! Tracks from which rows and columns of the source the content of each table comes.
-//!
-//! The *source* is the database before the migration script. A *run* executes the script on some of
-//! its rows, and a `Term` is an expression of one row of one table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,13 +24,13 @@ impl Origin {
     }
 }
 
-/// A table at one point of the script.
+/// Says from which rows and columns of the source a table comes, at one point of the script.
 #[derive(Clone, Default)]
 pub(crate) struct Lineage {
     pub origins: Vec<Origin>,
     /// True if it is a table of the source that the script has at most read.
     pub is_untouched: bool,
-    /// True if some rows belong to no single row of the source, such as constants.
+    /// True if some rows are *free*: they belong to no single row of the source, such as constants.
     pub has_free_rows: bool,
     /// True if its content can differ between two runs on the same rows.
     pub is_unrepeatable: bool,

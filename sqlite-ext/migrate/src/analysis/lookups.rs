@@ -1,10 +1,5 @@
-//! Translates the lookups of a statement into links between rows of the source.
-//!
-//! An online migration runs its script again on the changed rows of the *source*, the database
-//! before the script. A `Link` says which other rows such a row needs. A *scan* is one occurrence
-//! of a table in a statement. The *driver* is the scan for whose rows the statement produces
-//! results, and all others are *lookups*. A table's *origins* are the tables of the source from
-//! which its rows come, and a *free* row belongs to no single row of those.
+//! Translates the lookups of a [`Query`](super::query::Query) into [`Link`](crate::link::Link)s
+//! between rows of the source.
 
 use maniac_sql::sql;
 use maniac_sqlite_format::{Collation, has_keyword};

@@ -7,10 +7,6 @@
 //! ```
 //!
 //! Pinned rows take part in every run of the script, so any statement on them has its exact result.
-//!
-//! The *source* is the database before the script. A *run* executes the script on some of its rows,
-//! to migrate those that have changed. A `Link` says which other rows a row needs in a run. A
-//! table's *lineage* says from which rows and columns of the source its content comes.
 
 mod actions;
 mod catalog;
@@ -389,8 +385,7 @@ impl Analysis {
             return Err(statement.refuse(USES_RANDOM));
         }
 
-        // The rows of a written table may now depend on any of the pinned rows. They are *free*,
-        // which means that they belong to no single row of the source.
+        // The rows of a written table may now depend on any of the pinned rows. So they are free.
         let origins = Vec::from_iter(sources.into_iter().map(|source| Origin {
             source,
             ..Origin::default()

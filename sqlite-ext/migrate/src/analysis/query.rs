@@ -1,8 +1,6 @@
 //! The tables, conditions and results of one statement, independent of its syntax.
 //!
-//! The analysis of a migration script uses this to find which other rows the result for one row
-//! needs. The *driver* is the table for whose rows a statement produces results. It only looks up
-//! the others.
+//! The analysis uses them to find which other rows the result for one row needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,10 +115,12 @@ pub(crate) enum Stored {
 }
 
 /// A statement that produces, changes or deletes rows for each row of one table.
+///
+/// That table's scan is the *driver*, and all other scans are *lookups*.
 #[derive(Default)]
 pub(crate) struct Query {
     pub scans: Vec<Scan>,
-    /// The index of that table's scan. All other scans are lookups.
+    /// The index of the driver in `scans`.
     pub driver: usize,
     /// The driver's columns on which rows agree that GROUP BY or DISTINCT combines.
     pub groups: Vec<Term>,

@@ -2,10 +2,7 @@
 //!
 //! A condition that is not understood is left out, which only makes a lookup need more rows.
 //!
-//! An online migration runs its script again on changed rows, and must know which other rows these
-//! need. A *scan* is one occurrence of a table in a statement, and a `Term` is an expression of one
-//! scan's row. An expression is *opaque* if it may depend on anything else. An error is the reason
-//! why the statement cannot be traced row by row.
+//! An error is the reason why the statement cannot be traced row by row.
 
 use maniac_sql::{Sql, sql};
 use maniac_sqlite_host::Connection;
@@ -47,7 +44,7 @@ struct ColumnUse {
 #[derive(Default)]
 struct Uses {
     columns: Vec<ColumnUse>,
-    /// True if the expression may depend on anything else.
+    /// True if it may depend on anything but these columns.
     is_opaque: bool,
 }
 

@@ -1,10 +1,6 @@
 //! Traces a statement whose result for a row depends only on that row and on its lookups.
 //!
-//! An online migration *runs* its script again on the changed rows of the *source*, the database
-//! before the script. A `Link` says which other rows a row needs. The *driver* is the table for
-//! whose rows a statement produces results, and a `Scan` is one occurrence of a table. A table's
-//! `Lineage` says from which rows and columns of the source it comes. An error is the reason why
-//! the statement does not work row by row.
+//! An error is the reason why the statement does not work row by row.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,6 @@
 //! Turns a statement that writes rows into a [`Query`].
 //!
-//! An online migration runs its script again on changed rows, and must know which other rows these
-//! need. A *scan* is one occurrence of a table. The *driver* is the scan for whose rows the
-//! statement produces results, and the others are *lookups*. An error is the reason why the
-//! statement cannot be traced row by row.
+//! An error is the reason why the statement cannot be traced row by row.
 
 use maniac_sqlite_format::tokens;
 use maniac_sqlite_host::Connection;
