@@ -239,20 +239,20 @@ mod tests {
     fn spills_to_a_file() {
         let directory = tempfile::tempdir().unwrap();
         let mut journal = Journal::new(directory.path().into(), true, Journalled::default());
-        let piece: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();
-        let pieces = Journal::MEMORY / piece.len() + 20;
+        let block: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();
+        let blocks = Journal::MEMORY / block.len() + 20;
 
         // Write more than fits in memory, and read it back.
-        for n in 0..pieces {
-            journal.write(&piece, n * piece.len()).unwrap();
+        for n in 0..blocks {
+            journal.write(&block, n * block.len()).unwrap();
         }
-        let mut out = vec![0; piece.len()];
-        for n in 0..pieces {
+        let mut out = vec![0; block.len()];
+        for n in 0..blocks {
             assert_eq!(
-                journal.read(&mut out, n * piece.len()).unwrap(),
-                piece.len()
+                journal.read(&mut out, n * block.len()).unwrap(),
+                block.len()
             );
-            assert!(out == piece, "piece {n}");
+            assert!(out == block, "block {n}");
         }
         assert_eq!(
             std::fs::read_dir(directory.path()).unwrap().count(),
@@ -269,6 +269,6 @@ mod tests {
             false,
             Journalled::default(),
         );
-        assert!(nowhere.write(&piece, Journal::MEMORY).is_err());
+        assert!(nowhere.write(&block, Journal::MEMORY).is_err());
     }
 }

@@ -303,10 +303,10 @@ impl Analysis {
                 .map(|token| name_of(token.text)),
         );
         // These functions return the effect of the previous statement, so they need its rows too.
-        let reads_history = ["changes", "last_insert_rowid"]
+        let reads_last_write = ["changes", "last_insert_rowid"]
             .iter()
             .any(|name| program.functions.contains(*name));
-        if reads_history {
+        if reads_last_write {
             let reason = "changes() and last_insert_rowid() can only follow an INSERT with VALUES";
             let pinned_by_insert = last_insert.ok_or_else(|| statement.refuse(reason))?;
             program.opened.extend(pinned_by_insert);
@@ -315,7 +315,7 @@ impl Analysis {
         let traced = if names.contains(COUNTERS) {
             self.complete_counters(db, statement);
             Err(USES_COUNTERS)
-        } else if reads_history {
+        } else if reads_last_write {
             Err("it depends on the previous statement")
         } else {
             row_wise::trace(db, statement, target, self.tables.clone())

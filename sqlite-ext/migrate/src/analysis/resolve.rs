@@ -516,7 +516,7 @@ impl<'c> Resolver<'c> {
     /// Visits a function call. Fails for a window function, an aggregate of outer rows, and a
     /// random value in a subquery.
     fn call(&mut self, call: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
-        let (name, arguments, order, tail) = match call {
+        let (name, arguments, order, filter_over) = match call {
             Expr::FunctionCall {
                 name,
                 args,
@@ -535,7 +535,7 @@ impl<'c> Resolver<'c> {
             _ => return Err(UNKNOWN_FORM),
         };
         let first = uses.columns.len();
-        let filter = tail.and_then(|tail| tail.filter_clause);
+        let filter = filter_over.and_then(|filter_over| filter_over.filter_clause);
         let order = order
             .into_iter()
             .flat_map(|FunctionCallOrder::SortList(columns)| *columns)
@@ -557,7 +557,7 @@ impl<'c> Resolver<'c> {
             && operand_columns
                 .iter()
                 .all(|used| !self.scope.scans.contains(&used.scan));
-        let is_window = tail.is_some_and(|tail| tail.over_clause.is_some());
+        let is_window = filter_over.is_some_and(|filter_over| filter_over.over_clause.is_some());
         if (is_aggregate && is_outer) || is_window {
             return Err(COMBINES_ROWS);
         }
