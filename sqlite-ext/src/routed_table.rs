@@ -265,8 +265,8 @@ impl<'t> Cursor<'t> {
         let parameters = Cell::unpack(&arguments.get::<Vec<u8>>(2)?).ok_or_else(not_rewritten)?;
         let router = router_of(self.db)?;
         let mut decision = Decision::new(&router, &text, &parameters)?;
-        // `false` means no dry run. Without an answer, SQLite runs the query.
-        if let Some(answer) = decision.ask_mirror(&router, &sql, &parameters, false)? {
+        // Without an answer, SQLite runs the query.
+        if let Some(answer) = decision.ask_mirror(&router, &sql, &parameters)? {
             if answer.columns != self.columns {
                 return Err(VfsError::new(
                     Kind::Internal,

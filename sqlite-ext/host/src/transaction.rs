@@ -19,19 +19,28 @@ pub struct Atomic<'c> {
 }
 
 impl<'c> Atomic<'c> {
-    /// Begins the transaction. With `now`, takes the write lock immediately instead of at the first
-    /// write.
+    /// Begins the transaction, and takes the write lock.
     ///
     /// # Errors
     /// `Busy` if another connection keeps the lock.
-    pub fn begin(db: &'c Connection, vfs: &'c dyn Vfs, now: bool) -> Result<Atomic<'c>> {
+    pub fn begin_immediate(db: &'c Connection, vfs: &'c dyn Vfs) -> Result<Atomic<'c>> {
+        Atomic::begin(db, vfs, "BEGIN IMMEDIATE")
+    }
+
+    /// Begins the transaction, which takes the write lock at its first write.
+    ///
+    /// # Errors
+    /// Fails if SQLite cannot begin a transaction or a savepoint.
+    pub fn begin_deferred(db: &'c Connection, vfs: &'c dyn Vfs) -> Result<Atomic<'c>> {
+        Atomic::begin(db, vfs, "BEGIN")
+    }
+
+    fn begin(db: &'c Connection, vfs: &'c dyn Vfs, statement: &'static str) -> Result<Atomic<'c>> {
         let is_savepoint = !db.is_autocommit();
         let begin = if is_savepoint {
             "SAVEPOINT maniac_apply"
-        } else if now {
-            "BEGIN IMMEDIATE"
         } else {
-            "BEGIN"
+            statement
         };
         vfs.execute(db, begin)?;
         Ok(Atomic {

@@ -42,7 +42,7 @@ pub fn declare_rule(
     };
     let rule = Rule::parse(rule).map_err(refuse)?;
     // With `true`, the write lock is taken at once, so the table cannot change after its check.
-    let atomic = Atomic::begin(db, vfs, true)?;
+    let atomic = Atomic::begin_immediate(db, vfs)?;
     let (table, column) =
         resolve(db, target)?.ok_or_else(|| refuse("there is no such ordinary table".into()))?;
     rule.check(&table, column).map_err(refuse)?;

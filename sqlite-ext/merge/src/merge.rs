@@ -115,7 +115,7 @@ pub(crate) fn merge_rows(
 
     let guard = &SettingsGuard::new(db)?;
     // Take the write lock first, so that no commit falls between the comparison and the merge.
-    let atomic = Atomic::begin(db, branch.vfs, true)?;
+    let atomic = Atomic::begin_immediate(db, branch.vfs)?;
     let ours = &branch.vfs.snapshot(db)?;
     let sides = sides(db, branch.vfs, ours, source, options)?;
     let mut check = Check {
@@ -191,7 +191,7 @@ fn on_draft<'m>(
         let guard = &SettingsGuard::new(db)?;
         let sides = read_sides(db)?;
         // With `true`, the write lock is taken at once. Nobody else uses the draft.
-        let atomic = Atomic::begin(db, vfs, true)?;
+        let atomic = Atomic::begin_immediate(db, vfs)?;
         let mut check = Check {
             db,
             guard,
@@ -279,7 +279,7 @@ fn merge_drafts(
         let mut merge = Check {
             db,
             guard,
-            atomic: Atomic::begin(db, vfs, true)?,
+            atomic: Atomic::begin_immediate(db, vfs)?,
             sides,
         };
         merge.attempt(policy, &mut applied)?;

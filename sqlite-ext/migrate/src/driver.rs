@@ -350,7 +350,7 @@ impl<'o> Migration<'o> {
         let plan = plan(&self.record, &source)?;
         let db = to_branch(fork.store(), fork.branch())?;
         // With `true`, the write lock is taken at once.
-        let atomic = Atomic::begin(&db, self.vfs, true)?;
+        let atomic = Atomic::begin_immediate(&db, self.vfs)?;
 
         // Each statement that scans a table is an equal share of the progress.
         let total = plan
@@ -416,7 +416,7 @@ impl<'o> Migration<'o> {
         // `None` means that the schema of the source has changed.
         let changes = session.finder.advance(head)?.ok_or_else(schema_changed)?;
         let new = to_snapshot(head)?;
-        let atomic = Atomic::begin(&session.target, self.vfs, true)?;
+        let atomic = Atomic::begin_immediate(&session.target, self.vfs)?;
         let replay = Replay {
             plan: &session.plan,
             old: &session.old,
@@ -460,7 +460,7 @@ impl<'o> Migration<'o> {
         let changes = finder
             .advance(writer.head())?
             .ok_or_else(|| MigrateError::SchemaChanged { name: name.clone() })?;
-        let atomic = Atomic::begin(&target, self.vfs, true)?;
+        let atomic = Atomic::begin_immediate(&target, self.vfs)?;
         let lost = Undo {
             plan: &plan,
             cutover: &old,

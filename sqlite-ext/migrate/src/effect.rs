@@ -15,7 +15,7 @@ use rusqlite::{OptionalExtension, Statement, params_from_iter};
 
 use crate::changes::{ChangeFinder, objects_of};
 use crate::error::{MigrateError, Result};
-use crate::layout::{Key, Layout};
+use crate::layout::{HiddenRowids, Key, Layout};
 use crate::scratch::{HEADER_FIELDS, header_field};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,7 +145,7 @@ fn compare_rows(
     // With `false`, hidden rowids are not among the compared values.
     let layouts = dbs
         .iter()
-        .map(|db| Layout::read(db, table, false))
+        .map(|db| Layout::read(db, table, HiddenRowids::Arbitrary))
         .collect::<Result<Vec<_>>>()?;
     let mut columns = layouts[BEFORE].values();
     let mut findings = BTreeSet::new();

@@ -11,7 +11,7 @@ use rusqlite::{Row, params_from_iter};
 
 use crate::analysis::Definition;
 use crate::error::Result;
-use crate::layout::{Key, Layout};
+use crate::layout::{HiddenRowids, Key, Layout};
 
 /// The signs with which [`References`] counts a row.
 pub(crate) const INSERTED: i64 = 1;
@@ -165,7 +165,7 @@ impl CheckedKey {
         }
 
         // With `false`, the hidden rowid is not among the selected values.
-        let layout = Layout::read(db, &self.child.table, false)?;
+        let layout = Layout::read(db, &self.child.table, HiddenRowids::Arbitrary)?;
         let stored = layout.values().iter().joined(", ");
         let referring = column_list(&self.child.columns);
         let child = layout.quoted_name();
@@ -262,7 +262,7 @@ impl<'p> References<'p> {
             return Ok(());
         }
         // With `true`, the hidden rowid is among the selected values.
-        let layout = Layout::read(db, table, true)?;
+        let layout = Layout::read(db, table, HiddenRowids::Kept)?;
         let mut select = layout.select_by_key(db)?;
         for key in keys {
             let mut rows = select.query(params_from_iter(key.iter().map(sql_value)))?;

@@ -18,6 +18,13 @@ pub(crate) struct Column {
     pub is_in_key: bool,
 }
 
+/// Whether the rowids that no INTEGER PRIMARY KEY holds are copied with their rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HiddenRowids {
+    Kept,
+    Arbitrary,
+}
+
 /// The columns and the key of a table.
 pub(crate) struct Layout {
     pub name: String,
@@ -32,9 +39,8 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Reads the table that `name` refers to. `keeps_rowids` is false if its hidden rowids are
-    /// arbitrary.
-    pub(crate) fn read(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Layout> {
+    /// Reads the table that `name` refers to.
+    pub(crate) fn read(db: &Connection, name: &str, rowids: HiddenRowids) -> Result<Layout> {
         let mut query = db.prepare("SELECT name, pk > 0, hidden FROM pragma_table_xinfo(?)")?;
         let mut all_columns = Vec::new();
         let mut rows = query.query([name])?;
@@ -78,7 +84,7 @@ impl Layout {
         } else {
             None
         };
-        let copies_rowid = keeps_rowids && has_rowid && id.is_none();
+        let copies_rowid = rowids == HiddenRowids::Kept && has_rowid && id.is_none();
         Ok(Layout {
             name: name.to_owned(),
             columns,

@@ -8,10 +8,10 @@ use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::{Connection, HostError};
 use rusqlite::OptionalExtension;
 
-use crate::analysis::{Analysis, Bounded};
+use crate::analysis::{Analysis, Bounded, Usage};
 use crate::error::{MigrateError, Result};
 use crate::foreign_keys::CheckedKey;
-use crate::layout::Layout;
+use crate::layout::{HiddenRowids, Layout};
 use crate::link::{Extent, Link, Selection};
 use crate::script::Statement;
 
@@ -96,7 +96,6 @@ impl Plan {
         let foreign_keys = CheckedKey::all(source, &scratch, &analysis.enforced)?;
         roll_back(&scratch)?;
 
-        // `detached` are the shadow tables of the virtual tables that the script creates or drops.
         let Analysis {
             tables,
             sources,
@@ -114,7 +113,7 @@ impl Plan {
                 changed.insert(name.clone());
             }
             // With `true`, hidden rowids are copied, since the script may read them.
-            if let Some(layout) = read_layout(&scratch, &name, true)? {
+            if let Some(layout) = read_layout(&scratch, &name, HiddenRowids::Kept)? {
                 inputs.insert(name, layout);
             }
         }
@@ -145,7 +144,7 @@ impl Plan {
                 rows,
                 statement,
                 reason,
-                is_routine,
+                usage,
             } = bounded;
             let layout = &self.inputs[&rows.table];
             let statement = statement.clone();
@@ -163,7 +162,7 @@ impl Plan {
             }
             // A small table may grow, so warn once for each, unless it is only a tool's
             // bookkeeping.
-            if !is_routine && rows.can_be_many(source, layout)? && warned.insert(table) {
+            if *usage == Usage::Data && rows.can_be_many(source, layout)? && warned.insert(table) {
                 warnings.push(format!(
                     "{statement} runs online only while it needs at most {MAX_SMALL_ROWS} rows of {table}, because \
                      {reason}"
@@ -189,7 +188,12 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
                 .contains(&Selection::of(source, Extent::All))
         });
         // The rowids that SQLite assigns differ between runs, unless each run has all rows.
-        let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else {
+        let rowids = if is_whole || !table.is_renumbered {
+            HiddenRowids::Kept
+        } else {
+            HiddenRowids::Arbitrary
+        };
+        let Some(layout) = read_layout(migrated, name, rowids)? else {
             continue;
         };
         let values = layout.values();
@@ -222,14 +226,14 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
 }
 
 /// Reads the layout of the table with this lower-case name, if `main` has one.
-/// `keeps_rowids` is false if its hidden rowids are arbitrary, and are not to be copied.
-fn read_layout(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Option<Layout>> {
+/// `rowids` is false if its hidden rowids are arbitrary, and are not to be copied.
+fn read_layout(db: &Connection, name: &str, rowids: HiddenRowids) -> Result<Option<Layout>> {
     let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
     let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
     let Some(stored_name) = stored else {
         return Ok(None);
     };
-    Ok(Some(Layout::read(db, &stored_name, keeps_rowids)?))
+    Ok(Some(Layout::read(db, &stored_name, rowids)?))
 }
 
 /// Drops the TEMP tables that a script has left, which are no part of its result.

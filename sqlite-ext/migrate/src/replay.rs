@@ -14,7 +14,7 @@ use rusqlite::{Row, params_from_iter};
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::{MigrateError, Result};
 use crate::foreign_keys::{DELETED, INSERTED, References};
-use crate::layout::{Key, Layout, counters, pass};
+use crate::layout::{HiddenRowids, Key, Layout, counters, pass};
 use crate::plan::{Output, Plan};
 use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
 use crate::slice::{RowSet, affected, slice};
@@ -317,7 +317,7 @@ pub(crate) fn copy_changes(
     to: &Connection,
 ) -> Result<()> {
     // With `true`, each row keeps its hidden rowid.
-    let layout = Layout::read(from, name, true)?;
+    let layout = Layout::read(from, name, HiddenRowids::Kept)?;
     layout.delete_keys(to, &keys.old)?;
     let mut select = layout.select_by_key(from)?;
     let mut insert = layout.insert(to)?;

@@ -16,7 +16,7 @@ use rusqlite::params_from_iter;
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
 use crate::foreign_keys::{CheckedKey, DELETED, INSERTED, References};
-use crate::layout::{Key, Layout, counters, pass, record};
+use crate::layout::{HiddenRowids, Key, Layout, counters, pass, record};
 use crate::plan::Plan;
 use crate::replay::copy_changes;
 use crate::scratch::{HEADER_FIELDS, MAX_ROWS, Migrated, header_field};
@@ -304,7 +304,7 @@ impl Undo<'_> {
 
     /// Returns one conflict for each distinct key.
     fn list(&self, table: &str, mut keys: Vec<&Key>, reason: &str) -> Result<Vec<Conflict>> {
-        let layout = Layout::read(self.head, table, true)?;
+        let layout = Layout::read(self.head, table, HiddenRowids::Kept)?;
         let mut seen = HashSet::new();
         keys.retain(|key| seen.insert(encoded(*key)));
         let conflict = |key: &Key| {

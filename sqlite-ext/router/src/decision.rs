@@ -27,6 +27,14 @@ const LIMIT_FACTOR: f64 = 2.0;
 /// A refused query is tried again after this multiple of the time that the attempt has wasted.
 const RETRY_FACTOR: u32 = 200;
 
+/// Why a query is sent to a mirror.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Answer,
+    /// The mirror only checks that it could answer.
+    DryRun,
+}
+
 /// A connection at the moment at which it routes a statement.
 pub struct Router<'c> {
     /// The connection.
@@ -160,8 +168,7 @@ impl Decision {
     }
 
     /// Sends the query to the mirror if that is the choice. A refusal changes the choice.
-    /// Returns `None` if SQLite must run the query. With `is_dry_run`, the mirror only checks that
-    /// it could.
+    /// Returns `None` if SQLite must run the query.
     ///
     /// # Errors
     /// `Sql` if the wait for the mirror is interrupted.
@@ -170,8 +177,18 @@ impl Decision {
         router: &Router<'_>,
         sql: &str,
         parameters: &[Cell],
-        is_dry_run: bool,
     ) -> Result<Option<Answer>> {
+        self.send(router, sql, parameters, Purpose::Answer)
+    }
+
+    fn send(
+        &mut self,
+        router: &Router<'_>,
+        sql: &str,
+        parameters: &[Cell],
+        purpose: Purpose,
+    ) -> Result<Option<Answer>> {
+        let is_dry_run = purpose == Purpose::DryRun;
         if self.choice.engine != Engine::Mirror {
             return Ok(None);
         }
@@ -297,8 +314,7 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
     } else {
         while_reading(router.db, decide)
     }?;
-    // `true` makes it a dry run.
-    decision.ask_mirror(router, sql, parameters, true)?;
+    decision.send(router, sql, parameters, Purpose::DryRun)?;
     let Choice {
         engine,
         stage,

@@ -41,8 +41,7 @@ pub(crate) fn check_restored(path: &str) -> VfsResult<()> {
 fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     let db = to_snapshot(snapshot)?;
     let mut computed = ComputedIndexes::read(&db);
-    // `None` means that the check has passed.
-    if integrity_check(&db, ALL_PROBLEMS, &mut computed)?.is_none() {
+    if integrity_check(&db, ALL_PROBLEMS, &mut computed)? == Check::Passed {
         return Ok(computed.warnings());
     }
 
@@ -56,7 +55,9 @@ fn check_snapshot(snapshot: &Snapshot) -> VfsResult<Vec<String>> {
     let mut omissions = Vec::new();
     for table in tables.query_map([], |row| row.get::<_, String>(0))? {
         let table = table?;
-        let Some(reason) = integrity_check(&db, &quote_literal(&table), &mut computed)? else {
+        let Check::Impossible(reason) =
+            integrity_check(&db, &quote_literal(&table), &mut computed)?
+        else {
             continue;
         };
         // This table cannot be checked either. At least read its b-trees and those of its indexes.
@@ -127,14 +128,21 @@ impl ComputedIndexes {
     }
 }
 
-/// Returns the reason if SQLite cannot compile the check.
-/// `argument` is the largest number of problems to report, or a table's name. Returns `None` if the
-/// check passes, and fails with `Corrupt` if it finds a problem.
+/// The outcome of a check that has found no problem.
+#[derive(PartialEq, Eq)]
+enum Check {
+    Passed,
+    /// SQLite cannot compile the check, for this reason.
+    Impossible(String),
+}
+
+/// Runs `PRAGMA integrity_check`, and fails with `Corrupt` if it finds a problem. `argument` is the
+/// largest number of problems to report, or a table's name.
 fn integrity_check(
     db: &Connection,
     argument: impl AsSql,
     computed: &mut ComputedIndexes,
-) -> VfsResult<Option<String>> {
+) -> VfsResult<Check> {
     let mut first_problem = || -> rusqlite::Result<Option<String>> {
         let mut check = db.prepare(&sql!("PRAGMA integrity_check({argument})"))?;
         for problem in check.query_map([], |row| row.get::<_, String>(0))? {
@@ -146,7 +154,7 @@ fn integrity_check(
         Ok(None)
     };
     let error = match first_problem() {
-        Ok(None) => return Ok(None),
+        Ok(None) => return Ok(Check::Passed),
         Ok(Some(problem)) => return Err(VfsError::new(Kind::Corrupt, problem)),
         Err(error) => error,
     };
@@ -154,7 +162,7 @@ fn integrity_check(
     let reason = error.to_string();
     // A generic error, unlike corruption or an I/O error, means that the check does not compile.
     if matches!(primary_code, None | Some(ffi::SQLITE_ERROR)) {
-        return Ok(Some(reason));
+        return Ok(Check::Impossible(reason));
     }
     if Cause::of(&reason) == Some(Cause::UnknownSyntax) {
         return Err(VfsError::input(format!(

@@ -95,8 +95,8 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
         store,
         id,
     };
-    // The undo catches up again by itself. `locked` is how long it has held the write lock.
-    let (merged, locked) =
+    // The undo catches up again by itself.
+    let (merged, lock_duration) =
         Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];
     // The version of the undo does not exist until the capture has read it, so omit that field.
@@ -105,6 +105,9 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
             .into_iter()
             .filter(|(name, _)| *name != "version"),
     );
-    fields.push(("locked_ms", json!(locked.as_micros() as f64 / 1000.0)));
+    fields.push((
+        "locked_ms",
+        json!(lock_duration.as_micros() as f64 / 1000.0),
+    ));
     Ok(to_json(fields))
 }

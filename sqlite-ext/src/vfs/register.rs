@@ -16,6 +16,13 @@ use super::{names, open};
 /// Makes looking up and registering a VFS atomic.
 static REGISTERING: ProcessLocal<Mutex<()>> = ProcessLocal::new(Mutex::default);
 
+/// How connections come to use a VFS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Selection {
+    ByName,
+    ByDefault,
+}
+
 /// Registers the VFS, once per process.
 pub(crate) fn register() -> rusqlite::Result<()> {
     let _guard = REGISTERING.lock();
@@ -34,8 +41,7 @@ pub(crate) fn register() -> rusqlite::Result<()> {
             ));
         }
         set_platform(platform);
-        // `false` leaves the default VFS as it is.
-        add(make(NAME, platform), false)
+        add(make(NAME, platform), Selection::ByName)
     }
 }
 
@@ -51,7 +57,7 @@ pub(crate) fn become_default() -> rusqlite::Result<&'static str> {
             let is_maniac = current.is_null() || CStr::from_ptr((*current).zName) == NAME;
             ours = make(DEFAULT_NAME, if is_maniac { platform() } else { current });
         }
-        add(ours, true)?;
+        add(ours, Selection::ByDefault)?;
     }
     Ok(DEFAULT_NAME.to_str().expect("a name in ASCII"))
 }
@@ -93,7 +99,8 @@ unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::
 ///
 /// # Safety
 /// `vfs` was created by [`make`].
-unsafe fn add(vfs: *mut ffi::sqlite3_vfs, as_default: bool) -> rusqlite::Result<()> {
+unsafe fn add(vfs: *mut ffi::sqlite3_vfs, selection: Selection) -> rusqlite::Result<()> {
+    let as_default = selection == Selection::ByDefault;
     // SAFETY: `make` made it, and it is never freed.
     match unsafe { ffi::sqlite3_vfs_register(vfs, as_default.into()) } {
         ffi::SQLITE_OK => Ok(()),

@@ -32,7 +32,7 @@ pub fn apply(
 
     let guard = SettingsGuard::new(db)?;
     // With `false`, the write lock is not taken before the first write.
-    let mut atomic = Atomic::begin(db, vfs, false)?;
+    let mut atomic = Atomic::begin_deferred(db, vfs)?;
     atomic.hide_temp_triggers()?;
     // Where possible, turn the changes of shadow tables into changes of their virtual tables. The
     // indexes for which that is impossible are checked after the rows have been applied.

@@ -210,7 +210,7 @@ pub(crate) fn record_reused_ids(
     // briefly for that lock.
     db.busy_timeout(Duration::from_secs(1))?;
     // With `true`, the write lock is taken at once.
-    let atomic = Atomic::begin(db, main.vfs, true)?;
+    let atomic = Atomic::begin_immediate(db, main.vfs)?;
     for key in recorded.keys() {
         ledger::remove(db, key)?;
     }

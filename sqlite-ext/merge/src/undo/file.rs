@@ -205,7 +205,7 @@ impl Undo {
                 let mut check = Check {
                     db,
                     guard,
-                    atomic: Atomic::begin(db, main.vfs, false)?,
+                    atomic: Atomic::begin_deferred(db, main.vfs)?,
                     sides,
                 };
                 let (merged, _) = check.run(policy)?;
@@ -219,7 +219,7 @@ impl Undo {
             // plan compares every value that it overwrites.
             check_locking(&main.store, &file)?;
             // With `true`, the write lock is taken at once.
-            let atomic = Atomic::begin(db, main.vfs, true)?;
+            let atomic = Atomic::begin_immediate(db, main.vfs)?;
             let start = Instant::now();
             let now = Cookies::read(db)?;
             let is_usable = now == before

@@ -14,7 +14,7 @@ use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 use maniac_sqlite_host::{Connection, ForeignKey, ReferentialAction};
 
 use super::catalog::{Definition, OBJECTS, Reason, calls_random};
-use super::query::{Equality, Nulls, Query, Scan, Term};
+use super::query::{Equality, Nulls, Presence, Query, Scan, Term};
 
 pub(crate) const FIRES_TRIGGER: Reason =
     "it fires a trigger that does more than update the same row";
@@ -78,10 +78,13 @@ impl Referrer {
     /// Describes the action as a statement on the child that looks up the parent.
     /// Returns `None` if the key's columns are missing, or cannot be compared by a plain equality.
     fn query(&self, db: &Connection, parent: &Definition) -> Option<Query> {
-        // The alias is arbitrary, and `false` says that neither scan is the right side of a LEFT
-        // JOIN.
-        let mut child = Scan::new(Definition::read(db, &self.child)?, "t".into(), false);
-        let mut lookup = Scan::new(parent.clone(), "t".into(), false);
+        // The alias is arbitrary.
+        let mut child = Scan::new(
+            Definition::read(db, &self.child)?,
+            "t".into(),
+            Presence::Required,
+        );
+        let mut lookup = Scan::new(parent.clone(), "t".into(), Presence::Required);
         for (from, to) in &self.columns {
             let from = child.table.column(&from.to_ascii_lowercase())?;
             let to = parent.column(&to.as_ref()?.to_ascii_lowercase())?;

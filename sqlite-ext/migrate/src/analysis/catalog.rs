@@ -165,15 +165,23 @@ pub(crate) struct Program {
     pub virtual_tables: BTreeSet<String>,
 }
 
+/// The setting under which a statement is compiled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ForeignKeys {
+    Off,
+    /// The program includes the checks and the actions of foreign keys.
+    Enforced,
+}
+
 impl Program {
-    /// Reads what a statement uses from its bytecode, without running it. With `has_foreign_keys`,
-    /// that includes the checks and the actions of foreign keys.
+    /// Reads what a statement uses from its bytecode, without running it.
     pub(crate) fn compile(
         db: &Connection,
         sql: impl AsSql,
-        has_foreign_keys: bool,
+        foreign_keys: ForeignKeys,
     ) -> rusqlite::Result<Program> {
         // `with_actions` enables triggers, so that their programs are listed too.
+        let has_foreign_keys = foreign_keys == ForeignKeys::Enforced;
         let instructions: Vec<Instruction> = with_actions(db, has_foreign_keys, || {
             db.prepare(&sql!("EXPLAIN {sql}"))?
                 .query_map([], Instruction::read)?
@@ -197,8 +205,7 @@ impl Program {
             p4,
         } in instructions
         {
-            // `root` is a root page with the number of its schema.
-            let (root, is_write) = match opcode.as_str() {
+            let (root_and_schema, is_write) = match opcode.as_str() {
                 "OpenRead" | "ReopenIdx" => ((p2, p3), false),
                 "OpenWrite" if !creates_table => ((p2, p3), true),
                 // A DELETE without a condition empties the b-tree without opening it.
@@ -215,7 +222,9 @@ impl Program {
                 }
                 _ => continue,
             };
-            let table: Option<String> = owner.query_row(root, |row| row.get(0)).optional()?;
+            let table: Option<String> = owner
+                .query_row(root_and_schema, |row| row.get(0))
+                .optional()?;
             if let Some(table) = table
                 && !table.starts_with("sqlite_")
             {

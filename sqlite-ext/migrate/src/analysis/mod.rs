@@ -26,7 +26,7 @@ use maniac_sqlite_host::syntax::name_of;
 
 use self::actions::{Event, Referrer};
 pub(crate) use self::catalog::Definition;
-use self::catalog::{OBJECTS, Program, Reason, is_random};
+use self::catalog::{ForeignKeys, OBJECTS, Program, Reason, is_random};
 use self::lineage::{Lineage, Lineages, Origin};
 use self::resolve::USES_RANDOM;
 use crate::error::Result;
@@ -44,8 +44,16 @@ pub(crate) struct Bounded {
     pub rows: Selection,
     pub statement: String,
     pub reason: Reason,
-    /// True if the statement only adds constants to this table, as a tool's bookkeeping does.
-    pub is_routine: bool,
+    pub usage: Usage,
+}
+
+/// What a statement does with rows that must be few.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// It uses the application's data, so the user is warned about the limit.
+    Data,
+    /// It only adds constants to their table, as a migration tool does for its records.
+    Bookkeeping,
 }
 
 /// One column of a unique index.
@@ -161,8 +169,7 @@ impl Analysis {
             if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
                 let reason = "it stores random values in a table that has no other unique key";
                 for source in &lineage.sources() {
-                    // With `false`, the pin is not routine, and so may cause a warning.
-                    self.pin(source, "the script".into(), reason, false);
+                    self.pin(source, "the script".into(), reason, Usage::Data);
                 }
             }
         }
@@ -213,9 +220,8 @@ impl Analysis {
         is_copy: bool,
     ) -> Result<()> {
         let program = if is_copy {
-            // Compile it first, since that fails once the table exists. `false` leaves foreign keys
-            // off.
-            Some(compile(db, statement, false)?)
+            // Compile it first, since that fails once the table exists.
+            Some(compile(db, statement, ForeignKeys::Off)?)
         } else {
             None
         };
@@ -275,10 +281,10 @@ impl Analysis {
         last_insert: Option<BTreeSet<String>>,
     ) -> Result<()> {
         // Compile it without foreign keys first, to see what those add.
-        let mut program = compile(db, statement, false)?;
+        let mut program = compile(db, statement, ForeignKeys::Off)?;
         if statement.has_foreign_keys {
             // The tables that are only read to check a key are left out, unless an action may run.
-            let enforcing = compile(db, statement, true)?;
+            let enforcing = compile(db, statement, ForeignKeys::Enforced)?;
             self.enforced.extend(enforcing.written.clone());
             if enforcing.written != program.written {
                 program = enforcing;
@@ -338,7 +344,7 @@ impl Analysis {
                     rows,
                     statement,
                     reason,
-                    is_routine: false,
+                    usage: Usage::Data,
                 });
             }
             if !self.links.contains(&link) {
@@ -371,13 +377,13 @@ impl Analysis {
         for name in &program.opened {
             let lineage = self.lineage(db, statement, name)?;
             is_unrepeatable |= lineage.is_unrepeatable || !lineage.random_columns.is_empty();
+            let usage = if is_constant && name == target {
+                Usage::Bookkeeping
+            } else {
+                Usage::Data
+            };
             for source in lineage.sources() {
-                self.pin(
-                    &source,
-                    statement.describe(),
-                    reason,
-                    is_constant && name == target,
-                );
+                self.pin(&source, statement.describe(), reason, usage);
                 sources.insert(source);
             }
         }
@@ -409,8 +415,8 @@ impl Analysis {
     }
 
     /// Makes all rows of a table take part in every run. `statement` and `reason` are for the
-    /// message if they are too many. `is_routine` suppresses the warning about that limit.
-    fn pin(&mut self, source: &str, statement: String, reason: Reason, is_routine: bool) {
+    /// message if they are too many.
+    fn pin(&mut self, source: &str, statement: String, reason: Reason, usage: Usage) {
         let rows = Selection::of(source, Extent::All);
         if !self.pinned.contains(&rows) {
             self.pinned.push(rows.clone());
@@ -418,7 +424,7 @@ impl Analysis {
                 rows,
                 statement,
                 reason,
-                is_routine,
+                usage,
             });
         }
     }
@@ -442,7 +448,12 @@ impl Analysis {
                     let largest = Extent::Largest(source_id.clone());
                     self.pinned.push(Selection::of(&origin.source, largest));
                 } else {
-                    self.pin(&origin.source, statement.describe(), USES_COUNTERS, false);
+                    self.pin(
+                        &origin.source,
+                        statement.describe(),
+                        USES_COUNTERS,
+                        Usage::Data,
+                    );
                 }
             }
             self.tables.insert(
@@ -457,9 +468,8 @@ impl Analysis {
 }
 
 /// Compiles a statement, and refuses what a run in memory cannot repeat.
-/// With `has_foreign_keys`, the program includes their checks and actions.
-fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Result<Program> {
-    let program = Program::compile(db, &statement.sql, has_foreign_keys)
+fn compile(db: &Connection, statement: &Statement, foreign_keys: ForeignKeys) -> Result<Program> {
+    let program = Program::compile(db, &statement.sql, foreign_keys)
         .map_err(|error| statement.failure(error))?;
 
     let is_local = |name: &&String| {
@@ -474,8 +484,12 @@ fn compile(db: &Connection, statement: &Statement, has_foreign_keys: bool) -> Re
     if !program.virtual_tables.is_empty() {
         // Only the JSON table functions are allowed. A program names a virtual table by its
         // address, so compile a query to learn theirs.
-        let json = Program::compile(db, "SELECT 1 FROM json_each(1), json_tree(1)", false)
-            .unwrap_or_default();
+        let json = Program::compile(
+            db,
+            "SELECT 1 FROM json_each(1), json_tree(1)",
+            ForeignKeys::Off,
+        )
+        .unwrap_or_default();
         if !program.virtual_tables.is_subset(&json.virtual_tables) {
             return Err(statement.refuse(
                 "it uses a virtual table, possibly through a trigger. Run it after the cutover",

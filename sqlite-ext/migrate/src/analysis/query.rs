@@ -85,12 +85,20 @@ pub(crate) struct Scan {
     pub reads: BTreeSet<String>,
 }
 
+/// Whether a statement needs a matching row of a scan to produce a result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Required,
+    /// The scan is the right side of a LEFT JOIN.
+    Optional,
+}
+
 impl Scan {
-    pub(crate) fn new(table: Definition, alias: String, is_optional: bool) -> Scan {
+    pub(crate) fn new(table: Definition, alias: String, presence: Presence) -> Scan {
         Scan {
             table,
             alias,
-            is_optional,
+            is_optional: presence == Presence::Optional,
             filters: Vec::new(),
             equalities: Vec::new(),
             reads: BTreeSet::new(),

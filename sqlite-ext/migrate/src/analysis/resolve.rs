@@ -13,7 +13,7 @@ use maniac_sqlite_host::syntax::ast::{
 use maniac_sqlite_host::syntax::name_of;
 
 use super::catalog::{Column, Definition, Reason, is_random};
-use super::query::{Equality, Nulls, Scan, Term};
+use super::query::{Equality, Nulls, Presence, Scan, Term};
 
 pub(crate) const COMBINES_ROWS: Reason = "it combines or limits rows";
 pub(crate) const UNKNOWN_FORM: Reason =
@@ -114,13 +114,12 @@ impl<'c> Resolver<'c> {
         !self.common_tables.is_empty()
     }
 
-    /// Adds a table of a FROM clause to the scope. `is_optional` marks the right side of a LEFT
-    /// JOIN.
+    /// Adds a table of a FROM clause to the scope.
     pub(crate) fn add_table(
         &mut self,
         name: &Name<'_>,
         alias: Option<&Name<'_>>,
-        is_optional: bool,
+        presence: Presence,
     ) -> Result<(), Reason> {
         let alias = name_of(alias.unwrap_or(name).0);
         let name = name_of(name.0);
@@ -130,7 +129,7 @@ impl<'c> Resolver<'c> {
             self.scope.scans.push(self.scans.len());
             // A view or a virtual table has no such definition.
             let table = Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?;
-            self.scans.push(Scan::new(table, alias, is_optional));
+            self.scans.push(Scan::new(table, alias, presence));
         }
         Ok(())
     }
@@ -166,7 +165,12 @@ impl<'c> Resolver<'c> {
             let before = self.scope.scans.len();
             match table {
                 SelectTable::Table(table, alias, _) => {
-                    self.add_table(&table.name, alias_of(alias), is_left)?
+                    let presence = if is_left {
+                        Presence::Optional
+                    } else {
+                        Presence::Required
+                    };
+                    self.add_table(&table.name, alias_of(alias), presence)?
                 }
                 SelectTable::TableCall(function, values, alias) => {
                     self.scope

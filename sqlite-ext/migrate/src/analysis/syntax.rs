@@ -11,7 +11,7 @@ use maniac_sqlite_host::syntax::ast::{
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 
 use super::catalog::Reason;
-use super::query::{Query, Stored, Term};
+use super::query::{Presence, Query, Stored, Term};
 use super::resolve::{COMBINES_ROWS, Resolver, UNKNOWN_FORM, USES_RANDOM};
 
 pub(crate) const RESOLVES_CONFLICTS: Reason =
@@ -40,7 +40,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     | Stmt::DropTable { tbl_name, .. } = &statement
     {
         query.driver = resolver.scans.len();
-        resolver.add_table(&tbl_name.name, tbl_name.alias.as_ref(), false)?;
+        resolver.add_table(&tbl_name.name, tbl_name.alias.as_ref(), Presence::Required)?;
     }
     match &statement {
         Stmt::Insert {
