@@ -4,9 +4,7 @@ use maniac_base::Value;
 use maniac_types::ColumnType;
 use maniac_types::convert::cast_text;
 
-use crate::sql::{Sql, SqlPart, literal, sql};
-
-impl SqlPart for ColumnType {}
+use crate::sql::{Sql, literal, sql};
 
 /// The value as an SQL literal of the column's type; `None` if it does not fit.
 pub fn typed_literal(value: &Value<'_>, column: ColumnType) -> Option<Sql> {

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use super::decimal::MAX_WIDTH;
 use super::vector::Element;
+use maniac_sql::SqlPart;
 use maniac_sqlite_format::Generated;
 
 /// The geometry types of GeoPackage and SpatiaLite, without the prefix `MULTI`.
@@ -183,6 +184,8 @@ impl fmt::Display for ColumnType {
         }
     }
 }
+
+impl SqlPart for ColumnType {}
 
 /// Reads what `Display` or `label` wrote.
 impl FromStr for ColumnType {
