@@ -40,6 +40,14 @@ struct ColumnUse {
     column: Column,
 }
 
+/// Where an IN stands in its statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// It is a whole condition, so NULL has the same effect as false.
+    Condition,
+    Operand,
+}
+
 /// What an expression refers to.
 #[derive(Default)]
 struct Uses {
@@ -243,12 +251,11 @@ impl<'c> Resolver<'c> {
                 self.condition(left, restricted)?;
                 return self.condition(right, restricted);
             }
-            // As a whole condition, IN must be true for a row to count, which the `true` says.
             Expr::InSelect {
                 lhs,
                 not: false,
                 rhs,
-            } => return self.membership(lhs, rhs, true, &mut uses),
+            } => return self.membership(lhs, rhs, Position::Condition, &mut uses),
             Expr::Binary(left, Operator::Equals, right) => {
                 let left = self.term(left, &mut uses)?;
                 let right = self.term(right, &mut uses)?;
@@ -279,14 +286,15 @@ impl<'c> Resolver<'c> {
         Ok(())
     }
 
-    /// Visits `value IN (select)`. With `must_hold`, NULL has the same effect as false.
+    /// Visits `value IN (select)`.
     fn membership(
         &mut self,
         value: &Expr<'_>,
         select: &Select<'_>,
-        must_hold: bool,
+        position: Position,
         uses: &mut Uses,
     ) -> Result<(), Reason> {
+        let must_hold = position == Position::Condition;
         let other = self.term(value, uses)?;
         let own = self.subquery(select)?;
         uses.is_opaque = true;
@@ -500,7 +508,9 @@ impl<'c> Resolver<'c> {
                 .chain(*else_expr)
                 .collect(),
             // Inside another expression, a NULL result may differ from false.
-            Expr::InSelect { lhs, rhs, .. } => return self.membership(lhs, rhs, false, uses),
+            Expr::InSelect { lhs, rhs, .. } => {
+                return self.membership(lhs, rhs, Position::Operand, uses);
+            }
             Expr::Exists(select) | Expr::Subquery(select) => {
                 uses.is_opaque = true;
                 self.subquery(select)?;
