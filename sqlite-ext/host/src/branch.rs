@@ -1,7 +1,4 @@
 //! The branch that a connection has open, and the calls to its VFS that SQL cannot express.
-//!
-//! The VFS is the layer through which SQLite reads and writes a store. In a cluster, a commit is
-//! "pending", or "acknowledged early", if it was reported as successful before a quorum had it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,11 +6,11 @@ use std::time::Duration;
 use maniac_base::{BranchId, Version};
 use maniac_connection::{BranchWriter, Process};
 use maniac_store::{Snapshot, Store};
-use rusqlite::Connection;
 
+use crate::connection::Connection;
 use crate::error::Result;
 
-/// The VFS through which connections have stores open.
+/// The VFS: the layer through which the connections of SQLite read and write stores.
 pub trait Vfs: Sync {
     /// Returns the state that all databases of this process share.
     fn process(&self) -> &Arc<Process>;
@@ -40,7 +37,7 @@ pub trait Vfs: Sync {
     ///
     /// # Errors
     /// An I/O error has the message of the VFS, which says whether a commit is in doubt.
-    fn execute(&self, db: &Connection, sql: &str) -> Result<()>;
+    fn execute(&self, db: &Connection, sql: &'static str) -> Result<()>;
 
     /// Returns true if the connection's running statement is interrupted.
     fn is_interrupted(&self, db: &Connection) -> bool;

@@ -1,14 +1,12 @@
-//! Runs SQL on a private copy of a snapshot.
-//!
-//! Such a copy is a "draft". It keeps only the pages that differ from the snapshot, and nothing is
-//! committed to the store.
+//! Runs SQL on a [`Draft`] of a snapshot. Nothing is committed to the store.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use maniac_store::{Draft, Snapshot};
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::OpenFlags;
 
+use crate::connection::Connection;
 use crate::error::{HostError, Result};
 
 thread_local! {
@@ -37,9 +35,9 @@ impl DraftFile {
         OPENING.set(Some(file.clone()));
         let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
         // The path is a placeholder, because the VFS takes the draft from `OPENING`.
-        let db = Connection::open_with_flags("file:/draft?vfs=maniac", flags);
+        let db = rusqlite::Connection::open_with_flags("file:/draft?vfs=maniac", flags);
         OPENING.set(None);
-        Ok((db?, file))
+        Ok((db?.into(), file))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Makes an operation atomic, whether or not the user has a transaction open.
 
+use maniac_sql::sql;
 use maniac_store::Snapshot;
-use rusqlite::Connection;
 
 use crate::branch::Vfs;
+use crate::connection::Connection;
 use crate::error::Result;
 use crate::temp_triggers;
 
@@ -18,19 +19,28 @@ pub struct Atomic<'c> {
 }
 
 impl<'c> Atomic<'c> {
-    /// Begins the transaction. With `now`, takes the write lock immediately instead of at the first
-    /// write.
+    /// Begins the transaction, and takes the write lock.
     ///
     /// # Errors
     /// `Busy` if another connection keeps the lock.
-    pub fn begin(db: &'c Connection, vfs: &'c dyn Vfs, now: bool) -> Result<Atomic<'c>> {
+    pub fn begin_immediate(db: &'c Connection, vfs: &'c dyn Vfs) -> Result<Atomic<'c>> {
+        Atomic::begin(db, vfs, "BEGIN IMMEDIATE")
+    }
+
+    /// Begins the transaction, which takes the write lock at its first write.
+    ///
+    /// # Errors
+    /// Fails if SQLite cannot begin a transaction or a savepoint.
+    pub fn begin_deferred(db: &'c Connection, vfs: &'c dyn Vfs) -> Result<Atomic<'c>> {
+        Atomic::begin(db, vfs, "BEGIN")
+    }
+
+    fn begin(db: &'c Connection, vfs: &'c dyn Vfs, statement: &'static str) -> Result<Atomic<'c>> {
         let is_savepoint = !db.is_autocommit();
         let begin = if is_savepoint {
             "SAVEPOINT maniac_apply"
-        } else if now {
-            "BEGIN IMMEDIATE"
         } else {
-            "BEGIN"
+            statement
         };
         vfs.execute(db, begin)?;
         Ok(Atomic {
@@ -60,7 +70,7 @@ impl<'c> Atomic<'c> {
         // This write forces a commit. A merge must be recorded even if it changes nothing here, so
         // that later merges do not report the same conflicts.
         let version: i64 = db.query_row("PRAGMA main.user_version", (), |row| row.get(0))?;
-        db.execute_batch(&format!("PRAGMA main.user_version = {version}"))?;
+        db.execute_batch(&sql!("PRAGMA main.user_version = {version}"))?;
         vfs.set_merged(db, Some((source.branch(), source.version())))?;
         let committed = self.commit();
         // Clear the mark even after a failure, or the connection's next commit would carry it.

@@ -10,11 +10,11 @@
 use std::rc::Rc;
 
 use maniac_history::relations::{self, Rows};
+use maniac_sql::sql;
 use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{Atomic, Branch, Cause, Vfs, edit_draft};
+use maniac_sqlite_host::{Atomic, Branch, Cause, Connection, Vfs, edit_draft};
 use maniac_store::{MergeBases, Snapshot};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::apply::guard::SettingsGuard;
@@ -115,7 +115,7 @@ pub(crate) fn merge_rows(
 
     let guard = &SettingsGuard::new(db)?;
     // Take the write lock first, so that no commit falls between the comparison and the merge.
-    let atomic = Atomic::begin(db, branch.vfs, true)?;
+    let atomic = Atomic::begin_immediate(db, branch.vfs)?;
     let ours = &branch.vfs.snapshot(db)?;
     let sides = sides(db, branch.vfs, ours, source, options)?;
     let mut check = Check {
@@ -191,7 +191,7 @@ fn on_draft<'m>(
         let guard = &SettingsGuard::new(db)?;
         let sides = read_sides(db)?;
         // With `true`, the write lock is taken at once. Nobody else uses the draft.
-        let atomic = Atomic::begin(db, vfs, true)?;
+        let atomic = Atomic::begin_immediate(db, vfs)?;
         let mut check = Check {
             db,
             guard,
@@ -212,7 +212,7 @@ pub(crate) fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bo
         let _draft_guard = SettingsGuard::new(&draft)?;
         for table in &schema_of(snapshot)?.tables {
             // Compiling an insert resolves all that the table's constraints and indexes need.
-            let insert = format!(
+            let insert = sql!(
                 "INSERT INTO main.{} DEFAULT VALUES",
                 quote_identifier(&table.name)
             );
@@ -279,7 +279,7 @@ fn merge_drafts(
         let mut merge = Check {
             db,
             guard,
-            atomic: Atomic::begin(db, vfs, true)?,
+            atomic: Atomic::begin_immediate(db, vfs)?,
             sides,
         };
         merge.attempt(policy, &mut applied)?;

@@ -1,10 +1,4 @@
 //! Advances a migration through its states. Every step can be repeated after a crash.
-//!
-//! The *source* is the branch to migrate. The script runs on a fork of it, the *work branch*. Each
-//! *round* of the *replay* then migrates the source's newer writes, until the *cutover* gives the
-//! source the work branch's pages. The *state branch* holds the migration's record, and an *undo
-//! branch* prepares a rollback. A migration is *held* while a rejected row keeps it from its
-//! cutover.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +6,10 @@ use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
 use maniac_history::migration::{MigrationState, Record, Role, find_branch};
 use maniac_history::schema_of;
+use maniac_sql::sql;
 use maniac_sqlite_host::private_connection::{in_memory, to_branch, to_snapshot};
-use maniac_sqlite_host::{Atomic, Branch, Vfs};
+use maniac_sqlite_host::{Atomic, Branch, Connection, Vfs};
 use maniac_store::{MergedBranch, Snapshot, Task, TaskLock, VersionRef};
-use rusqlite::Connection;
 
 use crate::changes::ChangeFinder;
 use crate::clock::StoppedClock;
@@ -356,7 +350,7 @@ impl<'o> Migration<'o> {
         let plan = plan(&self.record, &source)?;
         let db = to_branch(fork.store(), fork.branch())?;
         // With `true`, the write lock is taken at once.
-        let atomic = Atomic::begin(&db, self.vfs, true)?;
+        let atomic = Atomic::begin_immediate(&db, self.vfs)?;
 
         // Each statement that scans a table is an equal share of the progress.
         let total = plan
@@ -422,7 +416,7 @@ impl<'o> Migration<'o> {
         // `None` means that the schema of the source has changed.
         let changes = session.finder.advance(head)?.ok_or_else(schema_changed)?;
         let new = to_snapshot(head)?;
-        let atomic = Atomic::begin(&session.target, self.vfs, true)?;
+        let atomic = Atomic::begin_immediate(&session.target, self.vfs)?;
         let replay = Replay {
             plan: &session.plan,
             old: &session.old,
@@ -466,7 +460,7 @@ impl<'o> Migration<'o> {
         let changes = finder
             .advance(writer.head())?
             .ok_or_else(|| MigrateError::SchemaChanged { name: name.clone() })?;
-        let atomic = Atomic::begin(&target, self.vfs, true)?;
+        let atomic = Atomic::begin_immediate(&target, self.vfs)?;
         let lost = Undo {
             plan: &plan,
             cutover: &old,
@@ -628,12 +622,12 @@ fn plan(record: &Record, source: &Snapshot) -> Result<Plan> {
 /// Estimates the instructions of a statement, as if it ran half of its program for each row.
 fn estimate_steps(db: &Connection, statement: &Statement, table: &str) -> f64 {
     let estimate = || {
-        let count = format!(
+        let count = sql!(
             "SELECT count(*) FROM {}",
             maniac_sqlite_format::quote_identifier(table)
         );
         let instructions = db
-            .prepare(&format!("EXPLAIN {}", statement.sql))?
+            .prepare(&sql!("EXPLAIN {}", statement.sql))?
             .query_map([], |_| Ok(()))?
             .count();
         db.query_row(&count, [], |row| {

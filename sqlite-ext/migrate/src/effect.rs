@@ -2,21 +2,20 @@
 //!
 //! The log does not mark a reset or a revert. So each definition and row that the cutover changed
 //! is compared with the head. docs/guides/migrations.md has the rules, under "Run a script again".
-//!
-//! The *cutover* is the commit by which the branch has got the migration's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::schema_of;
+use maniac_sql::{Joined, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::private_connection::to_snapshot;
-use maniac_sqlite_host::{encoded, row_values, sql_value};
+use maniac_sqlite_host::{Connection, encoded, row_values, sql_value};
 use maniac_store::Snapshot;
-use rusqlite::{Connection, OptionalExtension, Statement, params_from_iter};
+use rusqlite::{OptionalExtension, Statement, params_from_iter};
 
 use crate::changes::{ChangeFinder, objects_of};
 use crate::error::{MigrateError, Result};
-use crate::layout::{Key, Layout};
+use crate::layout::{HiddenRowids, Key, Layout};
 use crate::scratch::{HEADER_FIELDS, header_field};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -146,7 +145,7 @@ fn compare_rows(
     // With `false`, hidden rowids are not among the compared values.
     let layouts = dbs
         .iter()
-        .map(|db| Layout::read(db, table, false))
+        .map(|db| Layout::read(db, table, HiddenRowids::Arbitrary))
         .collect::<Result<Vec<_>>>()?;
     let mut columns = layouts[BEFORE].values();
     let mut findings = BTreeSet::new();
@@ -179,15 +178,15 @@ fn compare_rows(
         // A constant stands in for a column that this database lacks.
         let values = Vec::from_iter(columns.iter().map(|name| {
             if existing.contains(name) {
-                name
+                name.clone()
             } else {
-                "'(dropped)'"
+                Sql::new("'(dropped)'")
             }
         }));
-        let sql = format!(
+        let sql = sql!(
             "SELECT {} FROM {table} WHERE {} IS ?",
-            values.join(", "),
-            key.join(" IS ? AND ")
+            values.iter().joined(", "),
+            key.iter().joined(" IS ? AND ")
         );
         lookups.push(Some(db.prepare(&sql)?));
     }
@@ -197,9 +196,9 @@ fn compare_rows(
         .into_iter()
         .filter(|side| key_of(&layouts[*side]).len() == key_len)
     {
-        let mut select = dbs[side].prepare(&format!(
+        let mut select = dbs[side].prepare(&sql!(
             "SELECT {} FROM {table}",
-            key_of(&layouts[side]).join(", ")
+            key_of(&layouts[side]).iter().joined(", ")
         ))?;
         for key in select.query_map([], |row| Ok(row_values(row)))? {
             if !should_continue() {

@@ -1,20 +1,17 @@
 //! Holds what a replay needs to know about a script: its tables, and which rows belong together.
-//!
-//! The *source* is the database before the script. The *replay* migrates its later writes by *runs*
-//! of the script on some rows, in the in-memory database `scratch`. A `Link` says which other rows
-//! a row needs in a run, and *pinned* rows take part in all runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::Schema;
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::{TableKind, quote_identifier};
-use maniac_sqlite_host::HostError;
-use rusqlite::{Connection, OptionalExtension};
+use maniac_sqlite_host::{Connection, HostError};
+use rusqlite::OptionalExtension;
 
-use crate::analysis::{Analysis, Bounded};
+use crate::analysis::{Analysis, Bounded, Usage};
 use crate::error::{MigrateError, Result};
 use crate::foreign_keys::CheckedKey;
-use crate::layout::Layout;
+use crate::layout::{HiddenRowids, Layout};
 use crate::link::{Extent, Link, Selection};
 use crate::script::Statement;
 
@@ -99,7 +96,6 @@ impl Plan {
         let foreign_keys = CheckedKey::all(source, &scratch, &analysis.enforced)?;
         roll_back(&scratch)?;
 
-        // `detached` are the shadow tables of the virtual tables that the script creates or drops.
         let Analysis {
             tables,
             sources,
@@ -117,7 +113,7 @@ impl Plan {
                 changed.insert(name.clone());
             }
             // With `true`, hidden rowids are copied, since the script may read them.
-            if let Some(layout) = read_layout(&scratch, &name, true)? {
+            if let Some(layout) = read_layout(&scratch, &name, HiddenRowids::Kept)? {
                 inputs.insert(name, layout);
             }
         }
@@ -148,16 +144,14 @@ impl Plan {
                 rows,
                 statement,
                 reason,
-                is_routine,
+                usage,
             } = bounded;
             let layout = &self.inputs[&rows.table];
             let statement = statement.clone();
             let clauses = rows.clauses(layout);
             let table = &layout.name;
             let is_too_large = source
-                .prepare(&format!(
-                    "SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"
-                ))?
+                .prepare(&sql!("SELECT 1 {clauses} LIMIT 1 OFFSET {MAX_SMALL_ROWS}"))?
                 .exists([])?;
             if is_too_large {
                 let reason = format!(
@@ -168,7 +162,7 @@ impl Plan {
             }
             // A small table may grow, so warn once for each, unless it is only a tool's
             // bookkeeping.
-            if !is_routine && rows.can_be_many(source, layout)? && warned.insert(table) {
+            if *usage == Usage::Data && rows.can_be_many(source, layout)? && warned.insert(table) {
                 warnings.push(format!(
                     "{statement} runs online only while it needs at most {MAX_SMALL_ROWS} rows of {table}, because \
                      {reason}"
@@ -194,7 +188,12 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
                 .contains(&Selection::of(source, Extent::All))
         });
         // The rowids that SQLite assigns differ between runs, unless each run has all rows.
-        let Some(layout) = read_layout(migrated, name, is_whole || !table.is_renumbered)? else {
+        let rowids = if is_whole || !table.is_renumbered {
+            HiddenRowids::Kept
+        } else {
+            HiddenRowids::Arbitrary
+        };
+        let Some(layout) = read_layout(migrated, name, rowids)? else {
             continue;
         };
         let values = layout.values();
@@ -205,7 +204,11 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
                 .map(|name| quote_identifier(name)),
         );
         let repeatable = (0..values.len())
-            .filter(|n| !random.contains(&values[*n].to_ascii_lowercase()))
+            .filter(|n| {
+                !random
+                    .iter()
+                    .any(|name| name.as_str() == values[*n].to_ascii_lowercase())
+            })
             .collect();
         outputs.insert(
             name.clone(),
@@ -223,14 +226,14 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
 }
 
 /// Reads the layout of the table with this lower-case name, if `main` has one.
-/// `keeps_rowids` is false if its hidden rowids are arbitrary, and are not to be copied.
-fn read_layout(db: &Connection, name: &str, keeps_rowids: bool) -> Result<Option<Layout>> {
+/// `rowids` is false if its hidden rowids are arbitrary, and are not to be copied.
+fn read_layout(db: &Connection, name: &str, rowids: HiddenRowids) -> Result<Option<Layout>> {
     let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
     let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
     let Some(stored_name) = stored else {
         return Ok(None);
     };
-    Ok(Some(Layout::read(db, &stored_name, keeps_rowids)?))
+    Ok(Some(Layout::read(db, &stored_name, rowids)?))
 }
 
 /// Drops the TEMP tables that a script has left, which are no part of its result.
@@ -242,7 +245,7 @@ fn drop_temporary_tables(db: &Connection) -> rusqlite::Result<()> {
         .query_map([], |row| row.get(0))?
         .collect::<Result<_, _>>()?;
     for name in &names {
-        db.execute_batch(&format!("DROP TABLE temp.{}", quote_identifier(name)))?;
+        db.execute_batch(&sql!("DROP TABLE temp.{}", quote_identifier(name)))?;
     }
     Ok(())
 }
@@ -292,7 +295,7 @@ fn copy_schema(
     {
         // A shadow table exists already, so ignore the error of an object that does.
         if let Some(sql) = &row.sql
-            && let Err(error) = scratch.execute_batch(sql)
+            && let Err(error) = scratch.execute_batch(&Sql::unchecked(sql))
             && !scratch
                 .prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?
                 .exists([&row.name])?

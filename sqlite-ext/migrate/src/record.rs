@@ -1,9 +1,9 @@
 //! Writes the stored state of a migration, which `maniac_history::migration` reads.
 //!
-//! Each migration has a *state branch* of its own, so that its record never reaches the migrated
-//! branch.
+//! The record has a branch of its own, so that it never reaches the migrated branch.
 
 use maniac_history::migration::{Record, Role};
+use maniac_sql::sql;
 use maniac_sqlite_host::private_connection;
 
 use crate::error::Result;
@@ -16,7 +16,7 @@ const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac
 pub(crate) fn save(record: &Record) -> Result<()> {
     let branch = record.store.refs().branch(&record.branch(Role::State))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;
-    db.execute_batch(&format!("BEGIN IMMEDIATE; {CREATE}"))?;
+    db.execute_batch(&sql!("BEGIN IMMEDIATE; {CREATE}"))?;
     let Record {
         source,
         script,

@@ -1,30 +1,25 @@
 //! Applies the source's changes to the migrated database.
 //!
-//! The changed rows are extended to a slice. The script's result for the old version of that slice
-//! is deleted, and its result for the new version is inserted. Rows of tables that the script does
-//! not change are copied as they are.
-//!
-//! The *source* is the branch that the application keeps writing to, and `target` is its copy on
-//! which the migration script has run. A *slice* is a set of rows with all rows that the script
-//! needs to migrate them. A *run* executes the script on a slice in memory. An *output* is a table
-//! that the script changes or creates. It is *whole* if every run produces all its rows. A value is
-//! *repeatable* unless it is random.
+//! The changed rows are extended to a [slice](crate::slice). The script's result for the old
+//! version of that slice is deleted, and its result for the new version is inserted. Rows of tables
+//! that the script does not change are copied as they are.
 
 use std::collections::HashMap;
 
 use maniac_base::Kind;
-use maniac_sqlite_host::{base_value, encoded, sql_value};
-use rusqlite::{Connection, Row, params_from_iter};
+use maniac_sql::sql;
+use maniac_sqlite_host::{Connection, base_value, encoded, sql_value};
+use rusqlite::{Row, params_from_iter};
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::{MigrateError, Result};
 use crate::foreign_keys::{DELETED, INSERTED, References};
-use crate::layout::{Key, Layout, counters, pass};
+use crate::layout::{HiddenRowids, Key, Layout, counters, pass};
 use crate::plan::{Output, Plan};
 use crate::scratch::{MAX_ROWS, Migrated, copy_settings};
 use crate::slice::{RowSet, affected, slice};
 
-/// The databases of one round. `target` has a transaction open.
+/// The databases of one round. `target` is the work branch, and has a transaction open.
 pub(crate) struct Replay<'r> {
     pub plan: &'r Plan,
     /// The source as `target` has it so far.
@@ -90,12 +85,12 @@ impl<'r> Replay<'r> {
             // A counter is partial if it comes from runs that lacked some of the copied rows.
             if table.has_partial_counter && layout.id.is_some() && counters(self.target)?.is_some()
             {
-                let largest = format!(
+                let largest = sql!(
                     "(SELECT max({}) FROM {})",
                     layout.key()[0],
                     layout.quoted_name()
                 );
-                let raise = format!(
+                let raise = sql!(
                     "UPDATE main.sqlite_sequence SET seq = {largest} WHERE name = ? AND seq < {largest}"
                 );
                 self.target.execute(&raise, [&layout.name])?;
@@ -227,7 +222,7 @@ impl<'r> Replay<'r> {
             references.count(table, row, DELETED);
         }
         self.target
-            .execute_batch(&format!("DELETE FROM {}", table.quoted_name()))
+            .execute_batch(&sql!("DELETE FROM {}", table.quoted_name()))
     }
 
     /// Deletes or inserts the rows of one table of `migrated`, except those that are `done`.
@@ -322,7 +317,7 @@ pub(crate) fn copy_changes(
     to: &Connection,
 ) -> Result<()> {
     // With `true`, each row keeps its hidden rowid.
-    let layout = Layout::read(from, name, true)?;
+    let layout = Layout::read(from, name, HiddenRowids::Kept)?;
     layout.delete_keys(to, &keys.old)?;
     let mut select = layout.select_by_key(from)?;
     let mut insert = layout.insert(to)?;

@@ -1,17 +1,14 @@
 //! Follows a plan's links through the source, from changed rows to the rows that are related.
 //!
-//! A slice is a set of rows that includes all rows that its rows need. The script's result on a
-//! slice is a part of its result on the whole source.
-//!
-//! The *source* is the branch to migrate. A `Link` says that each row of `from` needs the rows of
-//! `to` with the same values. The plan's *pinned* rows are part of every slice, and its *outputs*
-//! are the tables that the script changes or creates.
+//! A *slice* is a set of rows that includes the plan's pinned rows, and all rows that its rows
+//! need. The script's result on a slice is a part of its result on the whole source.
 
 use std::collections::BTreeMap;
 
+use maniac_sql::{AsSql, Joined, sql};
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{encoded, row_values, sql_value};
-use rusqlite::{Connection, params_from_iter};
+use maniac_sqlite_host::{Connection, encoded, placeholders, row_values, sql_value};
+use rusqlite::params_from_iter;
 
 use crate::changes::Changes;
 use crate::error::{MigrateError, Result};
@@ -153,9 +150,10 @@ fn relevant_changes<'k>(
         layout.key(),
         watched.iter().map(|name| quote_identifier(name)).collect(),
     ]
-    .concat()
-    .join(", ");
-    let sql = format!(
+    .iter()
+    .flatten()
+    .joined(", ");
+    let sql = sql!(
         "SELECT {columns} FROM {} WHERE {}",
         layout.quoted_name(),
         layout.has_key()
@@ -236,21 +234,21 @@ fn follow<'p>(
     let layout = &plan.inputs[&start.table];
     let width = layout.key().len();
     for keys in keys.chunks(MAX_PARAMETERS / width) {
-        let list = vec![vec!["?"; width].join(", "); keys.len()].join("), (");
-        let rows = format!(
+        let list = std::iter::repeat_n(&placeholders(width), keys.len()).joined("), (");
+        let rows = sql!(
             "{} AND ({}) IN (SELECT * FROM (VALUES ({list})))",
             start.clauses(layout),
             key_names(layout)
         );
         if !start.values.is_empty() {
-            let condition = format!(
+            let condition = sql!(
                 "({}) IN (SELECT {} {rows})",
-                end.values.join(", "),
-                start.values.join(", ")
+                end.values.iter().joined(", "),
+                start.values.iter().joined(", ")
             );
             select(plan, db, end, &condition, keys, reached)?;
         } else if db
-            .prepare(&format!("SELECT 1 {rows}"))?
+            .prepare(&sql!("SELECT 1 {rows}"))?
             .exists(parameters(keys))?
         {
             // Without values, one row of `start` needs all rows of `end`.
@@ -265,13 +263,13 @@ fn select<'p>(
     plan: &Plan,
     db: &Connection,
     selection: &'p Selection,
-    condition: &str,
+    condition: impl AsSql,
     keys: &[&Key],
     reached: &mut RowSet<'p>,
 ) -> Result<()> {
     let layout = &plan.inputs[&selection.table];
     let before = reached.count();
-    let sql = format!(
+    let sql = sql!(
         "SELECT {} {} AND {condition}",
         key_names(layout),
         selection.clauses(layout)

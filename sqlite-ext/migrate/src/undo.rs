@@ -3,20 +3,20 @@
 //! A script has no inverse, so each row is converted by the names of its columns. The result counts
 //! only if the script, run on it, gives back exactly the row that the application wrote.
 //!
-//! The *cutover* has given the source branch the migrated tables, and `head` is its current state.
-//! A table's `input` is its layout before the script, and its `output` the one after it. An output
-//! is *whole* if each of its rows may depend on all rows of its inputs.
+//! `head` is the source's current state. A table's `input` is its layout before the script, and its
+//! `output` the one after it.
 
 use std::collections::{HashMap, HashSet};
 
 use maniac_merge::{Conflict, Kind};
-use maniac_sqlite_host::{encoded, is_constraint, sql_value};
-use rusqlite::{Connection, params_from_iter};
+use maniac_sql::{Joined, sql};
+use maniac_sqlite_host::{Connection, encoded, is_constraint, sql_value};
+use rusqlite::params_from_iter;
 
 use crate::changes::{ChangedKeys, Changes};
 use crate::error::Result;
 use crate::foreign_keys::{CheckedKey, DELETED, INSERTED, References};
-use crate::layout::{Key, Layout, counters, pass, record};
+use crate::layout::{HiddenRowids, Key, Layout, counters, pass, record};
 use crate::plan::Plan;
 use crate::replay::copy_changes;
 use crate::scratch::{HEADER_FIELDS, MAX_ROWS, Migrated, header_field};
@@ -184,18 +184,19 @@ impl Undo<'_> {
         let table = input.quoted_name();
         // The first parameters are the key, which only the UPDATE uses, and the values follow.
         let key_count = input.key().len();
-        let marks =
-            Vec::from_iter((1..=to.len()).map(|n| format!("?{}", key_count + n))).join(", ");
-        let to = to.join(", ");
-        let columns = [output.key(), from].concat().join(", ");
-        let mut select = self.head.prepare(&format!(
+        let marks = (1..=to.len())
+            .map(|n| sql!("?{}", key_count + n))
+            .joined(", ");
+        let to = to.iter().joined(", ");
+        let columns = output.key().iter().chain(&from).joined(", ");
+        let mut select = self.head.prepare(&sql!(
             "SELECT {columns} FROM {table} WHERE {}",
             output.has_key()
         ))?;
-        let mut insert = self.target.prepare(&format!(
-            "INSERT OR ABORT INTO {table}({to}) VALUES ({marks})"
-        ))?;
-        let mut update = self.target.prepare(&format!(
+        let mut insert = self
+            .target
+            .prepare(&sql!("INSERT OR ABORT INTO {table}({to}) VALUES ({marks})"))?;
+        let mut update = self.target.prepare(&sql!(
             "UPDATE OR ABORT {table} SET ({to}) = ({marks}) WHERE {}",
             input.has_key()
         ))?;
@@ -303,7 +304,7 @@ impl Undo<'_> {
 
     /// Returns one conflict for each distinct key.
     fn list(&self, table: &str, mut keys: Vec<&Key>, reason: &str) -> Result<Vec<Conflict>> {
-        let layout = Layout::read(self.head, table, true)?;
+        let layout = Layout::read(self.head, table, HiddenRowids::Kept)?;
         let mut seen = HashSet::new();
         keys.retain(|key| seen.insert(encoded(*key)));
         let conflict = |key: &Key| {

@@ -1,10 +1,4 @@
 //! Decides where one execution of a statement runs, and runs it if that is a mirror.
-//!
-//! The engines are SQLite, called the "store", and DuckDB on a mirror. A "rule" keeps a statement
-//! in SQLite whatever it costs, and a "hint" is a comment that asks for an engine. A "shape" is a
-//! hash that is equal for statements that differ only in their literals. A "tier" says whether the
-//! mirror's tables are native to DuckDB, in a lake, or both. Costs are pairs of milliseconds, in
-//! SQLite and in the mirror.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +7,8 @@ use maniac_base::{PageNo, Version};
 use maniac_route::protocol::{Answer, Cell, Query, Refusal, Request, Tier};
 use maniac_route::{Choice, Engine, Program, Stage, StatementText, Work, estimate_work};
 use maniac_sqlite_format::{Database, Encoding};
-use maniac_sqlite_host::{HostError, Vfs};
+use maniac_sqlite_host::{Connection, HostError, Vfs};
 use parking_lot::Mutex;
-use rusqlite::Connection;
 use serde_json::json;
 
 use crate::environment::{ProgressCheck, compile, describe, holds_snapshot, while_reading};
@@ -33,6 +26,14 @@ const MIN_LIMIT_MS: f64 = 8.0;
 const LIMIT_FACTOR: f64 = 2.0;
 /// A refused query is tried again after this multiple of the time that the attempt has wasted.
 const RETRY_FACTOR: u32 = 200;
+
+/// Why a query is sent to a mirror.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Answer,
+    /// The mirror only checks that it could answer.
+    DryRun,
+}
 
 /// A connection at the moment at which it routes a statement.
 pub struct Router<'c> {
@@ -167,8 +168,7 @@ impl Decision {
     }
 
     /// Sends the query to the mirror if that is the choice. A refusal changes the choice.
-    /// Returns `None` if SQLite must run the query. With `is_dry_run`, the mirror only checks that
-    /// it could.
+    /// Returns `None` if SQLite must run the query.
     ///
     /// # Errors
     /// `Sql` if the wait for the mirror is interrupted.
@@ -177,8 +177,18 @@ impl Decision {
         router: &Router<'_>,
         sql: &str,
         parameters: &[Cell],
-        is_dry_run: bool,
     ) -> Result<Option<Answer>> {
+        self.send(router, sql, parameters, Purpose::Answer)
+    }
+
+    fn send(
+        &mut self,
+        router: &Router<'_>,
+        sql: &str,
+        parameters: &[Cell],
+        purpose: Purpose,
+    ) -> Result<Option<Answer>> {
+        let is_dry_run = purpose == Purpose::DryRun;
         if self.choice.engine != Engine::Mirror {
             return Ok(None);
         }
@@ -304,8 +314,7 @@ pub fn explain(router: &Router<'_>, sql: &str, parameters: &[Cell]) -> Result<St
     } else {
         while_reading(router.db, decide)
     }?;
-    // `true` makes it a dry run.
-    decision.ask_mirror(router, sql, parameters, true)?;
+    decision.send(router, sql, parameters, Purpose::DryRun)?;
     let Choice {
         engine,
         stage,

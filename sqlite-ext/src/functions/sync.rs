@@ -1,15 +1,11 @@
 //! Implements the functions for clones. `catalog` describes each of them.
-//!
-//! A clone is a store that pulls from and pushes to an "origin" in object storage. `words` are the
-//! options of a merge, such as its policy for conflicts.
 
 use std::time::Duration;
 
 use maniac_base::{BranchId, duration};
 use maniac_merge::{MergeError, Options, SyncWarning};
-use maniac_sqlite_host::Branch;
+use maniac_sqlite_host::{Branch, Connection};
 use maniac_sync::{Origin, OriginLocation, SyncError, Transfer};
-use rusqlite::Connection;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use super::call::Call;

@@ -1,8 +1,7 @@
 //! Implements `maniac_undo` and the checks with which the command prepares it.
 //!
-//! An undo reverses versions, either in a branch or in a "followed file": a plain SQLite file whose
-//! commits a "capture" records in the store. A "resync" is a version of such a file that may stand
-//! for several of its transactions.
+//! An undo reverses versions, either in a branch or in a plain SQLite file that the store
+//! [follows](maniac_follow).
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,8 +9,7 @@ use std::time::{Duration, Instant};
 use maniac_base::{BranchId, Kind};
 use maniac_follow::{FileCapture, FollowError};
 use maniac_merge::{MergeError, Undo};
-use maniac_sqlite_host::{Branch, Vfs};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Branch, Connection, Vfs};
 use serde_json::json;
 
 use super::call::Call;
@@ -97,8 +95,8 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
         store,
         id,
     };
-    // The undo catches up again by itself. `locked` is how long it has held the write lock.
-    let (merged, locked) =
+    // The undo catches up again by itself.
+    let (merged, lock_duration) =
         Undo::parse(&main, request)?.apply_to_file(db, &main, &|| Ok(catch_up()?))?;
     let mut fields = vec![("file", json!(file.display().to_string()))];
     // The version of the undo does not exist until the capture has read it, so omit that field.
@@ -107,6 +105,9 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
             .into_iter()
             .filter(|(name, _)| *name != "version"),
     );
-    fields.push(("locked_ms", json!(locked.as_micros() as f64 / 1000.0)));
+    fields.push((
+        "locked_ms",
+        json!(lock_duration.as_micros() as f64 / 1000.0),
+    ));
     Ok(to_json(fields))
 }

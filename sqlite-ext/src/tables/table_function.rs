@@ -1,7 +1,6 @@
 //! Adapts functions that return rows to SQLite's virtual table interface.
 //!
-//! SQLite passes a table-valued function its arguments as equality constraints on hidden columns. A
-//! "slot" is the place of one argument or filter among the values of a call.
+//! SQLite passes a table-valued function its arguments as equality constraints on hidden columns.
 
 #![allow(unsafe_code)]
 
@@ -11,13 +10,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use maniac_base::Version;
 use maniac_history::relations::{Field, FunctionInfo, Point, Relation, Row, Rows, Type};
+use maniac_sql::{Ident, Joined, sql};
+use maniac_sqlite_host::Connection;
 use maniac_store::time_text;
 use rusqlite::types::Value;
 use rusqlite::vtab::{
     Context, Filters, IndexConstraintOp, IndexInfo, Module, VTab, VTabConfig, VTabConnection,
     VTabCursor,
 };
-use rusqlite::{Connection, Result, ffi};
+use rusqlite::{Result, ffi};
 
 use crate::connection::with_session;
 use crate::errors::{VfsError, VfsResult, catch_panic};
@@ -99,17 +100,17 @@ pub(crate) fn register(
 /// Returns the `CREATE TABLE` statement: the result columns, then a hidden column per argument.
 fn declaration(function: &TableFunction) -> CString {
     let column = |(name, kind): &(&str, Type)| match kind {
-        Type::Integer => format!("\"{name}\" INTEGER"),
-        Type::Real => format!("\"{name}\" REAL"),
-        Type::Text | Type::Time => format!("\"{name}\" TEXT"),
+        Type::Integer => sql!("{} INTEGER", Ident(name)),
+        Type::Real => sql!("{} REAL", Ident(name)),
+        Type::Text | Type::Time => sql!("{} TEXT", Ident(name)),
     };
     let columns = function.relation.columns.iter().map(column);
     let arguments = function
         .arguments
         .iter()
-        .map(|(name, kind)| format!("\"{name}\" {kind} HIDDEN"));
-    let all = columns.chain(arguments).collect::<Vec<_>>().join(", ");
-    CString::new(format!("CREATE TABLE x({all})")).expect("names without a zero")
+        .map(|(name, kind)| sql!("{} {kind} HIDDEN", Ident(name)));
+    let all = columns.chain(arguments).joined(", ");
+    CString::new(sql!("CREATE TABLE x({all})").as_str()).expect("names without a zero")
 }
 
 fn value(field: &Field) -> Value {
@@ -151,7 +152,7 @@ unsafe impl<'t> VTab<'t> for Table {
             VTabConfig::DirectOnly
         })?;
         // SAFETY: the handle is kept for as long as the table, which the connection outlives.
-        let db = unsafe { Connection::from_handle(db.handle()) }?;
+        let db = Connection::from(unsafe { rusqlite::Connection::from_handle(db.handle()) }?);
         Ok((
             declaration(function).into(),
             Table {
@@ -168,7 +169,8 @@ unsafe impl<'t> VTab<'t> for Table {
     fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
         let function = self.function;
 
-        // There is a slot for each argument, and then for each filter. Find their constraints.
+        // A call's values have a slot for each argument, and then for each filter. Find their
+        // constraints.
         let mut constraint_of_slot = vec![None; function.arguments.len() + function.filters.len()];
         for (index, constraint) in info.constraints().enumerate() {
             let column = constraint.column() as usize;
@@ -345,7 +347,7 @@ impl Arguments {
         &self.values[self.declared.len()..]
     }
 
-    /// Reads an argument that refers to a point in history.
+    /// Reads an argument that refers to a point in history: a branch, version, time or tag.
     pub(crate) fn point(&self, name: &str) -> VfsResult<Option<Point>> {
         match self.named(name) {
             Value::Null => Ok(None),
@@ -378,9 +380,9 @@ impl Arguments {
             Value::Integer(number) => Some(number.to_string()),
             Value::Real(number) => Some(format!("{number:?}")),
             Value::Text(text) => Some(text.clone()),
-            Value::Blob(bytes) => Some(maniac_history::sql_literal(&maniac_base::Value::Blob(
-                bytes.into(),
-            ))),
+            Value::Blob(bytes) => {
+                Some(maniac_history::sql_literal(&maniac_base::Value::Blob(bytes.into())).into())
+            }
         }
     }
 

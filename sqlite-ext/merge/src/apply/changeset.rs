@@ -4,8 +4,7 @@
 //! has. `Atomic` makes all writes one unit, which is rolled back unless it is committed.
 
 use maniac_changeset::Reader;
-use maniac_sqlite_host::{Atomic, Vfs};
-use rusqlite::Connection;
+use maniac_sqlite_host::{Atomic, Connection, Vfs};
 
 use super::engine::Engine;
 use super::foreign_keys::Violations;
@@ -33,7 +32,7 @@ pub fn apply(
 
     let guard = SettingsGuard::new(db)?;
     // With `false`, the write lock is not taken before the first write.
-    let mut atomic = Atomic::begin(db, vfs, false)?;
+    let mut atomic = Atomic::begin_deferred(db, vfs)?;
     atomic.hide_temp_triggers()?;
     // Where possible, turn the changes of shadow tables into changes of their virtual tables. The
     // indexes for which that is impossible are checked after the rows have been applied.

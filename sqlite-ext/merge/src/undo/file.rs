@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_connection::ConnectionError;
+use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
-use maniac_sqlite_host::{Atomic, Branch, HostError, is_refusal};
+use maniac_sqlite_host::{Atomic, Branch, Connection, HostError, is_refusal};
 use maniac_store::{Snapshot, Store};
-use rusqlite::Connection;
 
 use super::computed::{self, tables_with_formulas};
 use super::repetition::record_around;
@@ -122,7 +122,7 @@ fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
         .query_map([], |row| row.get(0))?
         .collect::<rusqlite::Result<Vec<String>>>()?
     {
-        match db.prepare(&format!("REINDEX main.{}", quote_identifier(&name))) {
+        match db.prepare(&sql!("REINDEX main.{}", quote_identifier(&name))) {
             // SQLite cannot compile the statement without the index's functions and collations.
             Err(error) if is_refusal(&error) => {
                 return refuse(
@@ -205,7 +205,7 @@ impl Undo {
                 let mut check = Check {
                     db,
                     guard,
-                    atomic: Atomic::begin(db, main.vfs, false)?,
+                    atomic: Atomic::begin_deferred(db, main.vfs)?,
                     sides,
                 };
                 let (merged, _) = check.run(policy)?;
@@ -219,7 +219,7 @@ impl Undo {
             // plan compares every value that it overwrites.
             check_locking(&main.store, &file)?;
             // With `true`, the write lock is taken at once.
-            let atomic = Atomic::begin(db, main.vfs, true)?;
+            let atomic = Atomic::begin_immediate(db, main.vfs)?;
             let start = Instant::now();
             let now = Cookies::read(db)?;
             let is_usable = now == before

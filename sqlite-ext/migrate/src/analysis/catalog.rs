@@ -1,12 +1,14 @@
 //! Reads the schema that a statement of the script meets, and the statement's compiled program.
 //!
-//! The *script* is the SQL of an online migration. Its analysis runs on an empty copy of the
-//! schema, and needs to know which tables and functions each statement uses.
+//! The analysis runs on an empty copy of the schema, and needs to know which tables and functions
+//! each statement uses.
 
 use std::collections::BTreeSet;
 
+use maniac_sql::{AsSql, sql};
 use maniac_sqlite_format::{Affinity, Collation, Encoding, Generated, ROWID_NAMES, Table};
-use rusqlite::{Connection, OptionalExtension};
+use maniac_sqlite_host::Connection;
+use rusqlite::OptionalExtension;
 
 use crate::script::with_actions;
 
@@ -44,9 +46,8 @@ pub(crate) struct Definition {
 impl Definition {
     /// Returns `None` for a view, a virtual table or a missing table.
     pub(crate) fn read(db: &Connection, name: &str) -> Option<Definition> {
-        let query = format!(
-            "SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?"
-        );
+        let query =
+            sql!("SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?");
         let sql: String = db.query_row(&query, [name], |row| row.get(0)).ok()?;
         let name = name.to_owned();
         let table = Table::from_sql(&name, &sql, Encoding::Utf8).ok()?;
@@ -164,17 +165,25 @@ pub(crate) struct Program {
     pub virtual_tables: BTreeSet<String>,
 }
 
+/// The setting under which a statement is compiled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ForeignKeys {
+    Off,
+    /// The program includes the checks and the actions of foreign keys.
+    Enforced,
+}
+
 impl Program {
-    /// Reads what a statement uses from its bytecode, without running it. With `has_foreign_keys`,
-    /// that includes the checks and the actions of foreign keys.
+    /// Reads what a statement uses from its bytecode, without running it.
     pub(crate) fn compile(
         db: &Connection,
-        sql: &str,
-        has_foreign_keys: bool,
+        sql: impl AsSql,
+        foreign_keys: ForeignKeys,
     ) -> rusqlite::Result<Program> {
         // `with_actions` enables triggers, so that their programs are listed too.
+        let has_foreign_keys = foreign_keys == ForeignKeys::Enforced;
         let instructions: Vec<Instruction> = with_actions(db, has_foreign_keys, || {
-            db.prepare(&format!("EXPLAIN {sql}"))?
+            db.prepare(&sql!("EXPLAIN {sql}"))?
                 .query_map([], Instruction::read)?
                 .collect()
         })?;
@@ -184,7 +193,7 @@ impl Program {
         let creates_table = instructions
             .iter()
             .any(|instruction| instruction.opcode == "CreateBtree");
-        let mut owner = db.prepare(&format!(
+        let mut owner = db.prepare(&sql!(
             "SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"
         ))?;
         let mut program = Program::default();
@@ -196,8 +205,7 @@ impl Program {
             p4,
         } in instructions
         {
-            // `root` is a root page with the number of its schema.
-            let (root, is_write) = match opcode.as_str() {
+            let (root_and_schema, is_write) = match opcode.as_str() {
                 "OpenRead" | "ReopenIdx" => ((p2, p3), false),
                 "OpenWrite" if !creates_table => ((p2, p3), true),
                 // A DELETE without a condition empties the b-tree without opening it.
@@ -214,7 +222,9 @@ impl Program {
                 }
                 _ => continue,
             };
-            let table: Option<String> = owner.query_row(root, |row| row.get(0)).optional()?;
+            let table: Option<String> = owner
+                .query_row(root_and_schema, |row| row.get(0))
+                .optional()?;
             if let Some(table) = table
                 && !table.starts_with("sqlite_")
             {

@@ -1,11 +1,10 @@
 //! The tables, conditions and results of one statement, independent of its syntax.
 //!
-//! The analysis of a migration script uses this to find which other rows the result for one row
-//! needs. The *driver* is the table for whose rows a statement produces results. It only looks up
-//! the others.
+//! The analysis uses them to find which other rows the result for one row needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::{Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 
 use super::catalog::{Column, Definition};
@@ -15,7 +14,7 @@ use super::catalog::{Column, Definition};
 pub(crate) struct Term {
     /// An index into [`Query::scans`].
     pub scan: usize,
-    pub sql: String,
+    pub sql: Sql,
     /// The column for each name in `sql`.
     pub columns: BTreeMap<String, Column>,
     pub is_column: bool,
@@ -48,7 +47,7 @@ impl Term {
             return None;
         }
         Some(Term {
-            sql: format!("({}) IS NULL", self.sql),
+            sql: sql!("({}) IS NULL", self.sql),
             is_column: false,
             ..self.clone()
         })
@@ -86,12 +85,20 @@ pub(crate) struct Scan {
     pub reads: BTreeSet<String>,
 }
 
+/// Whether a statement needs a matching row of a scan to produce a result.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Required,
+    /// The scan is the right side of a LEFT JOIN.
+    Optional,
+}
+
 impl Scan {
-    pub(crate) fn new(table: Definition, alias: String, is_optional: bool) -> Scan {
+    pub(crate) fn new(table: Definition, alias: String, presence: Presence) -> Scan {
         Scan {
             table,
             alias,
-            is_optional,
+            is_optional: presence == Presence::Optional,
             filters: Vec::new(),
             equalities: Vec::new(),
             reads: BTreeSet::new(),
@@ -116,10 +123,12 @@ pub(crate) enum Stored {
 }
 
 /// A statement that produces, changes or deletes rows for each row of one table.
+///
+/// That table's scan is the *driver*, and all other scans are *lookups*.
 #[derive(Default)]
 pub(crate) struct Query {
     pub scans: Vec<Scan>,
-    /// The index of that table's scan. All other scans are lookups.
+    /// The index of the driver in `scans`.
     pub driver: usize,
     /// The driver's columns on which rows agree that GROUP BY or DISTINCT combines.
     pub groups: Vec<Term>,

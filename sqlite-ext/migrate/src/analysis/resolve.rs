@@ -2,20 +2,18 @@
 //!
 //! A condition that is not understood is left out, which only makes a lookup need more rows.
 //!
-//! An online migration runs its script again on changed rows, and must know which other rows these
-//! need. A *scan* is one occurrence of a table in a statement, and a `Term` is an expression of one
-//! scan's row. An expression is *opaque* if it may depend on anything else. An error is the reason
-//! why the statement cannot be traced row by row.
+//! An error is the reason why the statement cannot be traced row by row.
 
+use maniac_sql::{Sql, sql};
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::ast::{
     As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name,
     OneSelect, Operator, ResultColumn, Select, SelectTable, With,
 };
 use maniac_sqlite_host::syntax::name_of;
-use rusqlite::Connection;
 
 use super::catalog::{Column, Definition, Reason, is_random};
-use super::query::{Equality, Nulls, Scan, Term};
+use super::query::{Equality, Nulls, Presence, Scan, Term};
 
 pub(crate) const COMBINES_ROWS: Reason = "it combines or limits rows";
 pub(crate) const UNKNOWN_FORM: Reason =
@@ -42,11 +40,19 @@ struct ColumnUse {
     column: Column,
 }
 
+/// Where an IN stands in its statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// It is a whole condition, so NULL has the same effect as false.
+    Condition,
+    Operand,
+}
+
 /// What an expression refers to.
 #[derive(Default)]
 struct Uses {
     columns: Vec<ColumnUse>,
-    /// True if the expression may depend on anything else.
+    /// True if it may depend on anything but these columns.
     is_opaque: bool,
 }
 
@@ -81,7 +87,7 @@ impl<'c> Resolver<'c> {
         let tables = with.map_or(&[][..], |with| with.ctes);
         self.common_tables
             .extend(tables.iter().map(|table| name_of(table.tbl_name.0)));
-        let find_object = format!(
+        let find_object = sql!(
             "SELECT 1 FROM {} WHERE lower(name) = ?",
             super::catalog::OBJECTS
         );
@@ -116,13 +122,12 @@ impl<'c> Resolver<'c> {
         !self.common_tables.is_empty()
     }
 
-    /// Adds a table of a FROM clause to the scope. `is_optional` marks the right side of a LEFT
-    /// JOIN.
+    /// Adds a table of a FROM clause to the scope.
     pub(crate) fn add_table(
         &mut self,
         name: &Name<'_>,
         alias: Option<&Name<'_>>,
-        is_optional: bool,
+        presence: Presence,
     ) -> Result<(), Reason> {
         let alias = name_of(alias.unwrap_or(name).0);
         let name = name_of(name.0);
@@ -132,7 +137,7 @@ impl<'c> Resolver<'c> {
             self.scope.scans.push(self.scans.len());
             // A view or a virtual table has no such definition.
             let table = Definition::read(self.db, &name).ok_or(UNKNOWN_FORM)?;
-            self.scans.push(Scan::new(table, alias, is_optional));
+            self.scans.push(Scan::new(table, alias, presence));
         }
         Ok(())
     }
@@ -168,7 +173,12 @@ impl<'c> Resolver<'c> {
             let before = self.scope.scans.len();
             match table {
                 SelectTable::Table(table, alias, _) => {
-                    self.add_table(&table.name, alias_of(alias), is_left)?
+                    let presence = if is_left {
+                        Presence::Optional
+                    } else {
+                        Presence::Required
+                    };
+                    self.add_table(&table.name, alias_of(alias), presence)?
                 }
                 SelectTable::TableCall(function, values, alias) => {
                     self.scope
@@ -241,12 +251,11 @@ impl<'c> Resolver<'c> {
                 self.condition(left, restricted)?;
                 return self.condition(right, restricted);
             }
-            // As a whole condition, IN must be true for a row to count, which the `true` says.
             Expr::InSelect {
                 lhs,
                 not: false,
                 rhs,
-            } => return self.membership(lhs, rhs, true, &mut uses),
+            } => return self.membership(lhs, rhs, Position::Condition, &mut uses),
             Expr::Binary(left, Operator::Equals, right) => {
                 let left = self.term(left, &mut uses)?;
                 let right = self.term(right, &mut uses)?;
@@ -277,14 +286,15 @@ impl<'c> Resolver<'c> {
         Ok(())
     }
 
-    /// Visits `value IN (select)`. With `must_hold`, NULL has the same effect as false.
+    /// Visits `value IN (select)`.
     fn membership(
         &mut self,
         value: &Expr<'_>,
         select: &Select<'_>,
-        must_hold: bool,
+        position: Position,
         uses: &mut Uses,
     ) -> Result<(), Reason> {
+        let must_hold = position == Position::Condition;
         let other = self.term(value, uses)?;
         let own = self.subquery(select)?;
         uses.is_opaque = true;
@@ -376,7 +386,10 @@ impl<'c> Resolver<'c> {
             columns.len() == 1
                 && self.scope.scans.contains(&term.scan)
                 && !self.scans[term.scan].is_optional
-                && (!is_grouped || groups.iter().any(|group| group.to_string() == term.sql))
+                && (!is_grouped
+                    || groups
+                        .iter()
+                        .any(|group| group.to_string() == term.sql.as_str()))
         }))
     }
 
@@ -495,7 +508,9 @@ impl<'c> Resolver<'c> {
                 .chain(*else_expr)
                 .collect(),
             // Inside another expression, a NULL result may differ from false.
-            Expr::InSelect { lhs, rhs, .. } => return self.membership(lhs, rhs, false, uses),
+            Expr::InSelect { lhs, rhs, .. } => {
+                return self.membership(lhs, rhs, Position::Operand, uses);
+            }
             Expr::Exists(select) | Expr::Subquery(select) => {
                 uses.is_opaque = true;
                 self.subquery(select)?;
@@ -515,7 +530,7 @@ impl<'c> Resolver<'c> {
     /// Visits a function call. Fails for a window function, an aggregate of outer rows, and a
     /// random value in a subquery.
     fn call(&mut self, call: &Expr<'_>, uses: &mut Uses) -> Result<(), Reason> {
-        let (name, arguments, order, tail) = match call {
+        let (name, arguments, order, filter_over) = match call {
             Expr::FunctionCall {
                 name,
                 args,
@@ -534,7 +549,7 @@ impl<'c> Resolver<'c> {
             _ => return Err(UNKNOWN_FORM),
         };
         let first = uses.columns.len();
-        let filter = tail.and_then(|tail| tail.filter_clause);
+        let filter = filter_over.and_then(|filter_over| filter_over.filter_clause);
         let order = order
             .into_iter()
             .flat_map(|FunctionCallOrder::SortList(columns)| *columns)
@@ -556,7 +571,7 @@ impl<'c> Resolver<'c> {
             && operand_columns
                 .iter()
                 .all(|used| !self.scope.scans.contains(&used.scan));
-        let is_window = tail.is_some_and(|tail| tail.over_clause.is_some());
+        let is_window = filter_over.is_some_and(|filter_over| filter_over.over_clause.is_some());
         if (is_aggregate && is_outer) || is_window {
             return Err(COMBINES_ROWS);
         }
@@ -579,7 +594,7 @@ fn term_of(value: &Expr<'_>, uses: &Uses) -> Option<Term> {
     }
     Some(Term {
         scan,
-        sql: value.to_string(),
+        sql: Sql::unchecked(value.to_string()),
         columns: uses
             .columns
             .iter()

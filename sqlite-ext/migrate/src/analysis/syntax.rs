@@ -1,20 +1,17 @@
 //! Turns a statement that writes rows into a [`Query`].
 //!
-//! An online migration runs its script again on changed rows, and must know which other rows these
-//! need. A *scan* is one occurrence of a table. The *driver* is the scan for whose rows the
-//! statement produces results, and the others are *lookups*. An error is the reason why the
-//! statement cannot be traced row by row.
+//! An error is the reason why the statement cannot be traced row by row.
 
 use maniac_sqlite_format::tokens;
+use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::ast::{
     CreateTableBody, Distinctness, Expr, InsertBody, OneSelect, ResolveType, ResultColumn, Select,
     Stmt,
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
-use rusqlite::Connection;
 
 use super::catalog::Reason;
-use super::query::{Query, Stored, Term};
+use super::query::{Presence, Query, Stored, Term};
 use super::resolve::{COMBINES_ROWS, Resolver, UNKNOWN_FORM, USES_RANDOM};
 
 pub(crate) const RESOLVES_CONFLICTS: Reason =
@@ -43,7 +40,7 @@ pub(crate) fn read(db: &Connection, sql: &str) -> Result<Query, Reason> {
     | Stmt::DropTable { tbl_name, .. } = &statement
     {
         query.driver = resolver.scans.len();
-        resolver.add_table(&tbl_name.name, tbl_name.alias.as_ref(), false)?;
+        resolver.add_table(&tbl_name.name, tbl_name.alias.as_ref(), Presence::Required)?;
     }
     match &statement {
         Stmt::Insert {
