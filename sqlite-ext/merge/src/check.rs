@@ -1,9 +1,4 @@
 //! Runs the last stage of a merge: applies its plan in a savepoint, and resolves constraints.
-//!
-//! "Ours" is the branch that is merged into, and "theirs" is the source. A plan's *refusals* are
-//! conflicts that no policy resolves. `rolled_back` in a result means that the merge must not
-//! commit. The *ledger* is the table `maniac_changed_ids`, which records the rows that have got
-//! other ids.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -74,7 +69,7 @@ fn refuse_omitted_changes(plan: &MergePlan, applied: &mut Applied) {
     }
 }
 
-/// A merge whose transaction is open.
+/// Applies the plan of a merge in a transaction that is already open.
 pub(crate) struct Check<'m> {
     pub db: &'m Connection,
     pub guard: &'m SettingsGuard<'m>,

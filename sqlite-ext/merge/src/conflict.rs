@@ -1,7 +1,4 @@
 //! Describes the conflicts that `maniac_conflicts` lists.
-//!
-//! "Ours" is the database or branch that is changed. "Theirs" is the source of the incoming
-//! changes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +6,7 @@ use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::{JsonObject, TableRow};
 
-/// The `on_conflict` policy.
+/// The `on_conflict` policy, which chooses the side that wins conflicts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
     /// Roll back all changes.

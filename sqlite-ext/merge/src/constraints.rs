@@ -1,8 +1,6 @@
 //! Reads the foreign keys and the unique keys that renumbering and matching depend on.
 //!
-//! To *renumber* a row is to give it a new id, because both sides of a merge have inserted a row
-//! under its old one. The foreign keys include those that only the merge rule 'references'
-//! declares.
+//! The foreign keys include those that only the merge rule 'references' declares.
 
 use std::collections::HashSet;
 

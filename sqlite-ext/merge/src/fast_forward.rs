@@ -1,8 +1,6 @@
 //! Merges into a branch that has no changes of its own, by taking the source's pages.
 //!
-//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
-//! ancestor. *Local* tables have the rule 'local', and a merge must leave their rows alone. The
-//! `Ledger` is the table that records the rows to which merges have given other ids.
+//! The rows of local tables must stay as they are.
 
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::has_same_pages;

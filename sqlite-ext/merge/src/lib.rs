@@ -19,6 +19,27 @@
 //!
 //! These functions need SQLite as their host. `docs/design/merges.md` explains the design.
 //!
+//! # Terms
+//!
+//! - A merge has two *sides*. *Ours*, or *here*, is the branch or database that is merged into.
+//!   *Theirs*, or *there*, is the source. The *base*, or *ancestor*, is the version from which both
+//!   descend. These are the merge's *three versions*.
+//! - An *undo* is planned as a merge. Its base is the version after the mistake, theirs is the
+//!   version before it, and ours is the current one. So their changes are those that it makes.
+//! - A *refusal* is a conflict that no [`Policy`] resolves.
+//! - To *renumber* a row is to give it a new id, because both sides have inserted a row under its
+//!   old one. The *keeper* is the side whose rows keep their ids, and the *mover* is the other one.
+//! - A *draft* is a private, edited copy of a snapshot, which is never committed.
+//! - A version is *pruned* once the store no longer keeps it.
+//! - An *upgrade* is the application's migration to a new schema version.
+//! - The *origin* is the shared history that clones push to and pull from. The *tracking branch*,
+//!   `maniac/origin`, is a clone's copy of it.
+//! - A *local* table has the merge rule 'local'. Its rows are not merged, and stay in their clone.
+//! - A *followed file* is an application's ordinary SQLite file, whose commits a store records on
+//!   its branch `main`.
+//! - A changeset encodes a row as a [`Record`](maniac_changeset::Record). In an update, the
+//!   unchanged fields are *undefined*.
+//!
 //! # What other crates do
 //!
 //! `maniac_store` keeps the branches and finds their merge bases, `maniac_history` and

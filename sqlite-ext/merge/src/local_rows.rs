@@ -7,9 +7,7 @@
 //!
 //! The lock of the origin ensures that one sync at a time uses the staging branch.
 //!
-//! A *local* table has the merge rule 'local'. The *origin* is the shared history that clones push
-//! to, and the tracking branch `maniac/origin` is this clone's copy of it. The staging branch is a
-//! scratch branch on which these copies are edited.
+//! The staging branch is a scratch branch on which these copies are edited.
 
 use std::sync::Arc;
 

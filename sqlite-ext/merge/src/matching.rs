@@ -2,14 +2,6 @@
 //!
 //! The planner compares snapshots, and knows nothing of the history between them. Where that
 //! history matters, it gets drafts instead: see `identity` and `virtual_base`.
-//!
-//! The three versions are the base (the common ancestor), our side and their side. A *draft* is a
-//! private, edited copy of a snapshot. The *keeper* is the side whose rows keep their ids, and the
-//! *mover* is the other one. The `Ledger` is the table in which earlier merges have recorded
-//! changed ids.
-//!
-//! Several merge bases are merged into a *virtual* one. If they conflict, the *rival* is their
-//! merge under the other policy, and the *disputes* are the values in which the two results differ.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

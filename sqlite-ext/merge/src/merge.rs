@@ -1,11 +1,6 @@
 //! Merges another branch's changes, or the inverse of a transaction, as a single version.
 //!
 //! In each function, `db` has `branch` open as `main`, and has no open transaction.
-//!
-//! "Ours" is that branch, "theirs" is the source, and the bases are their common ancestors. A
-//! *draft* is a private, writable copy of a snapshot, which is never committed. `SettingsGuard`
-//! turns off triggers and foreign key actions, and a `Check` applies the plan in the open
-//! transaction.
 
 use std::rc::Rc;
 

@@ -1,8 +1,4 @@
 //! The results of changesets and merges, and the advice for their conflicts.
-//!
-//! A *policy* ('ours' or 'theirs') chooses the side that wins conflicts. It is *viable* if a trial
-//! of the merge with it has succeeded. A *remedy* is a conflict's advice on which branch to migrate
-//! first.
 
 use maniac_base::Version;
 use maniac_sqlite_host::Cause;

@@ -4,8 +4,7 @@
 //! pass to the other side's row.
 //!
 //! A polymorphic reference is a column that holds ids of several tables, beside another column that
-//! names the table. To *renumber* a row is to give it a new id, because both sides of a merge have
-//! inserted a row under its old one. A conflict's advice is a list of rules, each as `target=rule`.
+//! names the table. A conflict's advice is a list of rules, each as `target=rule`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,7 @@
 //! The log has no statements, so a merge cannot run a migration on the other branch's rows. The
 //! application's own migration can, and afterwards only rows remain to be merged.
 //!
-//! The base is the common ancestor of the branch that is merged into (ours) and the source
-//! (theirs). A `SchemaVersion` is a schema with the application's record of its migrations.
+//! The *remedy* of such a conflict is its advice on which branch to migrate first.
 
 use std::collections::BTreeSet;
 

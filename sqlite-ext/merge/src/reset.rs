@@ -1,7 +1,4 @@
 //! Gives a branch the content of another branch, of a tag, or of its own past.
-//!
-//! The *records* are the rows of `maniac_changed_ids` (the `Ledger`), which tell later merges which
-//! rows have got other ids.
 
 use maniac_base::{PageSource, Version};
 use maniac_connection::{check_is_plain, has_same_pages};

@@ -2,8 +2,6 @@
 //! with branches and clones.
 //!
 //! A rule's *target* is a table or a column, and an empty column name stands for the whole table.
-//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
-//! ancestor.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,4 @@
 //! What identifies a schema version: the schema, `user_version` and the applied migrations.
-//!
-//! The *stamp* is the part that the application records: `user_version`, and the rows in the tables
-//! of migration tools, such as `django_migrations`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +14,8 @@ use crate::error::Result;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 
-/// What the application records about its schema version.
+/// What the application records about its schema version: `user_version`, and the rows in the
+/// tables of migration tools, such as `django_migrations`.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Stamp {
     user_version: i32,

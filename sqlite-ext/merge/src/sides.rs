@@ -1,10 +1,4 @@
 //! Prepares the three versions that a merge or an undo compares, and plans from them.
-//!
-//! The versions are "ours" (the branch that is merged into), "theirs" (the source) and their base
-//! (the common ancestor). A *draft* is a private, edited copy of a snapshot, and a *virtual* base
-//! is a draft into which several bases were merged. The *origin* is the shared history from which a
-//! clone pulls. Only an undo has a `scope`. A plan's *refusals* are conflicts that no policy
-//! resolves.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::rc::Rc;

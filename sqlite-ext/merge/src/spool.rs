@@ -1,8 +1,4 @@
 //! Holds a changeset of any size in bounded memory. See docs/design/changes.md#large-transactions.
-//!
-//! A `Spool` keeps its newest changes in memory (the *tail*), and *spills* the rest to a temporary
-//! file in the store's directory. Each spilled part, and the tail, is a *piece* that can be parsed
-//! on its own.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -19,15 +15,18 @@ use crate::error::Result;
 /// A piece is written to the file when it has this many bytes.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// A changeset that is appended to, and read any number of times. All but its last piece are in a
-/// spill file. The default value has no store, and stays in memory.
+/// A changeset that is appended to, and read any number of times.
+///
+/// It keeps its newest changes in a buffer, and *spills* the rest to a temporary file in the
+/// store's directory. Each spilled part, and the buffer, is a piece that can be parsed on its own.
+/// The default value has no store, and stays in memory.
 #[derive(Default)]
 pub(crate) struct Spool {
     store: Option<Arc<Store>>,
     file: Option<SpillFile>,
     /// The byte ranges of the pieces in the file. Each piece is a changeset.
     spilled: Vec<Range<usize>>,
-    tail: Vec<u8>,
+    buffer: Vec<u8>,
     sections: Vec<Section>,
     /// True after a write has failed. Reading then fails, the first time with `failure`.
     is_lost: bool,
@@ -105,12 +104,12 @@ impl Spool {
         section.has_old |= change.old.is_some();
         section.has_new |= change.new.is_some();
         // A change is encoded as its operation, its flag `indirect`, and its records.
-        self.tail
+        self.buffer
             .extend([change.op as u8, u8::from(change.indirect)]);
         for record in [change.old, change.new].iter().flatten() {
-            self.tail.extend_from_slice(record.bytes());
+            self.buffer.extend_from_slice(record.bytes());
         }
-        if self.tail.len() >= PIECE_BYTES
+        if self.buffer.len() >= PIECE_BYTES
             && let Some(store) = self.store.clone()
         {
             if !self.is_lost
@@ -119,8 +118,8 @@ impl Spool {
                 self.is_lost = true;
                 self.failure = Cell::new(Some(error));
             }
-            // The tail is cleared even after a failure, so that the memory stays bounded.
-            self.tail.clear();
+            // The buffer is cleared even after a failure, so that the memory stays bounded.
+            self.buffer.clear();
         }
     }
 
@@ -143,18 +142,18 @@ impl Spool {
             });
         }
         // Each piece must begin with a header, since it is parsed on its own.
-        if is_new || self.tail.is_empty() {
-            header.write(&mut self.tail);
+        if is_new || self.buffer.is_empty() {
+            header.write(&mut self.buffer);
         }
     }
 
-    /// Appends the tail to the spill file, as one piece.
+    /// Appends the buffer to the spill file, as one piece.
     fn spill(&mut self, store: &Arc<Store>) -> std::result::Result<(), StoreError> {
         let start = self.spilled_bytes();
         let io_error = || StoreError::io(store.path(), "spill changes in");
         // The application of a followed file needs the same disk, so ask the space guard first.
         let _claim = match store.followed_file().path()? {
-            Some(_) => Some(store.space_guard().admit(self.tail.len() as u64)?),
+            Some(_) => Some(store.space_guard().admit(self.buffer.len() as u64)?),
             None => None,
         };
         let file = match &mut self.file {
@@ -162,8 +161,8 @@ impl Spool {
             none => none
                 .insert(SpillFile::create(store.path(), store.is_encrypted()).map_err(io_error())?),
         };
-        file.write(&self.tail, start as u64).map_err(io_error())?;
-        self.spilled.push(start..start + self.tail.len());
+        file.write(&self.buffer, start as u64).map_err(io_error())?;
+        self.spilled.push(start..start + self.buffer.len());
         Ok(())
     }
 
@@ -190,7 +189,7 @@ impl Spool {
         self.spilled
             .iter()
             .cloned()
-            .chain(std::iter::once(start..start + self.tail.len()))
+            .chain(std::iter::once(start..start + self.buffer.len()))
     }
 
     /// Reads a piece, or a part of one.
@@ -198,9 +197,9 @@ impl Spool {
         &self,
         range: Range<usize>,
     ) -> std::result::Result<Cow<'_, [u8]>, StoreError> {
-        // A spool without a store has never spilled, so all of it is in the tail.
+        // A spool without a store has never spilled, so all of it is in the buffer.
         let Some(store) = &self.store else {
-            return Ok(Cow::Borrowed(&self.tail[range]));
+            return Ok(Cow::Borrowed(&self.buffer[range]));
         };
         let start = self.spilled_bytes();
         let io_error = StoreError::io(store.path(), "read spilled changes in");
@@ -216,7 +215,7 @@ impl Spool {
                 Ok(Cow::Owned(bytes))
             }
             _ => Ok(Cow::Borrowed(
-                &self.tail[range.start - start..range.end - start],
+                &self.buffer[range.start - start..range.end - start],
             )),
         }
     }
@@ -248,14 +247,14 @@ impl Spool {
         &self,
         is_wanted: &mut dyn FnMut(&TableHeader<'_>, &Change<'_>) -> bool,
     ) -> Result<Vec<u8>> {
-        // A default spool never spills, so its tail gets the whole selection.
+        // A default spool never spills, so its buffer gets the whole selection.
         let mut selected = Spool::default();
         self.for_each(&mut |header, change| {
             if is_wanted(&header, &change) {
                 selected.push(&header, &change);
             }
         })?;
-        Ok(selected.tail)
+        Ok(selected.buffer)
     }
 
     /// Returns a new spool, with what `rewrite` appends to it for each change.

@@ -1,7 +1,4 @@
 //! Applies a changeset to one database of a connection, for `maniac_apply`.
-//!
-//! `SettingsGuard` turns off triggers and foreign key actions, whose effects a changeset already
-//! has. `Atomic` makes all writes one unit, which is rolled back unless it is committed.
 
 use maniac_changeset::Reader;
 use maniac_sqlite_host::{Atomic, Vfs};

@@ -1,7 +1,6 @@
 //! Combines the changesets of a merge plan into one, in the order in which it is applied.
 //!
-//! A `Spool` is a changeset that may be kept in a temporary file, and is read in pieces. Its
-//! `sibling` is a new, empty one. A `Group` reduces several changes of one row to their net change.
+//! A [`Group`] reduces several changes of one row to their net change.
 
 use std::collections::HashMap;
 use std::ops::Range;

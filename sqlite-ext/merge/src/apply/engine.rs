@@ -5,8 +5,7 @@
 //! make it valid, as when two rows swap a unique value.
 //!
 //! Two keys are *spellings* of one key if SQLite finds them equal although their bytes differ, as
-//! 'a' and 'A' under NOCASE. A `Spool` is a changeset that is read in pieces. `Change::keyed` is
-//! the record that has the key: the new one of an insert, and otherwise the old one.
+//! 'a' and 'A' under NOCASE.
 
 use std::rc::Rc;
 

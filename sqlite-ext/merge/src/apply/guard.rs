@@ -63,7 +63,8 @@ impl Drop for Settings<'_> {
     }
 }
 
-/// Applies `CONFIGURATION` and `FLAGS` until it is dropped.
+/// Turns off triggers and foreign key actions, whose effects a changeset already has. It applies
+/// `CONFIGURATION` and `FLAGS` until it is dropped.
 pub(crate) struct SettingsGuard<'c> {
     db: &'c Connection,
     settings: Settings<'c>,

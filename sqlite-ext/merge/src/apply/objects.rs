@@ -3,10 +3,7 @@
 //! An object that compiled on its own branch but not after the merge is a conflict. If the policy
 //! prefers one side, that side's definition is tried, then the other's, and the check is repeated.
 //!
-//! "Ours" is the branch that is merged into, and "theirs" is the source. An `ObjectKey` is the type
-//! of an object and its lower-case name. A `Scratch` is an empty in-memory copy of a schema. A
-//! compile error is `plain` under the connection's settings, and `strict` if double-quoted string
-//! literals are disabled.
+//! The trials run in a [`Scratch`] copy of the schema.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

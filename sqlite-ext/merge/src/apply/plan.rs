@@ -1,9 +1,4 @@
 //! Executes a merge plan in the open transaction of a connection, which need not have a store.
-//!
-//! "Ours" is the branch that is merged into, and "theirs" is the source. Most tables keep our rows,
-//! and get their changes. A table that is refilled with their rows gets our changes *replayed*
-//! instead. *Appended* rows are inserts into tables without a key, which need new rowids. Setting
-//! `applied.rolled_back` tells the caller to roll back.
 
 use maniac_history::{columns, row};
 use maniac_sqlite_host::private_connection::to_snapshot;

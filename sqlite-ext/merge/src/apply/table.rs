@@ -1,8 +1,6 @@
 //! Builds and runs the statements that apply changes to one table.
 //!
-//! A *record* is a row in the encoding of changesets. In an update, the unchanged fields are
-//! *undefined*, and `defined` yields the others with their indexes. A parameter `keyed` is a record
-//! that has the row's key.
+//! A parameter `keyed` takes the result of [`Change::keyed`](maniac_changeset::Change::keyed).
 
 use std::collections::HashMap;
 

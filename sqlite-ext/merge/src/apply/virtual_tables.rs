@@ -1,9 +1,8 @@
 //! Keeps virtual tables consistent with their shadow tables when changes are applied.
 //!
-//! Shadow tables are the ordinary tables in which a module such as FTS5 stores its data. An index
-//! is *raw* if a changeset's rows are written directly to those tables, and *torn* if one of these
-//! changes had a conflict. An external-content index stores no text, and can be rebuilt from its
-//! content table.
+//! An index is *raw* if a changeset's rows are written directly to its shadow tables, and *torn* if
+//! one of these changes had a conflict. An external-content index stores no text, and can be
+//! rebuilt from its content table.
 
 use std::collections::BTreeSet;
 

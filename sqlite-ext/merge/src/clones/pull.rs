@@ -1,9 +1,4 @@
 //! Fetches the origin's commits, merges them into `main`, and pushes `main`.
-//!
-//! The *origin* is the shared history that all clones push to. The *tracking branch* is this
-//! clone's copy of it. *Local* tables have the rule 'local', and their rows never leave the clone.
-//! `divergence` says whether the origin has changes that `main` lacks (incoming), and the reverse
-//! (outgoing). An *upgrade* is a change of the application's schema version.
 
 use std::time::Duration;
 

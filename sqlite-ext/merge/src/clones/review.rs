@@ -1,7 +1,4 @@
 //! Records the conflicts that a pull has resolved, in `maniac_resolved_conflicts`.
-//!
-//! A pull merges the shared history (the *origin*) into this clone's `main`. *Local* tables have
-//! the rule 'local', and their rows never leave the clone.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! Predicts from a schema and its rules which tables will conflict when several clones write.
-//!
-//! The rules are the merge rules of `maniac_merge_rule`. *Local* tables have the rule 'local', so
-//! their rows are never merged. A *counter* is a column that a trigger increments or aggregates.
 
 use maniac_sqlite_format::{Affinity, Schema, Table, quote_literal};
 use maniac_sqlite_host::private_connection::to_snapshot;

@@ -1,8 +1,4 @@
 //! Finds the assignments with which a trigger counts.
-//!
-//! A trigger *counts* in a column if it computes the value from the column's old one, as in
-//! `n = n + 1`, or as an aggregate of other rows. A `Write` is one INSERT, UPDATE or DELETE in a
-//! trigger's body.
 
 use maniac_sqlite_format::{ROWID_NAMES, Table, Token, TokenKind, tokens};
 

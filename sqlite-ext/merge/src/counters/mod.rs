@@ -4,8 +4,8 @@
 //! the merge makes every change of both sides exactly once. See
 //! docs/design/merges.md#rules-and-counters.
 //!
-//! A trigger *counts* in a column if it increments it, or assigns it an aggregate of other rows.
-//! "Here" is our side, the branch that is merged into, and "there" is the source.
+//! A trigger *counts* in a column if it computes the value from the column's old one, as in
+//! `n = n + 1`, or as an aggregate of other rows. Such a column is a *counter*.
 
 mod assignments;
 

@@ -6,12 +6,6 @@
 //!   before   1: x     1: y, 2: x   1: x, 2: z
 //!   after    2: x     1: y, 2: x   2: x, 3: z
 //! ```
-//!
-//! The base is the common ancestor of a merge's two sides. The *keeper* is the side whose rows keep
-//! their ids, and the *mover* is the other one. The *ledger* is the table `maniac_changed_ids`,
-//! whose records each belong to an *event*, such as one side of a merge. A `Tracer` follows rows
-//! through the history, and a `Node` is a stored version or a merge of several bases. The *origin*
-//! is the shared history from which a clone pulls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +26,8 @@ use crate::planner::{MergePlan, Renumbered, changes};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 
-/// The rows that move before a merge compares its three versions.
+/// The rows that move before a merge compares its three versions. Afterwards the versions are
+/// *aligned*: each row of the base has one id in all of them.
 #[derive(Default)]
 pub(crate) struct Alignment {
     /// The new ids of the base's rows.

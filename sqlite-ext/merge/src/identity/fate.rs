@@ -1,14 +1,13 @@
 //! Describes what has become of a row that is followed through the history.
-//!
-//! A *checksum* of a deleted row's values lets the trace recognize the row if it is inserted again.
-//! A *followed file* is an SQLite file of an application whose commits a store records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ids::{Ids, RowsById};
 use crate::error::Result;
 
-/// What has become of a followed row.
+/// What has become of a row that is followed through the history.
+///
+/// The checksum of a deleted row's values lets the trace recognize the row if it is inserted again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Fate {
     /// The row has this id.

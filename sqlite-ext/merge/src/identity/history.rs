@@ -1,11 +1,7 @@
 //! Reads the commits, merges, undos and resets between two versions.
 //!
-//! A parameter named `any_snapshot` only gives access to the store and its history.
-//!
 //! A row that was deleted can come back through an undo or a reset, which *restores* an earlier
-//! version, or through a merge of a version that still has it. `side.paths_from(base)` is the graph
-//! of all commits and merges between the two. A version is *pruned* once the store no longer keeps
-//! it.
+//! version, or through a merge of a version that still has it.
 
 use std::collections::BTreeSet;
 

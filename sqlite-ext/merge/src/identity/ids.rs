@@ -1,7 +1,4 @@
 //! Maps integer ids, and looks rows up by them.
-//!
-//! An id is the value of an INTEGER PRIMARY KEY. A row *moves* if a merge or an undo gives it
-//! another id. `Database::open` returns `None` for an empty database, which has no rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

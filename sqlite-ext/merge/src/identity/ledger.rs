@@ -2,10 +2,6 @@
 //!
 //! The table is part of the database, so its rows commit with their merge, outlive the log, and
 //! reach every branch that includes that merge.
-//!
-//! A *record* has an event, a table, an old id and a new id, which is NULL if the row is gone. An
-//! *event* names the operation that changed the id. The *origin* is the shared history that clones
-//! push to. A *draft* is a private, edited copy of a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -145,7 +141,10 @@ pub(crate) fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<
     })
 }
 
-/// The records of some snapshots.
+/// The records that some snapshots have in `maniac_changed_ids`, the *ledger*.
+///
+/// A record has an event, a table, an old id and a new id, which is NULL if the row is gone. An
+/// *event* names the operation that changed the id, such as one side of a merge, an undo or a push.
 pub(crate) struct Ledger(Vec<Connection>);
 
 impl Ledger {

@@ -13,6 +13,9 @@
 //! ```
 //!
 //! See docs/design/merges.md#row-identity.
+//!
+//! An *id* is the value of an INTEGER PRIMARY KEY, and a row *moves* if a merge or an undo gives it
+//! another. A parameter named `any_snapshot` only gives access to the store and its history.
 
 pub(crate) mod alignment;
 mod fate;

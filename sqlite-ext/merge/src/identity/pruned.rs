@@ -5,7 +5,7 @@
 //!
 //! If a side of a merge deletes a row and gives its id to a new one, its net changes show an
 //! update. Only the log reveals the difference. An id is *doubtful* if that part of the log is
-//! missing. The `Ledger` stores such ids for other clones, under the event `PRUNED`.
+//! missing. The [`Ledger`] stores such ids for other clones, under the event `PRUNED`.
 
 use std::collections::BTreeSet;
 

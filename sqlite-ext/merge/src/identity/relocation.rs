@@ -1,7 +1,6 @@
 //! Moves rows to other ids, together with their references and their entries in indexes.
 //!
-//! A merge does this so that a row has one id in all three versions. A *draft* is a private, edited
-//! copy of a snapshot. `SettingsGuard` turns off triggers and foreign key actions.
+//! A merge does this so that a row has one id in all three versions.
 
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{HostError, edit_draft};

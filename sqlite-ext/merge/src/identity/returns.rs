@@ -2,10 +2,6 @@
 //!
 //! A push has only the net changes, so other clones would take such a row for a new one with a
 //! reused id. The push therefore records which deleted row it is.
-//!
-//! The *origin* is the shared history that clones push to, and `head` is this clone's `main`. A
-//! record is a row of the `Ledger`, the table of changed ids. A `Tracer` follows rows through the
-//! history, and a `Fate` says at which id a row is, or with which id and values it was deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,7 @@
 //! Finds ids that have passed from a deleted row to a new one, which a difference shows as an
 //! update.
 //!
-//! The row that had the id is *replaced*. The `Ledger` is the table `maniac_changed_ids`, which
-//! records such ids for other clones. A `Tracer` follows rows through the history from a base, the
-//! common ancestor. `tracking` is this clone's copy of the history that it pushes to.
+//! The row that had the id is *replaced*. The [`Ledger`] records such ids for other clones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,10 +2,6 @@
 //!
 //! Two inserts are one row if the rule 'identified by' says so, or if both sides have restored the
 //! same deleted row. The row keeps the id that it has on the keeper's side, under every policy.
-//!
-//! The *keeper* is the side of the merge whose rows keep their ids, and the *mover* is the other
-//! one. The base is their common ancestor. Versions are *aligned* if each row of the base has one
-//! id in all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,14 +1,7 @@
 //! Follows rows from a merge base to a descendant, through all commits and merges between them.
 //!
-//! A parameter named `any_snapshot` only gives access to the store and its history.
-//!
-//! `Ids` has a slot for each followed row, which is `None` if the row is gone. A `Fate` also keeps
-//! the id and a checksum of a deleted row, so that the row is recognized if it returns. A `Point`
-//! is a version with its branch. A *virtual merge* combines several merge bases in memory.
-//!
-//! The `Ledger` is the table `maniac_changed_ids`. It records the ids that an *event* has changed,
-//! such as a merge, an undo or a push. The *origin* is the shared history that clones push to, and
-//! a commit of it has only the net changes of one push.
+//! A commit of the origin has only the net changes of one push, so the [`Ledger`] supplies the ids
+//! that have changed within it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -39,7 +32,8 @@ const MAX_DETOURS: usize = 256;
 /// Each unmerged row of a branch would otherwise be traced through all merges since its insert.
 const MAX_DEPTH: usize = 3;
 
-/// A stored version, or the result of a virtual merge.
+/// A stored version, or the result of a *virtual merge*, which combines several merge bases in a
+/// draft.
 #[derive(Clone)]
 pub(crate) struct Node {
     pub snapshot: Snapshot,
@@ -71,7 +65,7 @@ impl Node {
     }
 }
 
-/// Follows the rows of one table.
+/// Follows the rows of one table through the history, from a merge base to a descendant.
 pub(crate) struct Tracer<'t> {
     ledger: &'t Ledger,
     table: &'t str,

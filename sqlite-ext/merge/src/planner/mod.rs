@@ -16,11 +16,6 @@
 //! | 5. `crate::check` | the plan, applied in a savepoint |
 //!
 //! The steps that only an undo has are in `undo`.
-//!
-//! The *ancestor* or *base* is the version from which both sides descend. For an undo, it is the
-//! version after the mistake, and "theirs" is the version before it. A *lineage* is one table in
-//! all three versions. A *followed file* is an application's SQLite file whose commits a store
-//! records.
 
 mod bases;
 mod diff;

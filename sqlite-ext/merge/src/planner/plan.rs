@@ -1,9 +1,4 @@
 //! The result of planning a merge: statements, changesets and conflicts.
-//!
-//! The *ancestor* is the version from which both branches descend. A table is *refilled* if it is
-//! created again with their rows, after which our changes are *replayed* on it. A `Spool` is a
-//! changeset that may be kept in a temporary file. A *followed file* is an application's SQLite
-//! file whose commits a store records.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -18,8 +13,10 @@ use crate::spool::Spool;
 use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::search::index::SearchIndex;
 
-/// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
-/// is the source branch.
+/// The steps and the conflicts of a merge.
+///
+/// Most tables keep our rows, and get their changes. A table is *refilled* if it is created again
+/// with their rows, after which our changes are *replayed* on it.
 #[derive(Default)]
 pub(crate) struct MergePlan {
     /// True if the source branch differs from the ancestor.
@@ -100,7 +97,8 @@ pub(crate) struct MergePlan {
     pub rules: Rules,
     /// The tables that are dropped or refilled, or lose a column.
     pub overwritten: Vec<String>,
-    /// Updates whose new values are added to the current ones.
+    /// An undo's changes of columns with the rule 'sum', as updates whose new values are added to
+    /// the current ones.
     pub increments: Spool,
     /// For an undo, the rowids of the rows that `changes` and that `replayed` insert.
     pub rowids: [Option<Rowids>; 2],

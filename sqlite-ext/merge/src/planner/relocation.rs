@@ -1,8 +1,6 @@
 //! Finds all that must follow when rows of one snapshot move to other ids.
 //!
-//! That is the columns that refer to the rows, and the virtual tables that index them. A table
-//! *feeds* an index if its triggers or a rule put its ids there. `searches` are the full-text
-//! indexes whose documents can be tied to rows, and are updated key by key.
+//! That is the columns that refer to the rows, and the virtual tables that index them.
 
 use std::collections::{HashMap, HashSet};
 

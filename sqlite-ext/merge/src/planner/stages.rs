@@ -1,10 +1,4 @@
 //! Runs the stages 2 to 4 of a merge. Each takes the result of the one before.
-//!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is their common ancestor. A `Lineage` is one table in all three, and a `Decision` is the
-//! outcome for it. A table is *refilled* if it is created again with their rows. A merge
-//! `is_upgraded` if its base has been brought to the schema version of both sides. Only an undo has
-//! a `scope`, and only a pull `has_their_order` of columns.
 
 use std::collections::{HashMap, HashSet};
 

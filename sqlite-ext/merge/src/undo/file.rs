@@ -2,9 +2,7 @@
 //!
 //! Only SQLite opens the file here. Closing another descriptor would release SQLite's locks.
 //!
-//! A *followed file* is an application's ordinary SQLite file, whose commits a store records on its
-//! branch `main`. The undo is planned from that store. `SettingsGuard` turns off triggers and
-//! foreign key actions, and a `Check` applies the plan in the open transaction.
+//! The undo is planned from the store that follows the file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

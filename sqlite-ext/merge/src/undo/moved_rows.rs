@@ -6,9 +6,7 @@
 //!             replaced_rows                   returned_rows
 //! ```
 //!
-//! `ours` is the current version. The `Ledger` is the table `maniac_changed_ids`, whose *records*
-//! say which rows a merge or an undo has moved to other ids. A `Tracer` follows rows through the
-//! history, and returns `None` for one that is gone.
+//! The [`Ledger`] says which rows a merge or an undo has moved to other ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,7 @@
 //! The request for an undo, and the snapshots that it names.
 //!
-//! A *followed file* is an application's ordinary SQLite file, whose commits a store records on
-//! `main`. A *resync* is a version for which the store has compared the whole file, so it may stand
-//! for several transactions. A *draft* is a private copy of a snapshot, which is never committed.
+//! A *resync* is a version for which the store has compared the whole followed file, so it may
+//! stand for several transactions.
 
 use maniac_base::{BranchId, Kind, PageSource, Version};
 use maniac_history::relations::{self, Rows};

@@ -2,9 +2,6 @@
 //!
 //! With the rule 'renumber', they move to unused ids in a draft of their version. Their references
 //! and index entries follow there, so the planner sees ordinary inserts.
-//!
-//! An undo is planned as a merge. `theirs` is the version to restore, `base` the one after the
-//! mistake, and `ours` the current one. A *draft* is a private, edited copy of a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,10 +2,6 @@
 //!
 //! After an error, the `sqlite3` shell skips its input up to a line that ends with a semicolon, and
 //! would then commit half of the undo. Therefore only the last line ends with one.
-//!
-//! The undo is planned as a merge into `ours`, the current version. Its *increments* are the
-//! changes of columns with the rule 'sum', and its *appended* rows are inserts that need new
-//! rowids.
 
 use maniac_base::Value;
 use maniac_changeset::Op;

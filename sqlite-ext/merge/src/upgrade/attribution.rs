@@ -3,11 +3,7 @@
 //! A value or a row that only one side has edited is taken from that side, so the base gets the
 //! other side's. Any other difference is a conflict. The base then gets the losing side's value.
 //!
-//! An *upgrade* is the application's migration to a new schema version, which both sides of the
-//! merge have run since their base. An *edit* is any other change of a row. The *upgraded base* is
-//! the base as the upgrade would have left it, and a *head* is a side's current state. Pairs are
-//! indexed by `OURS` and `THEIRS`. The merge takes a side's value wherever that differs from the
-//! base.
+//! The merge takes a side's value wherever that differs from the base.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,4 @@
 //! Builds the merge base as the upgrade would have left it, in a draft of our upgraded state.
-//!
-//! An *upgrade* is the application's migration to a new schema version, which both sides of the
-//! merge have run. An *edit* is any other change of a row. A *draft* is a private, writable copy of
-//! a snapshot. *Local* tables have the rule 'local', and are not merged.
 
 use std::collections::BTreeSet;
 

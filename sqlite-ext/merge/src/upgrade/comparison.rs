@@ -1,8 +1,4 @@
 //! Compares one table in the results of both sides' upgrades.
-//!
-//! An *upgrade* is the application's migration to a new schema version, which both sides of a merge
-//! have run. An *edit* is any other change of a row. The *upgraded base* is their common ancestor
-//! as the upgrade would have left it, and a *head* is a side's current state.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,8 +1,6 @@
 //! Reads from a side's history which rows it has edited outside its upgrades.
 //!
-//! An *upgrade* is the application's migration to a new schema version, and an *edit* is any other
-//! change. A `Timeline` divides the history of one side of a merge into periods of both. A period
-//! is `Mixed` if its edits may include steps of an upgrade.
+//! The side's [`Timeline`] says which commits those are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

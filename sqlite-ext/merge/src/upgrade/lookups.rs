@@ -8,10 +8,6 @@
 //!   before   1: x, 2: y   1: z, 2: x
 //!   after    1: x, 2: y   3: z, 1: x
 //! ```
-//!
-//! An *upgrade* is the application's migration to a new schema version, which both sides of a merge
-//! have run. The *keeper* is the side whose rows keep their ids, and the *mover* is the other one.
-//! Of each side, `snapshot` is the state just after the upgrade, and `head` the current one.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -11,10 +11,8 @@
 //! the two upgraded states (●) and the edits before them. See
 //! docs/design/merges.md#schema-versions.
 //!
-//! An *upgrade* is the application's migration to a new schema version, and an *edit* is any other
-//! change. "Here" is our side, which is merged into, and "there" is the source. A *stamp* is the
-//! application's record of its schema version: `user_version` and the applied migrations. The
-//! *origin* is the shared history from which a clone pulls.
+//! An *edit* is any change of a row that is not part of an upgrade. The *upgraded base* is the base
+//! as the upgrade would have left it, and a *head* is a side's current state.
 
 mod attribution;
 mod base;

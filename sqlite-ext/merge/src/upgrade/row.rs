@@ -1,7 +1,6 @@
 //! Rows with named columns, which can be compared between schema versions.
 //!
-//! The derivation of a merge base across an upgrade of the schema uses them. A `Target` is a table,
-//! or with `null_key` only its rows that have NULL in their key, which their rowids identify.
+//! The derivation of a merge base across an upgrade of the schema uses them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -3,9 +3,6 @@
 //! That happens if one branch had inserted rows of its own before. If the tool records the
 //! migration in a later transaction, its inserts count as edits, and both copies would be kept.
 //! Without a unique key, nothing proves that they are one row.
-//!
-//! An *edit* is a change that is not part of an upgrade of the schema. Of each side, `snapshot` is
-//! the state just after the upgrade, and `head` the current one.
 
 use std::collections::HashMap;
 

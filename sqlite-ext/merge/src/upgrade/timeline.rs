@@ -1,8 +1,8 @@
 //! Divides a side's history since the merge base into upgrades and the edits between them.
 //!
-//! An *upgrade* is the application's migration to a new schema version. It may take several
-//! transactions, and is *recorded* when the *stamp* changes: `user_version`, or a migration tool's
-//! list. The *tracking branch* is a clone's copy of its origin, the shared history.
+//! An upgrade may take several transactions, and is *recorded* when the [`Stamp`] changes.
+//!
+//! [`Stamp`]: crate::schema_version::Stamp
 
 use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};

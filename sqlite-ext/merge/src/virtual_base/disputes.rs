@@ -1,9 +1,5 @@
 //! Handles the values about which merge bases conflict. Each side has resolved those conflicts on
 //! its own, so such a value is a conflict again unless both sides have it alike.
-//!
-//! The bases are merged twice, once under each policy. The first result serves as the `base`, and
-//! the second is its *rival*. A value is *disputed* if the two differ in it. A *draft* is a
-//! private, edited copy of a snapshot.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -26,6 +22,9 @@ const REASON: &str = "the merge bases conflict about this row, and the branches 
 pub(crate) type Collisions = HashSet<(String, String)>;
 
 /// The disputed columns by table and key. `None` stands for the existence of the row.
+///
+/// Conflicting bases are merged twice, once under each policy. The first result serves as the base,
+/// and the second is its *rival*. A value is *disputed* if the two differ in it.
 pub(crate) struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 
 /// Returns the columns that a change writes, each with its value as an SQL literal.

@@ -3,9 +3,6 @@
 //! The result is a draft, so nothing is committed. If the bases conflict, they are merged under
 //! both policies, and `disputes` handles the values in which the two results differ. See
 //! docs/design/merges.md#row-identity.
-//!
-//! A *draft* is a private, edited copy of a snapshot, and a `Node` is either that or a stored
-//! version. A version is *pruned* once the store no longer keeps it.
 
 pub(crate) mod disputes;
 

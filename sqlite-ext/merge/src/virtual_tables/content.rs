@@ -1,8 +1,7 @@
 //! Locates the content of a virtual table, as opposed to the index that its module builds.
 //!
 //! A merge combines that content, because merging the shadow tables row by row would corrupt the
-//! index. A table *feeds* an index if one of its triggers writes to it, or the rule 'indexed by'
-//! says so.
+//! index.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

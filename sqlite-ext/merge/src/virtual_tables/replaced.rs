@@ -1,8 +1,9 @@
 //! Rewrites changes of shadow tables as changes of their virtual tables.
 //!
 //! A merge uses this for full-text indexes and R-Trees, whose shadow rows cannot be merged one by
-//! one. A *lineage* is one table in the base and on both sides of the merge, and is given by its
-//! index.
+//! one. A [`Lineage`] is given by its index.
+//!
+//! [`Lineage`]: crate::planner::matching::lineages::Lineage
 
 use std::collections::{HashMap, HashSet};
 

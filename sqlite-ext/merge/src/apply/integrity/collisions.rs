@@ -1,9 +1,8 @@
 //! Keeps the children of a row that has lost its primary key from attaching to the winning row.
 //!
-//! A *collision* is a primary key under which both sides of a merge inserted different rows. The
-//! policy keeps the row of the winning side. The other row is *lost*, and its *survivor* is the
-//! merged row that the rule 'identified by' makes the same row. To *detach* a child is to give it
-//! the reference that it has on the winning side, or else to reset or delete it.
+//! Of the two rows of a [`KeyCollision`], the policy keeps that of the winning side. The other row
+//! is *lost*, and its *survivor* is the merged row that the rule 'identified by' makes the same
+//! row.
 
 use std::collections::HashSet;
 

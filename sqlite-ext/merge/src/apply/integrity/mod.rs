@@ -9,9 +9,9 @@
 //!
 //! Every write is a plain INSERT, UPDATE or DELETE of one row, so TEMP triggers see all of them.
 //!
-//! An *orphan* is a row whose foreign key refers to no row. The *suspects* are the changed key
-//! values that may have caused one. "Our side" is the branch that is merged into, and "their side"
-//! is the source.
+//! To *place* a row is to insert it into its table again, with as many of its merged values as the
+//! constraints allow. To *detach* a child is to give it the reference that it has on the winning
+//! side, or else to reset or delete it.
 
 mod collisions;
 mod model;

@@ -1,10 +1,5 @@
 //! Resolves foreign keys as if the parent row had been changed last: its children get the declared
 //! action, and if one of them forbids the change, the change is withdrawn.
-//!
-//! An *orphan* is a merged row whose foreign key refers to no row. The *winner* is the side of the
-//! merge that the policy prefers, and `version(side, row)` is a merged row as that side has it. A
-//! *pinned* row was restored from the winner, and must not change again. A key `is_rule` if only a
-//! merge rule declares it, so that the application may violate it.
 
 use std::collections::HashSet;
 

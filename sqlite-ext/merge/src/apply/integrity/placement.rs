@@ -1,11 +1,6 @@
 //! Resolves UNIQUE and CHECK constraints. A rejected row that the winning side has falls back to
 //! that side's values. Any other row leaves with its children, unless the rule 'identified by'
 //! unites it with the row that has its unique key.
-//!
-//! To *place* a row is to insert it into its table again, with as many of its merged values as the
-//! constraints allow. The winning side is the one that the merge policy prefers, and `version(side,
-//! row)` is a merged row as that side has it. In a `Replacement`, `from` is a row as its children
-//! know it, and `to` is the row that takes its place.
 
 use std::collections::BTreeMap;
 

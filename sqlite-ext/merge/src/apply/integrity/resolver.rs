@@ -1,8 +1,4 @@
 //! Holds the state of a resolution, and records its writes and its conflicts.
-//!
-//! A resolution edits the rows of a merge until they satisfy their constraints. `merged` gives
-//! access to those rows, and `side` to the rows that each branch had before the merge. "Ours" is
-//! the branch that is merged into, and "theirs" is the source.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 

@@ -1,8 +1,8 @@
 //! Finds and writes rows in one state of the database: the merged one, or that of a side.
 //!
-//! The resolution of a merge's constraint violations compares these states. The merge may have
-//! given rows of a side new ids (*renumbered* them). Such a side is read through an exchange of old
-//! and new ids, so that a row has the same id in all states.
+//! The resolution of a merge's constraint violations compares these states. A side whose rows the
+//! merge has renumbered is read through an exchange of old and new ids, so that a row has the same
+//! id in all states.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -1,7 +1,4 @@
 //! Finds the rows that changes have left without a parent row, by looking up the changed values.
-//!
-//! Such a row is an *orphan*. `Row::complete` returns the values of a key's columns, or `None` if
-//! one is NULL, in which case the key refers to nothing.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +36,7 @@ struct ChangedValues {
     needs_scan: bool,
 }
 
-/// The values to check, by the id of their foreign key.
+/// The changed key values that may have caused an [`Orphan`], by the id of their foreign key.
 #[derive(Default)]
 pub(crate) struct Suspects(BTreeMap<usize, ChangedValues>);
 

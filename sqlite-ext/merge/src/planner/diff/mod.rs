@@ -1,7 +1,4 @@
 //! Runs the first stage of a merge, which reads the changes of both sides.
-//!
-//! The base is the common ancestor. "Ours" is the branch that is merged into, and "theirs" (or
-//! "there") is the source. A `Spool` is a changeset that may be kept in a temporary file.
 
 pub(crate) mod scan;
 pub(crate) mod settings;

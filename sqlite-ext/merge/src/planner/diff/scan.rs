@@ -1,7 +1,4 @@
 //! Counts the rows of a table, and reads the changes between snapshots.
-//!
-//! A `Spool` is a changeset that may be kept in a temporary file. A *draft* is a private, edited
-//! copy of a snapshot.
 
 use std::sync::Arc;
 

@@ -1,8 +1,6 @@
 //! Reads the AUTOINCREMENT counters and the header fields of both sides, and merges the fields.
 //!
 //! The header fields are the numbers that an application sets by pragmas, such as `user_version`.
-//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
-//! ancestor.
 
 use maniac_history::HistoryError;
 use maniac_history::settings::{Settings, number, number_value};

@@ -5,10 +5,7 @@
 //! appears renamed or dropped, the schema changes in the log are replayed one by one. `renames`
 //! proves each step.
 //!
-//! The *origin* of a table or a column is what it was in the ancestor. A pair of tables is
-//! *guessed* if something in it seems renamed, dropped or reordered. `prove` returns the old index
-//! of each column as far as that is certain, or `None` if the two may be different tables. A
-//! *draft* is a private, edited copy of a snapshot, such as a *virtual* merge of several bases.
+//! A pair of tables is *guessed* if something in it seems renamed, dropped or reordered.
 
 use std::collections::HashMap;
 use std::sync::Arc;

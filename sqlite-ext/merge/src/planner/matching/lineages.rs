@@ -2,9 +2,6 @@
 //!
 //! Names and rowids in `sqlite_schema` are comparable only between a branch and its ancestor. New
 //! tables have no ancestor, so they are matched by name.
-//!
-//! A *lineage* is one table in all three versions. "Ours" is the branch that is merged into, and
-//! "theirs" is the source.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +9,7 @@ use std::sync::Arc;
 use maniac_diff::TableMatch;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
-/// One table as it is in the ancestor and on both sides. It may be absent from any of them.
+/// One table as it is in the base and on both sides. It may be absent from any of them.
 pub(crate) struct Lineage {
     pub base: Option<Arc<Table>>,
     pub ours: Option<SideTable>,

@@ -3,9 +3,6 @@
 //! Two schemas alone only suggest a rename. A merge moves the other branch's values along it, so a
 //! rename counts only if the history or the caller confirms it. Any other change is a
 //! drop and an addition, which conflicts with the other branch's writes.
-//!
-//! A `TableMatch` pairs a table before and after a change, and has the guessed old index of each
-//! new column. The *ancestor* is the version from which both branches of a merge descend.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};

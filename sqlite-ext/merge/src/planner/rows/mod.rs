@@ -1,14 +1,7 @@
 //! The three-way merge of rows, in the column layout of the merged tables.
 //!
-//! "Ours" is the branch that is merged into, "theirs" is the source, and the *ancestor* or base is
-//! the version from which both descend. A `Lineage` is one table in all three. A `Part` is the rows
-//! of a lineage that are keyed alike: by the table's key, or by rowid because their key has a NULL.
-//! A `Shape` is the record layout of a part in the merged table, and `take` writes a side's change
-//! in it. In an update, an unchanged field is *undefined*.
-//!
-//! The output `changes` is always applied, `conflicting` only if their side wins, and `appended`
-//! under new rowids. A table that is *refilled* gets all their rows, and our changes are then
-//! *replayed* on it.
+//! Each [`Part`] of a table is merged on its own, in its [`Shape`]. The results are the changesets
+//! of the [`MergePlan`].
 
 pub(crate) mod moves;
 pub(crate) mod renumbering;

@@ -18,9 +18,6 @@
 //! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side
 //! that they are applied to.
-//!
-//! The *ancestor* is the version from which both sides of the merge descend. "Here" is our side,
-//! which is merged into, and "there" is the source. A `Lineage` is one table in all three versions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +35,8 @@ use crate::error::MergeError;
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::{Spool, each};
 
-/// Identifies a set of rows of one table that are keyed in the same way.
+/// Identifies the rows of one table that are keyed in the same way: by the table's key, or by rowid
+/// because their key has a NULL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Part {
     /// The index of the table's lineage.

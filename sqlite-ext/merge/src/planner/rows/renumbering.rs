@@ -3,9 +3,7 @@
 //! The new id reaches every column that refers to the old one. Such values occur only in rows that
 //! our side has written, so it suffices to rewrite our changeset.
 //!
-//! Our side is the branch that is merged into, and the base is the common ancestor. A `Lineage` is
-//! one table in all three versions. A column is given as the lower-case names of its table and
-//! itself. A table *feeds* a virtual table if its triggers or a rule put its ids there.
+//! A column is given as the lower-case names of its table and itself.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,8 +1,4 @@
 //! Leaves the rows of local tables out of a merge, and checks the rules against the merged tables.
-//!
-//! A *local* table has the merge rule 'local', and its rows stay in their clone. "Ours" is the
-//! branch that is merged into, "theirs" is the source, and the base is their common ancestor. A
-//! `Lineage` is one table in all three versions.
 
 use std::collections::HashSet;
 

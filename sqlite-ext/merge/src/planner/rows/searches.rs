@@ -1,14 +1,7 @@
 //! Finds the full-text indexes that follow the rows of ordinary tables. `search` updates those, so
 //! their own changes are not merged.
 //!
-//! A *document* is a row of such an index. A `Link` says which key of a table's row its document
-//! has, in the rowid or in a column. Its *formulas* are the expressions by which a trigger computes
-//! the document's columns. An index stores its documents (`Storage::Own`), reads them from an
-//! external table, or is contentless.
-//!
-//! A `Lineage` is one table in the base (the common ancestor), on our side and on their side. Its
-//! `Decision` has `make` set if the merge recreates the table, and `resolved` if a policy has
-//! decided its conflict.
+//! The result is a [`SearchIndex`] for each index and table, with the [`Link`] between them.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;

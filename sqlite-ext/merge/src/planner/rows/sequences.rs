@@ -1,7 +1,4 @@
 //! The three-way merge of AUTOINCREMENT counters.
-//!
-//! "Here" is our side, which is merged into, "there" is the source, and the base is their common
-//! ancestor. A `Lineage` is one table in all three versions.
 
 use maniac_history::settings::Settings;
 use maniac_sqlite_format::{Table, has_keyword};

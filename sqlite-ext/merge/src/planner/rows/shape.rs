@@ -1,8 +1,6 @@
 //! Converts the rows of both sides to the column layout of a merged table.
 //!
-//! "Ours" is the branch that is merged into, and "theirs" is the source. A *record* is a row in the
-//! encoding of changesets. In an update, an unchanged field is *undefined*. A parameter `sources`
-//! or `side` is [`Shape::ours`] or [`Shape::theirs`].
+//! A parameter `sources` or `side` is [`Shape::ours`] or [`Shape::theirs`].
 
 use std::sync::Arc;
 

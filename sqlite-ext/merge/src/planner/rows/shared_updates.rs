@@ -1,9 +1,5 @@
 //! Finds the updates that the other side's changes could mix with the old row. For these alone it
 //! matters whether the update is really a new row under a reused id.
-//!
-//! "Here" is our side of a merge, "there" is the source, and the base is their common ancestor.
-//! `ReusedKeys::parents` returns the rows to which a change writes a reference. A `KeyFilter` is a
-//! Bloom filter, so it may report keys that it does not have.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

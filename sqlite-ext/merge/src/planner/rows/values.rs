@@ -1,9 +1,6 @@
 //! Merges a row that both sides have written, column by column, and follows the declared rules.
 //!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is the row before both changes. A *policy* chooses the winner of the conflicts that no rule
-//! decides. A merge is *swapped* if our changes are applied on top of their rows, so that the two
-//! sides have exchanged their roles.
+//! The policy decides only the conflicts that no rule does.
 
 use std::cmp::Ordering;
 

@@ -9,11 +9,8 @@
 //! the rest                   whatever the module does ── copied if only one side changed it
 //! ```
 //!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is their common ancestor. A `Lineage` is one table in all three. Its `Decision` says
-//! whether the merge drops our table, and whether it creates (`make`) theirs. A module is `known`
-//! if its shadow tables are understood. `Replacements` tells the merge of rows which changes of
-//! shadow tables to leave out, and which rows to use instead.
+//! [`Replacements`] tells the merge of rows which changes of shadow tables to leave out, and which
+//! rows to use instead.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -2,9 +2,6 @@
 //!
 //! Our columns keep their order, since statements may rely on it. Columns that the other branch
 //! added are appended, as by ALTER TABLE ADD COLUMN.
-//!
-//! "Ours" or "here" is the branch that is merged into, and "theirs" or "there" is the source. The
-//! *origin* of a column is its index in the base, their common ancestor.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! Decides whether the rows of both sides satisfy the constraints of the merged schema.
 //!
 //! Only then can a policy resolve every violation, because it can always fall back to the rows of
-//! the side that it prefers. "Ours" is the branch that is merged into, "theirs" is the source, and
-//! a `Lineage` is one table on both.
+//! the side that it prefers.
 
 use std::collections::BTreeMap;
 

@@ -2,11 +2,6 @@
 //!
 //! The log has no statements, so a merge cannot repeat a migration. It reports a conflict instead,
 //! and either policy accepts the rows as they are.
-//!
-//! The *ancestor* is the version from which both branches descend. A *backfill* is an UPDATE by
-//! which a migration fills a column in the existing rows. The *origin* of a column is its index in
-//! the ancestor. A `Stamp` is the application's own record of its schema version: `user_version`
-//! and the applied migrations.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! Runs the third stage of a merge, which decides the definition of each table.
+//!
+//! A *backfill* is an UPDATE by which a migration fills a column in the existing rows.
 
 pub(crate) mod columns;
 pub(crate) mod equal_constraints;

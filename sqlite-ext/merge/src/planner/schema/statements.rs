@@ -1,9 +1,6 @@
 //! Merges indexes, views and triggers, and generates the statements for the merged schema.
 //!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is their common ancestor. A `Lineage` is one table in all three. Its `Decision` says
-//! whether our table is dropped, and whether the merged one is created (`make`). With `make` alone,
-//! the table is *rebuilt*, and our rows are copied to it.
+//! The statements carry out the [`Decision`] for each table.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,11 +7,6 @@
 //! | changed, still the same table | changed, still the same table | definitions and rows merged |
 //! | recreated | recreated with the same text | the rows of both |
 //! | any other change | any other change | a conflict |
-//!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base or ancestor is the version from which both descend. A `Lineage` is one table in all three.
-//! A side's `columns` has the ancestor's index of each of its columns, and is `None` if that side
-//! has created or replaced the table. The *policy* names the side that wins a conflict.
 
 use std::collections::{HashMap, HashSet};
 
@@ -60,7 +55,8 @@ impl RowsFrom {
 pub(crate) struct Decision {
     /// True if our table is dropped, possibly to be replaced by theirs.
     pub drop: bool,
-    /// True if the table is created from `merged`. Unless `drop` is set, our rows are copied to it.
+    /// True if the table is created from `merged`. Unless `drop` is set, the table is *rebuilt*:
+    /// our rows are copied to it.
     pub make: bool,
     /// The merged definition, or `None` if the table does not exist after the merge.
     pub merged: Option<MergedTable>,

@@ -1,8 +1,4 @@
 //! Finds a branch's writes that conflict with the other branch's dropped or backfilled columns.
-//!
-//! A *backfill* is an UPDATE by which a migration fills a column. A `SideTable` is a table on one
-//! branch, and its `columns` has each column's index in the common ancestor, or `None` for a new
-//! one.
 
 use std::collections::{HashMap, HashSet};
 

@@ -2,10 +2,6 @@
 //!
 //! A three-way merge accepts a value that both sides have changed alike. An undo must not: if a
 //! mistake lowers a count from 5 to 4, and a later insert raises it to 5, the right count is 6.
-//!
-//! An undo is planned as a merge. Its base is the version after the mistake, "theirs" is the
-//! version before it, and "ours" is the current one. The *increments* are its changes of columns
-//! with the rule 'sum'. A key is *reused* if it has passed to another row.
 
 use std::collections::HashMap;
 

@@ -1,9 +1,7 @@
 //! Decides, column by column, between the changes of an undo and the later writes to their rows.
 //!
-//! An undo is planned as a merge, in which "theirs" is the version before the mistake, and "ours"
-//! has the later writes. So the policy `Theirs` lets the undo win, and `Ours` the later writes. The
-//! *increments* are the undo's changes of columns with the rule 'sum'. A *refusal* is a conflict
-//! that no policy resolves.
+//! "Ours" has the later writes. So the policy `Theirs` lets the undo win, and `Ours` the later
+//! writes.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,4 @@
 //! Restricts the changes of an undo to a table or a row, and separates those of counters.
-//!
-//! An undo is planned as a merge. Its base is the version after the mistake, "theirs" is the
-//! version before it, and "ours" is the current one. So "their changes" are those that the undo
-//! makes.
 
 use std::sync::Arc;
 

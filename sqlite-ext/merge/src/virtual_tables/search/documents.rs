@@ -2,10 +2,6 @@
 //!
 //! A formula, or a column of the same name, is trusted only if it reproduces the row's document in
 //! every version. Any other value was written by the application, and gets a three-way merge.
-//!
-//! A *document* is a row of a full-text index, and describes a row of a table. A *formula* is the
-//! expression by which a trigger computes one of its columns. The *versions* are the merge base,
-//! our side and their side. The *link* says where a document has the key of its row.
 
 use maniac_base::Value;
 

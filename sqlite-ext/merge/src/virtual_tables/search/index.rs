@@ -1,7 +1,7 @@
 //! Describes a full-text index whose documents belong to the rows of ordinary tables.
 //!
-//! A *document* is a row of the index. A merge uses this description to give each merged row the
-//! documents that it needs, instead of merging the index's shadow tables.
+//! A merge uses this description to give each merged row the documents that it needs, instead of
+//! merging the index's shadow tables.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ pub(crate) const BASE_VERSION: usize = 0;
 pub(crate) const OUR_VERSION: usize = 1;
 pub(crate) const THEIR_VERSION: usize = 2;
 
-/// The values of an index's columns.
+/// A row of a full-text index, as the values of its columns. It describes a row of a table.
 pub(crate) type Document = Vec<Value<'static>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,8 @@ pub(crate) struct Link {
     pub column: Option<usize>,
     /// If tables share the index: the column that distinguishes them, and this table's literal.
     pub kind: Option<(usize, String)>,
-    /// For each column of the index, an SQL expression over the row `new`, if one is known.
+    /// For each column of the index, the SQL expression over the row `new` by which a trigger
+    /// computes it, if one is known.
     pub formulas: Vec<Option<String>>,
     /// An expression that is true if the row `new` has a document.
     pub condition: Option<String>,

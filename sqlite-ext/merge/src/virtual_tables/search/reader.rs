@@ -1,10 +1,5 @@
 //! Reads rows and their documents from one version of a database. Documents come from shadow
 //! tables, so the connection does not need the index's tokenizer.
-//!
-//! A *document* is a row of a full-text index, and describes a row of a table. The index's *link*
-//! says which key of the row a document has. Its *formulas* and its *condition* are a trigger's
-//! expressions for the document's columns, and for whether a row gets one. A row's *identity* is
-//! the columns that find it in every version.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,6 @@
 //! Reads from a table's triggers how they compute the documents of an index.
 //!
-//! A *document* is a row of a full-text index. A merge runs no triggers, so it evaluates their
-//! expressions itself.
+//! A merge runs no triggers, so it evaluates their expressions itself.
 
 use maniac_changeset::Op;
 

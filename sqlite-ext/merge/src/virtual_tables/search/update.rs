@@ -2,10 +2,6 @@
 //!
 //! TEMP triggers collect the keys, so it does not matter which step of the merge changes a row, or
 //! how often. A rollback removes them too.
-//!
-//! A *document* is a row of a full-text index, and describes the row of a table that has its key.
-//! The *versions* are the merge base, our side and their side, and `merged` reads the result. An
-//! index stores its documents (`Storage::Own`), reads them from its table, or is contentless.
 
 use std::collections::HashSet;
 
