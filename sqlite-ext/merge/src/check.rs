@@ -13,7 +13,6 @@ use crate::apply::key_collisions::{BranchKeys, misplaced_rows};
 use crate::apply::plan::execute_plan;
 use crate::apply::savepoint::Savepoint;
 use crate::apply::virtual_tables;
-use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
 use crate::identity::ledger::{self, REPLACED, RESTORED, RecordKey, commit_event, undo_event};
@@ -24,6 +23,7 @@ use crate::outcome::{Applied, Merged};
 use crate::planner::MergePlan;
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
+use crate::three_way::Pair;
 
 /// Returns the conflicts of a plan, and whether they prevent it.
 pub(crate) fn planned(plan: &MergePlan, policy: Policy) -> Applied {
@@ -135,7 +135,7 @@ impl Check<'_> {
             };
             // `refused` lists the virtual tables whose modules this connection lacks.
             let missing_modules = virtual_tables::refused(db, &plan);
-            let misplaced = misplaced(db, [ours, theirs], &plan, policy)?;
+            let misplaced = misplaced(db, Pair { ours, theirs }, &plan, policy)?;
             plan.refusals.extend(missing_modules);
             plan.refusals.extend(misplaced);
             // `planned` starts the result with the conflicts that are known before any write.
@@ -151,13 +151,15 @@ impl Check<'_> {
                 // `relocate` moves rows to other ids, together with the references to them.
                 // `ours` may be a draft in which the rows have moved, but `db` has the stored
                 // version.
-                let stored = &matching.sides[OURS].snapshot;
+                let stored = &matching.sides.ours.snapshot;
                 let rules = matching.identities.rules_in(stored)?;
-                relocate(db, stored, &matching.alignment.sides[OURS], &rules)?;
+                relocate(db, stored, &matching.alignment.sides.ours, &rules)?;
             }
             // A returned table has rejected our rows. Roll back, and plan to fill it with theirs
             // first.
-            if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
+            if let Some(table) =
+                execute_plan(db, &plan, policy, guard, Pair { ours, theirs }, applied)?
+            {
                 theirs_first.insert(table);
                 continue;
             }
@@ -194,8 +196,9 @@ impl Check<'_> {
                 && !applied.rolled_back
                 && !matches!(self.sides.source, Incoming::Base)
             {
-                [applied.renumbered, applied.renumbered_source] =
-                    alignment.record(db, [ours, theirs], &plan)?;
+                let moved = alignment.record(db, Pair { ours, theirs }, &plan)?;
+                applied.renumbered = moved.ours;
+                applied.renumbered_source = moved.theirs;
             }
             trial.keep()?;
             return Ok(plan.source_changed);
@@ -340,7 +343,7 @@ impl Check<'_> {
 /// Returns the rows that a policy would leave referring to another row than before.
 pub(crate) fn misplaced(
     db: &Connection,
-    [ours, theirs]: [&Snapshot; 2],
+    Pair { ours, theirs }: Pair<&Snapshot>,
     plan: &MergePlan,
     policy: Policy,
 ) -> Result<Vec<Conflict>> {

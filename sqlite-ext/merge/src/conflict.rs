@@ -6,6 +6,8 @@ use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::{JsonObject, TableRow};
 
+use crate::three_way::Side;
+
 /// The `on_conflict` policy, which chooses the side that wins conflicts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
@@ -19,12 +21,12 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// Returns the index of the side that loses a conflict.
-    pub(crate) fn loser(self) -> Option<usize> {
+    /// Returns the side that loses a conflict.
+    pub(crate) fn loser(self) -> Option<Side> {
         match self {
             Policy::Abort => None,
-            Policy::Theirs => Some(OURS),
-            Policy::Ours => Some(THEIRS),
+            Policy::Theirs => Some(Side::Ours),
+            Policy::Ours => Some(Side::Theirs),
         }
     }
 
@@ -114,8 +116,8 @@ pub struct Conflict {
     pub rules: Vec<String>,
     /// The branch to migrate first, and how, if the conflict comes from different schemas.
     pub remedy: Option<String>,
-    /// The index of the side whose schema change the policy leaves out.
-    pub omits_change_of: Option<usize>,
+    /// The side whose schema change the policy leaves out.
+    pub(crate) omits_change_of: Option<Side>,
 }
 
 impl Conflict {
@@ -301,8 +303,3 @@ pub(crate) fn object_key(kind: &str, name: &str) -> String {
 
 /// The name of the table in which a pull records the conflicts that it has resolved.
 pub(crate) const RESOLVED_CONFLICTS_TABLE: &str = "maniac_resolved_conflicts";
-
-/// The index of our side in a pair.
-pub(crate) const OURS: usize = 0;
-/// The index of their side in a pair.
-pub(crate) const THEIRS: usize = 1;

@@ -18,6 +18,7 @@ use crate::options::Options;
 use crate::outcome::Merged;
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
+use crate::three_way::Pair;
 
 /// A difference of at most this many pages is merged row by row. That takes no longer, and logs a
 /// changeset, which readers need not derive.
@@ -35,7 +36,7 @@ pub(crate) fn fast_forward(
     options: &Options,
 ) -> Result<Option<Merged>> {
     let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
-    if !can_fast_forward(bases, [ours, theirs], options, checks_keys)? {
+    if !can_fast_forward(bases, Pair { ours, theirs }, options, checks_keys)? {
         return Ok(None);
     }
     if !options.is_dry_run {
@@ -58,7 +59,7 @@ pub(crate) fn fast_forward(
 /// `checks_keys` is true if the connection enforces foreign keys.
 pub(crate) fn can_fast_forward(
     bases: &MergeBases,
-    [ours, theirs]: [&Snapshot; 2],
+    Pair { ours, theirs }: Pair<&Snapshot>,
     options: &Options,
     checks_keys: bool,
 ) -> Result<bool> {

@@ -78,6 +78,7 @@ mod schema_cache;
 mod schema_version;
 mod sides;
 mod spool;
+mod three_way;
 mod trigger;
 mod undo;
 mod upgrade;

@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use maniac_store::{MergeBases, Snapshot};
 
-use crate::conflict::THEIRS;
 use crate::conflict::{Conflict, Kind, Policy};
 use crate::constraints::Constraints;
 use crate::error::{MergeError, Result};
@@ -25,6 +24,7 @@ use crate::names::Names;
 use crate::planner::{MergePlan, Renumbered, SameRows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::three_way::{Pair, Side, ThreeWay};
 use crate::virtual_base::Base;
 use crate::virtual_base::disputes::Disputes;
 
@@ -44,7 +44,7 @@ pub(crate) struct Identities {
 impl Identities {
     /// Finds the tables whose ids need aligning. `constraints` is `None` if no table is renumbered.
     pub(crate) fn read(
-        [base, ours, theirs]: [&Snapshot; 3],
+        ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         constraints: Option<&Constraints>,
         rules: Rules,
         names: Names,
@@ -95,24 +95,23 @@ impl Identities {
 pub(crate) struct Matching {
     pub identities: Rc<Identities>,
     base: Base,
-    pub sides: [Node; 2],
+    pub sides: Pair<Node>,
     pub alignment: Alignment,
     pub same_rows: SameRows,
     disputes: Option<Disputes>,
 }
 
 impl Matching {
-    /// Aligns the ids of a merge, and also returns the base, our side and their side after the
-    /// moves. No row of the side `keeper` moves.
+    /// Aligns the ids of a merge, and also returns the three versions after the moves.
     /// `lookup_ids` are further moves of the mover's rows, which an upgrade of the schema needs.
     pub(crate) fn new(
         identities: &Rc<Identities>,
         base: &Base,
-        sides: [&Node; 2],
-        keeper: usize,
+        sides: Pair<&Node>,
+        keeper: Side,
         lookup_ids: &NewIds,
-    ) -> Result<(Matching, [Snapshot; 3])> {
-        let mover = 1 - keeper;
+    ) -> Result<(Matching, ThreeWay<Snapshot>)> {
+        let mover = keeper.other();
         let aligner = Aligner {
             ledger: &identities.ledger,
             base: &base.node,
@@ -175,8 +174,7 @@ impl Matching {
             same_rows: uniter.same_rows,
             disputes,
         };
-        let [ours, theirs] = aligned;
-        Ok((matching, [aligned_base, ours, theirs]))
+        Ok((matching, aligned.with_base(aligned_base)))
     }
 
     /// Moves further rows of their side, which `theirs` shows after the earlier moves.
@@ -186,7 +184,7 @@ impl Matching {
         rows: &[Renumbered],
     ) -> Result<Snapshot> {
         let moves = NewIds::default().with(rows);
-        self.alignment.sides[THEIRS] = self.alignment.sides[THEIRS].then(&moves);
+        self.alignment.sides.theirs = self.alignment.sides.theirs.then(&moves);
         self.identities
             .relocated(theirs, &moves)
             .map_err(|error| match error {
@@ -205,7 +203,7 @@ impl Matching {
     pub(crate) fn settled_base(
         &self,
         bases: &MergeBases,
-        sides: [&Snapshot; 2],
+        sides: Pair<&Snapshot>,
         policy: Policy,
     ) -> Result<(Snapshot, Vec<Conflict>)> {
         match &self.disputes {
@@ -218,7 +216,7 @@ impl Matching {
     pub(crate) fn plan(
         &self,
         bases: &MergeBases,
-        sides: [&Snapshot; 2],
+        sides: Pair<&Snapshot>,
         policy: Policy,
         plan_from: &dyn Fn(&MergeBases) -> Result<MergePlan>,
     ) -> Result<MergePlan> {
@@ -273,7 +271,6 @@ impl Matching {
             ..
         } = &*self.identities;
         let mut rows = BTreeSet::new();
-        // `shared_updates` has the ids that each side has updated, and that the other one uses.
         for (side, mut updates) in self.sides.iter().zip(plan.shared_updates.clone()) {
             reuse::add_children(
                 [&self.base.node.snapshot, &side.snapshot],
@@ -301,8 +298,11 @@ impl Matching {
     /// Returns the node for the result of a virtual merge, in which the planner has `renumbered`
     /// rows.
     pub(crate) fn into_node(self, snapshot: Snapshot, renumbered: &[Renumbered]) -> Node {
-        let [ours, theirs] = self.sides;
-        let [our_ids, their_ids] = self.alignment.sides;
+        let Pair { ours, theirs } = self.sides;
+        let Pair {
+            ours: our_ids,
+            theirs: their_ids,
+        } = self.alignment.sides;
         Node {
             snapshot,
             sides: Rc::new([(ours, our_ids.with(renumbered)), (theirs, their_ids)]),
@@ -311,7 +311,7 @@ impl Matching {
 }
 
 /// Returns true if a side has been reset to another branch, and may lack records of the base.
-fn may_have_lost_records(base: &Node, sides: [&Node; 2]) -> Result<bool> {
+fn may_have_lost_records(base: &Node, sides: Pair<&Node>) -> Result<bool> {
     for side in sides {
         if !ledger::exists(&side.snapshot)? {
             return Ok(true);
@@ -326,7 +326,7 @@ fn may_have_lost_records(base: &Node, sides: [&Node; 2]) -> Result<bool> {
 }
 
 /// Returns false if the history shows that one side has got no deleted row back since the base.
-/// That spares most merges the search for the origins of their new rows.
+/// That spares most merges the search for the earlier lives of their new rows.
 fn may_both_have_restored(base: &Node, keeper: &Node, mover: &Node) -> Result<bool> {
     // A virtual side is no version of the history, so nothing can be traced to it.
     if !keeper.sides.is_empty() || !mover.sides.is_empty() {

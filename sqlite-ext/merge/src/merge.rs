@@ -15,7 +15,6 @@ use rusqlite::config::DbConfig;
 use crate::apply::guard::SettingsGuard;
 use crate::check::Check;
 use crate::clones::review::keep_for_review;
-use crate::conflict::OURS;
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::fast_forward::{can_fast_forward, fast_forward};
@@ -25,6 +24,7 @@ use crate::options::Options;
 use crate::outcome::{Applied, Merged};
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
+use crate::three_way::Pair;
 use crate::virtual_base::Base;
 
 /// Merges the branch named `source`, by a fast-forward if possible.
@@ -68,7 +68,15 @@ pub fn merge_diff(
     }
     maniac_connection::check_is_plain(&theirs)?;
     // A fast-forward would give the branch exactly the source's content.
-    let (merged, result) = if can_fast_forward(&bases, [&ours, &theirs], options, checks_keys)? {
+    let (merged, result) = if can_fast_forward(
+        &bases,
+        Pair {
+            ours: &ours,
+            theirs: &theirs,
+        },
+        options,
+        checks_keys,
+    )? {
         (Merged::default(), theirs)
     } else {
         preview(branch.vfs, &ours, source, options, checks_keys)?
@@ -102,7 +110,13 @@ pub(crate) fn merge_rows(
     if options.is_dry_run {
         let ours = branch.head()?;
         let (_, theirs) = source.resolve(&ours)?;
-        if can_use_draft(db, [&ours, &theirs])? {
+        if can_use_draft(
+            db,
+            Pair {
+                ours: &ours,
+                theirs: &theirs,
+            },
+        )? {
             let (merged, _) = preview(branch.vfs, &ours, source, options, checks_keys)?;
             return Ok(merged);
         }
@@ -137,7 +151,13 @@ pub(crate) fn merge_rows(
         // Search on a draft for the policies that would succeed. The application must not wait for
         // that search, so release its write lock first.
         drop(atomic);
-        if can_use_draft(db, [ours, &sides.theirs])? {
+        if can_use_draft(
+            db,
+            Pair {
+                ours,
+                theirs: &sides.theirs,
+            },
+        )? {
             on_draft(
                 branch.vfs,
                 ours,
@@ -200,7 +220,7 @@ fn on_draft<'m>(
 
 /// Returns false if a table needs a function, collation or module that a draft's connection lacks,
 /// and that `db` may have.
-pub(crate) fn can_use_draft(db: &Connection, sides: [&Snapshot; 2]) -> Result<bool> {
+pub(crate) fn can_use_draft(db: &Connection, sides: Pair<&Snapshot>) -> Result<bool> {
     let _guard = SettingsGuard::new(db)?;
     for snapshot in sides {
         let draft = to_snapshot(snapshot)?;
@@ -257,7 +277,7 @@ fn merge_drafts(
     options: &Options,
     identities: &Rc<Identities>,
     base: &Base,
-    nodes: [&Node; 2],
+    nodes: Pair<&Node>,
     policy: Policy,
 ) -> Result<(Node, Vec<Conflict>)> {
     // The caller's renames are about the two sides of the merge, and not about its bases.
@@ -268,7 +288,7 @@ fn merge_drafts(
     };
     let mut applied = Applied::default();
     let mut matching = None;
-    let draft = edit_draft(&nodes[OURS].snapshot, |db| {
+    let draft = edit_draft(&nodes.ours.snapshot, |db| {
         let guard = &SettingsGuard::new(db)?;
         let sides = Sides::of_bases(db, &options, identities, base, nodes)?;
         let mut merge = Check {

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use maniac_diff::match_tables;
 use maniac_sqlite_format::{Schema, Table};
 
+use crate::three_way::Pair;
+
 /// A table as one version has it.
 struct Definition {
     table: Arc<Table>,
@@ -18,7 +20,7 @@ struct Definition {
 pub(crate) struct Names(Vec<Vec<Definition>>);
 
 impl Names {
-    pub(crate) fn read(base: &Schema, sides: [&Schema; 2]) -> Names {
+    pub(crate) fn read(base: &Schema, sides: Pair<&Schema>) -> Names {
         let mut tables = Vec::from_iter(base.tables.iter().map(|table| {
             vec![Definition {
                 table: table.clone(),

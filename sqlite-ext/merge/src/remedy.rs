@@ -13,10 +13,11 @@ use maniac_store::Snapshot;
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
 use crate::schema_version::SchemaVersion;
+use crate::three_way::ThreeWay;
 
 /// Says in each such conflict which branch to migrate first. `source` is the name of their branch.
 pub(crate) fn add(
-    [base, ours, theirs]: [&Snapshot; 3],
+    ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
     source: &str,
     conflicts: &mut [Conflict],
 ) -> Result<()> {

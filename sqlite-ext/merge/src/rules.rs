@@ -15,10 +15,11 @@ use maniac_sqlite_host::{ForeignKey, ReferentialAction};
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 
-use crate::conflict::{OURS, Policy, THEIRS};
+use crate::conflict::Policy;
 use crate::error::{MergeError, Result};
 use crate::names::Names;
 use crate::schema_cache::schema_of;
+use crate::three_way::Pair;
 
 /// The name of the table that holds the rules.
 pub(crate) const RULES_TABLE: &str = "maniac_merge_rules";
@@ -339,7 +340,11 @@ impl Rules {
     }
 
     /// Adds the rules of one call, which replace declared ones. Each must fit one of the sides.
-    pub(crate) fn with(mut self, given: &[(String, Rule)], sides: [&Snapshot; 2]) -> Result<Rules> {
+    pub(crate) fn with(
+        mut self,
+        given: &[(String, Rule)],
+        sides: Pair<&Snapshot>,
+    ) -> Result<Rules> {
         for (target, rule) in given {
             let fit = |schema: &Schema| {
                 let split = splits(target).find(|(table, _)| schema.table(table).is_some());
@@ -349,8 +354,8 @@ impl Rules {
                     None => Ok((table, column)),
                 }
             };
-            let in_theirs = fit(&*schema_of(sides[THEIRS])?);
-            let in_ours = fit(&*schema_of(sides[OURS])?);
+            let in_theirs = fit(&*schema_of(sides.theirs)?);
+            let in_ours = fit(&*schema_of(sides.ours)?);
             let (table, column) = in_theirs.or(in_ours).map_err(|reason| {
                 MergeError::BadArgument(format!("the rule {target}={rule} does not fit: {reason}"))
             })?;

@@ -12,7 +12,6 @@ use rusqlite::Connection;
 
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
-use crate::conflict::{OURS, THEIRS};
 use crate::constraints;
 use crate::constraints::Constraints;
 use crate::counters::Counters;
@@ -30,6 +29,7 @@ use crate::polymorphic;
 use crate::remedy;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::three_way::{Pair, Side, ThreeWay};
 use crate::undo::moved_rows;
 use crate::undo::repetition::{self, AppliedRange};
 use crate::undo::reused_ids::ReusedIds;
@@ -82,7 +82,7 @@ impl Incoming<'_> {
 
 /// Merges two nodes into a draft, and also returns their conflicts.
 type MergeBasesWith<'m> =
-    &'m dyn Fn(&Rc<Identities>, &Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
+    &'m dyn Fn(&Rc<Identities>, &Base, Pair<&Node>, Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// The inputs of a merge.
 pub(crate) struct Sides<'m> {
@@ -105,8 +105,7 @@ pub(crate) struct Sides<'m> {
     pub restored_ids: NewIds,
     /// The rows that an undo would restore, and that are back already.
     returned: Vec<Renumbered>,
-    /// The index of the side whose rows keep their ids.
-    keeper: usize,
+    keeper: Side,
 }
 
 impl<'m> Sides<'m> {
@@ -129,7 +128,7 @@ impl<'m> Sides<'m> {
             prepared: None,
             restored_ids: NewIds::default(),
             returned: Vec::new(),
-            keeper: THEIRS,
+            keeper: Side::Theirs,
         }
     }
 
@@ -146,7 +145,7 @@ impl<'m> Sides<'m> {
         sides.constraints = sides.read_constraints(db, ours)?;
         // The ids of `main` never change, because other systems may hold them.
         if matches!(source, Incoming::Branch(_)) && sides.has_ids_of_main() {
-            sides.keeper = OURS;
+            sides.keeper = Side::Ours;
         }
         sides.match_rows(merge)?;
         Ok(sides)
@@ -197,11 +196,17 @@ impl<'m> Sides<'m> {
         options: &Options,
         identities: &Rc<Identities>,
         base: &Base,
-        nodes: [&Node; 2],
+        nodes: Pair<&Node>,
     ) -> Result<Sides<'m>> {
         // Our side keeps its ids, and no upgrade asks for further moves.
-        let (matching, [newest, ours, theirs]) =
-            Matching::new(identities, base, nodes, OURS, &Default::default())?;
+        let (
+            matching,
+            ThreeWay {
+                base: newest,
+                ours,
+                theirs,
+            },
+        ) = Matching::new(identities, base, nodes, Side::Ours, &Default::default())?;
         let bases = MergeBases {
             newest,
             others: Vec::new(),
@@ -223,6 +228,17 @@ impl<'m> Sides<'m> {
         Ok(sides)
     }
 
+    fn snapshots(&self) -> Pair<&Snapshot> {
+        Pair {
+            ours: &self.ours,
+            theirs: &self.theirs,
+        }
+    }
+
+    fn versions(&self) -> ThreeWay<&Snapshot> {
+        self.snapshots().with_base(&self.bases.newest)
+    }
+
     /// Returns true if our side is `main`, or includes a newer version of `main` than theirs. Every
     /// row of `main` that either side has then has its id on our side.
     fn has_ids_of_main(&self) -> bool {
@@ -232,10 +248,9 @@ impl<'m> Sides<'m> {
 
     /// Reduces the bases to one in the schema version of both sides, and gives each row one id.
     fn match_rows(&mut self, merge: MergeBasesWith<'_>) -> Result<()> {
-        let snapshots = [&self.bases.newest, &self.ours, &self.theirs];
         let is_pull = matches!(self.source, Incoming::Origin);
         let identities = Rc::new(Identities::read(
-            snapshots,
+            self.versions(),
             self.constraints.as_ref(),
             self.rules(self.options.policy)?,
             self.names()?,
@@ -255,9 +270,8 @@ impl<'m> Sides<'m> {
         };
 
         // If the sides have upgraded their schema, derive a base that has the upgrade too.
-        let stored = [&base.node.snapshot, &self.ours, &self.theirs];
+        let stored = self.snapshots().with_base(&base.node.snapshot);
         let policy = self.options.policy;
-        // The keeper is the side whose rows keep their ids.
         let keeper = self.keeper;
         let upgrade = UpgradeOptions {
             policy,
@@ -273,15 +287,17 @@ impl<'m> Sides<'m> {
         };
 
         // Replace the three versions by drafts in which equal keys mean one row.
-        let nodes = [&self.ours, &self.theirs].map(Node::stored);
+        let nodes = self.snapshots().map(Node::stored);
         let (mut matching, aligned) = Matching::new(
             &identities,
             &base,
-            nodes.each_ref(),
+            nodes.as_ref(),
             keeper,
             &self.upgrade.lookup_ids,
         )?;
-        [self.bases.newest, self.ours, self.theirs] = aligned;
+        self.bases.newest = aligned.base;
+        self.ours = aligned.ours;
+        self.theirs = aligned.theirs;
         if let Some(upgraded) = &self.upgrade.base {
             // That base has the new names already.
             self.options.renames.clear();
@@ -289,7 +305,7 @@ impl<'m> Sides<'m> {
         }
         // Our rows keep their ids, so those of theirs that collide must move before the plan is
         // made.
-        if keeper == OURS && self.constraints.is_some() {
+        if keeper == Side::Ours && self.constraints.is_some() {
             let renumbered = self.renumbered_in_opposite_merge(&matching)?;
             self.theirs = matching.renumber_theirs(&self.theirs, &renumbered)?;
         }
@@ -314,8 +330,13 @@ impl<'m> Sides<'m> {
             scope: None,
         };
         let (base, _) =
-            matching.settled_base(&self.bases, [&self.ours, &self.theirs], self.options.policy)?;
-        renumbered_rows([&base, &self.theirs, &self.ours], options)
+            matching.settled_base(&self.bases, self.snapshots(), self.options.policy)?;
+        let opposite = ThreeWay {
+            base: &base,
+            ours: &self.theirs,
+            theirs: &self.ours,
+        };
+        renumbered_rows(opposite, options)
     }
 
     /// Returns the constraints of one side, if the rules or the options renumber any of its tables.
@@ -349,10 +370,10 @@ impl<'m> Sides<'m> {
 
     /// Returns the names that tables and columns have in the three versions.
     fn names(&self) -> Result<Names> {
-        let sides = [schema_of(&self.ours)?, schema_of(&self.theirs)?];
+        let sides = self.snapshots().try_map(schema_of)?;
         Ok(Names::read(
             &*schema_of(&self.bases.newest)?,
-            [&sides[OURS], &sides[THEIRS]],
+            sides.as_ref().map(Arc::as_ref),
         ))
     }
 
@@ -429,11 +450,7 @@ impl<'m> Sides<'m> {
     /// Says which branch to migrate first, in the conflicts that come from different schemas.
     pub(crate) fn add_remedies(&self, conflicts: &mut [Conflict]) -> Result<()> {
         match self.source {
-            Incoming::Branch(source) => remedy::add(
-                [&self.bases.newest, &self.ours, &self.theirs],
-                source,
-                conflicts,
-            ),
+            Incoming::Branch(source) => remedy::add(self.versions(), source, conflicts),
             Incoming::Origin | Incoming::Base | Incoming::Revert { .. } => Ok(()),
         }
     }
@@ -459,7 +476,7 @@ impl<'m> Sides<'m> {
             Some(_) => Rules::known(&self.ours)?.without_local(),
             None => Rules::merged(&self.bases.newest, &self.ours, &self.theirs, policy)?,
         };
-        declared.with(&self.options.rules, [&self.ours, &self.theirs])
+        declared.with(&self.options.rules, self.snapshots())
     }
 
     /// Plans the merge under a policy. See [`MergeOptions::theirs_first`].
@@ -482,9 +499,7 @@ impl<'m> Sides<'m> {
         };
         let plan_from = |bases: &MergeBases| merge_plan(bases, &self.ours, &self.theirs, options);
         let mut plan = match &self.matching {
-            Some(matching) => {
-                matching.plan(&self.bases, [&self.ours, &self.theirs], policy, &plan_from)?
-            }
+            Some(matching) => matching.plan(&self.bases, self.snapshots(), policy, &plan_from)?,
             None => plan_from(&self.bases)?,
         };
         // Add the outcome for the ids of an undo that later rows have taken.
@@ -496,16 +511,11 @@ impl<'m> Sides<'m> {
                 Incoming::Revert { before, .. } => Some(before),
                 _ => None,
             };
-            pruned::add_conflicts_of_undo(
-                [&self.bases.newest, &self.ours, &self.theirs],
-                undone,
-                policy,
-                &mut plan,
-            )?;
+            pruned::add_conflicts_of_undo(self.versions(), undone, policy, &mut plan)?;
         }
 
         // This is the side whose rows would get new ids.
-        let mover = if self.keeper == THEIRS && self.matching.is_some() {
+        let mover = if self.keeper == Side::Theirs && self.matching.is_some() {
             &self.ours
         } else {
             &self.theirs
@@ -527,19 +537,19 @@ impl<'m> Sides<'m> {
             Incoming::Revert { before, after } => {
                 // Refuse to mix a later write with another row that the undo brings back under its
                 // id.
-                let updated = &plan.shared_updates[THEIRS];
+                let updated = &plan.shared_updates.theirs;
                 let replaced =
                     moved_rows::replaced_rows([before, after], updated, &self.restored_ids)?;
                 plan.refusals.extend(replaced);
                 moved_rows::prevent_duplicates(&self.returned, &mut plan)?;
             }
             // No application uses a virtual base, so its rows need not fit its schema changes.
-            Incoming::Base => plan.has_rows_of = [false; 2],
+            Incoming::Base => plan.has_rows_of = Pair::default(),
             Incoming::Branch(_) | Incoming::Origin => {}
         }
 
         // If our side keeps its ids, the planner must not have renumbered any of our rows.
-        if self.keeper == OURS
+        if self.keeper == Side::Ours
             && let Some(Renumbered { table, old, .. }) = plan.renumbered.first()
         {
             let reason = format!(

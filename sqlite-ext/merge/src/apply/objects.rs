@@ -13,9 +13,10 @@ use maniac_sqlite_host::{Cause, is_refusal};
 use rusqlite::Connection;
 
 use super::compile_check::{CompileError, CompileErrors, Scratch, compile_errors, create_index};
-use crate::conflict::{Conflict, OURS, Policy, THEIRS};
+use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::planner::{MergePlan, ObjectKey, SchemaObject, in_main};
+use crate::three_way::Side;
 
 /// Tracks which definition of each schema object the merge uses.
 pub(crate) struct Objects<'m> {
@@ -108,12 +109,12 @@ impl<'m> Objects<'m> {
     }
 
     /// Returns the side whose definition of an object has given way to the other side's.
-    fn side_without_its_definition(&self, object: &ObjectKey) -> usize {
+    fn side_without_its_definition(&self, object: &ObjectKey) -> Side {
         let chosen = self.chosen.get(object).copied();
         if chosen == find(&self.plan.ours, object) {
-            THEIRS
+            Side::Theirs
         } else {
-            OURS
+            Side::Ours
         }
     }
 

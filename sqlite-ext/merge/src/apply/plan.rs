@@ -19,18 +19,17 @@ use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::outcome::Applied;
 use crate::planner::{MergePlan, Statement};
+use crate::three_way::Pair;
 use crate::virtual_tables::search;
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
 /// table, so that the caller can roll back and plan again.
-///
-/// `sides` are our snapshot and theirs.
 pub(crate) fn execute_plan(
     db: &Connection,
     plan: &MergePlan,
     policy: Policy,
     guard: &SettingsGuard<'_>,
-    sides: [&Snapshot; 2],
+    sides: Pair<&Snapshot>,
     applied: &mut Applied,
 ) -> Result<Option<String>> {
     // The last argument adds a side's conflicting changes if the policy prefers that side.
@@ -117,10 +116,15 @@ pub(crate) fn execute_plan(
     // sides are reversed.
     let mut rejected = Rejected::default();
     let passes = [
-        (&changes, &plan.appended, policy),
-        (&replayed, &plan.appended_replayed, policy.reversed()),
+        (&changes, &plan.appended, &plan.rowids.theirs, policy),
+        (
+            &replayed,
+            &plan.appended_replayed,
+            &plan.rowids.ours,
+            policy.reversed(),
+        ),
     ];
-    for ((changes, appended, policy), rowids) in passes.into_iter().zip(&plan.rowids) {
+    for (changes, appended, rowids, policy) in passes {
         let mut engine = Engine::new(db, "main", policy);
         engine.rowids = rowids.as_ref();
         // The rows of these tables may differ from the old values in the changesets.
@@ -199,8 +203,8 @@ pub(crate) fn execute_plan(
     } else if !resolves && (guard.foreign_keys() || (checks_keys && has_lost_rows)) {
         // Without enforcement, the result may violate as many foreign keys as either side did.
         let tolerated = || -> Result<usize> {
-            let ours = Violations::count(&to_snapshot(sides[0])?)?;
-            let theirs = Violations::count(&to_snapshot(sides[1])?)?;
+            let ours = Violations::count(&to_snapshot(sides.ours)?)?;
+            let theirs = Violations::count(&to_snapshot(sides.theirs)?)?;
             Ok(ours.max(theirs))
         };
         let broken = Violations::find(db, "main", &tables)?.since(&earlier.renamed(&plan.renamed));

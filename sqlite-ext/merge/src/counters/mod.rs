@@ -16,6 +16,7 @@ use maniac_sqlite_format::{Schema, TableKind};
 use self::assignments::{counted_columns, names, writes_own_row};
 use crate::conflict::{Conflict, Kind, Policy, Resolution, object_key};
 use crate::rules::{Rule, Rules};
+use crate::three_way::{Pair, ThreeWay};
 use crate::trigger::Trigger;
 
 /// The lower-case names of a table and a column.
@@ -104,8 +105,12 @@ impl Counters {
 
     /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the
     /// tables that we and that they have changed.
-    pub(crate) fn find(schemas: [&Schema; 3], edited: [&HashSet<String>; 2]) -> Counters {
-        let [base, mut ours, mut theirs] = schemas.map(Counter::all);
+    pub(crate) fn find(schemas: ThreeWay<&Schema>, edited: Pair<&HashSet<String>>) -> Counters {
+        let ThreeWay {
+            base,
+            mut ours,
+            mut theirs,
+        } = schemas.map(Counter::all);
         let mut counters = BTreeMap::new();
         for name in BTreeSet::from_iter(ours.keys().chain(theirs.keys()).cloned()) {
             let ours = ours.remove(&name);
@@ -120,10 +125,17 @@ impl Counters {
             let changes = |inputs: &BTreeSet<String>| {
                 edited.map(|side| inputs.iter().any(|table| side.contains(table)))
             };
-            let [here, there] = changes(&counter.sources);
+            let Pair {
+                ours: here,
+                theirs: there,
+            } = changes(&counter.sources);
             let overlaps = (here && is_new_there)
                 || (there && is_new_here)
-                || (here && there && changes(&counter.joined).contains(&true));
+                || (here
+                    && there
+                    && changes(&counter.joined)
+                        .into_iter()
+                        .any(|is_changed| is_changed));
             counters.insert(name, (counter, overlaps));
         }
         Counters(counters)
@@ -141,7 +153,7 @@ impl Counters {
 
     /// Notes a row that both sides have changed. For each side, `updated` has the lower-case
     /// columns of its update, or `None` if it has inserted or deleted the row.
-    pub(crate) fn note_shared_row(&mut self, table: &str, updated: &[Option<Vec<String>>; 2]) {
+    pub(crate) fn note_shared_row(&mut self, table: &str, updated: &Pair<Option<Vec<String>>>) {
         let table = table.to_ascii_lowercase();
         // A row may survive its deletion, whichever column the other side has updated.
         let may_survive = updated.iter().flatten().count() == 1;

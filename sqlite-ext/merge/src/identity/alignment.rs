@@ -20,11 +20,11 @@ use super::ids::{Ids, NewIds, RowsById, changed_ids, tables_with_ids};
 use super::ledger::{self, Ledger, RecordKey, keep_event, merge_event};
 use super::pruned::doubtful_ids;
 use super::trace::{Node, Tracer};
-use crate::conflict::{OURS, THEIRS};
 use crate::error::{MergeError, Result};
 use crate::planner::{MergePlan, Renumbered, changes};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side};
 
 /// The rows that move before a merge compares its three versions. Afterwards the versions are
 /// *aligned*: each row of the base has one id in all of them.
@@ -33,16 +33,16 @@ pub(crate) struct Alignment {
     /// The new ids of the base's rows.
     pub base: NewIds,
     /// The new ids of our rows and of theirs.
-    pub sides: [NewIds; 2],
+    pub sides: Pair<NewIds>,
     /// The ids that a side has freed, and that the other side uses. They are recorded, so that the
     /// deletion of their rows is known without the log.
-    freed: [Vec<(String, i64)>; 2],
+    freed: Pair<Vec<(String, i64)>>,
     /// The rows that the origin has deleted from tables with AUTOINCREMENT. If the pull keeps one,
     /// other clones must learn that it is no new row.
     deleted: Vec<(String, Vec<i64>)>,
-    /// The keeper's rows that both sides have restored, by the keeper's index. They are recorded
-    /// as staying, so that a later merge does not take a row whose values have lost for replaced.
-    pub restored: [Vec<(String, i64)>; 2],
+    /// The keeper's rows that both sides have restored. They are recorded as staying, so that a
+    /// later merge does not take a row whose values have lost for replaced.
+    pub restored: Pair<Vec<(String, i64)>>,
     /// The ids that a clone may have reused. They are recorded now, because its push starts from a
     /// later base, and would miss them.
     doubtful: BTreeSet<RecordKey>,
@@ -52,9 +52,8 @@ pub(crate) struct Alignment {
 pub(crate) struct Aligner<'a> {
     pub ledger: &'a Ledger,
     pub base: &'a Node,
-    pub sides: [&'a Node; 2],
-    /// The side whose rows do not move.
-    pub keeper: usize,
+    pub sides: Pair<&'a Node>,
+    pub keeper: Side,
 }
 
 fn unmatched(table: &str, reason: String) -> MergeError {
@@ -68,20 +67,19 @@ impl Aligner<'_> {
     /// Aligns the tables with these lower-case names.
     pub(crate) fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
         let mut alignment = Alignment::default();
-        let [ours, theirs] = self.sides.map(|side| &side.snapshot);
+        let Pair { ours, theirs } = self.sides.map(|side| &side.snapshot);
         // In a pull, note the ids that we may have reused in a part of our log that is pruned.
-        if self.keeper == THEIRS && is_origin(theirs, theirs.branch()) {
+        if self.keeper == Side::Theirs && is_origin(theirs, theirs.branch()) {
             alignment.doubtful = doubtful_ids(self.base, ours)?;
         }
         if tables.is_empty() {
             return Ok(alignment);
         }
         self.check_renames()?;
-        let [ours, theirs] = self
-            .sides
-            // The second result of `changes`, whether the schemas differ, is not needed here.
-            .map(|side| changes(&self.base.snapshot, &side.snapshot));
-        let changes = [ours?.0, theirs?.0];
+        let changes = self.sides.try_map(|side| {
+            let (rows, _has_schema_changes) = changes(&self.base.snapshot, &side.snapshot)?;
+            Result::Ok(rows)
+        })?;
         let schema = schema_of(&self.base.snapshot)?;
         for table in tables_with_ids(&schema) {
             let name = table.name.to_ascii_lowercase();
@@ -135,20 +133,20 @@ impl Aligner<'_> {
     }
 
     /// Aligns one table. `changes` are those of each side since the base.
-    fn align(&self, table: &str, changes: &[Spool; 2], out: &mut Alignment) -> Result<()> {
-        let [base, ours, theirs] = [self.base, self.sides[OURS], self.sides[THEIRS]]
+    fn align(&self, table: &str, changes: &Pair<Spool>, out: &mut Alignment) -> Result<()> {
+        let [base, ours, theirs] = [self.base, self.sides.ours, self.sides.theirs]
             .map(|node| RowsById::open(&node.snapshot, table));
         // There is nothing to align unless all three versions have the table with integer ids.
         let (Some(base), Some(ours), Some(theirs)) = (base?, ours?, theirs?) else {
             return Ok(());
         };
-        let rows = [ours, theirs];
+        let rows = Pair { ours, theirs };
         let tracer = Tracer::new(self.ledger, table);
 
         // Collect the ids whose rows may have moved.
         let mut suspects = BTreeSet::new();
-        for side in [OURS, THEIRS] {
-            let other = 1 - side;
+        for side in Side::BOTH {
+            let other = side.other();
             // A row that has taken the id of another one looks like an update.
             let updated = changed_ids(&changes[side], table, Op::Update)?;
             // The other side's AUTOINCREMENT counter shows which ids it has used. If it has no row
@@ -172,10 +170,10 @@ impl Aligner<'_> {
             }
         }
 
-        let source = &rows[THEIRS].snapshot;
+        let source = &rows.theirs.snapshot;
         // For a pull, note the origin's deletions from a table with AUTOINCREMENT.
         if is_origin(source, source.branch()) && base.counter()?.is_some() {
-            let deleted = BTreeSet::from_iter(changed_ids(&changes[THEIRS], table, Op::Delete)?);
+            let deleted = BTreeSet::from_iter(changed_ids(&changes.theirs, table, Op::Delete)?);
             if !deleted.is_empty() {
                 out.deleted.push((
                     table.to_owned(),
@@ -188,12 +186,12 @@ impl Aligner<'_> {
         let mut suspects = Vec::from_iter(suspects.into_iter().map(Some));
         base.retain_present(&mut suspects)?;
         suspects.retain(Option::is_some);
-        let follow = |side: usize| {
+        let follow = |side: Side| {
             let ids = tracer.follow(self.base, self.sides[side], suspects.clone())?;
             distinct(table, [&base, &rows[side]], &suspects, ids)
         };
         let keeper = self.keeper;
-        let mover = 1 - self.keeper;
+        let mover = self.keeper.other();
         let kept = follow(keeper)?;
         let moving = follow(mover)?;
 
@@ -201,8 +199,8 @@ impl Aligner<'_> {
         // in the way gets an unused id.
         let mut last_id = base
             .last_id()?
-            .max(rows[OURS].last_id()?)
-            .max(rows[THEIRS].last_id()?);
+            .max(rows.ours.last_id()?)
+            .max(rows.theirs.last_id()?);
         let mut unused_id = || {
             last_id = last_id
                 .checked_add(1)
@@ -277,12 +275,15 @@ impl Alignment {
     pub(crate) fn record(
         &self,
         db: &Connection,
-        [ours, theirs]: [&Snapshot; 2],
+        Pair { ours, theirs }: Pair<&Snapshot>,
         plan: &MergePlan,
-    ) -> Result<[Vec<Renumbered>; 2]> {
+    ) -> Result<Pair<Vec<Renumbered>>> {
         // Prepares a query for whether the merged table has an id. The merge may have renamed it.
-        let lookup = |side: usize, table: &String| {
-            let renamed = [&plan.renamed, &plan.renamed_source][side];
+        let lookup = |side: Side, table: &String| {
+            let renamed = match side {
+                Side::Ours => &plan.renamed,
+                Side::Theirs => &plan.renamed_source,
+            };
             let merged_name = renamed
                 .iter()
                 .find(|(old, _)| old == table)
@@ -295,7 +296,7 @@ impl Alignment {
         // Note the rows that the origin has deleted and that this pull keeps, so that other clones
         // do not take them for new ones. A record with two equal ids says that the row has stayed.
         for (table, ids) in &self.deleted {
-            let mut lookup = lookup(OURS, table)?;
+            let mut lookup = lookup(Side::Ours, table)?;
             let event = keep_event(ours.store(), theirs.version());
             for &id in ids
                 .iter()
@@ -311,12 +312,12 @@ impl Alignment {
             ledger::record(db, key, None)?;
         }
 
-        let mut moved = [Vec::new(), Vec::new()];
-        let new_ids = [
-            self.sides[OURS].clone().with(&plan.renumbered),
-            self.sides[THEIRS].clone(),
-        ];
-        for (side, ids) in new_ids.iter().enumerate() {
+        let mut moved = Pair::<Vec<_>>::default();
+        let new_ids = Pair {
+            ours: self.sides.ours.clone().with(&plan.renumbered),
+            theirs: self.sides.theirs.clone(),
+        };
+        for side in Side::BOTH {
             let event = merge_event(ours.store(), ours.branch(), theirs.version(), side);
             // Record the ids that this side has freed and the other one uses, so that the deletion
             // of their rows is known without the log.
@@ -328,7 +329,7 @@ impl Alignment {
             for (table, id) in &self.restored[side] {
                 ledger::record(db, &RecordKey::new(&event, table, *id), Some(*id))?;
             }
-            for row in ids.rows() {
+            for row in new_ids[side].rows() {
                 let exists = lookup(side, &row.table)?.exists([row.new])?;
                 let new = exists.then_some(row.new);
                 ledger::record(db, &RecordKey::new(&event, &row.table, row.old), new)?;

@@ -13,6 +13,7 @@ use rusqlite::Connection;
 
 use crate::error::Result;
 use crate::schema_cache::schema_of;
+use crate::three_way::{Pair, Side};
 
 const TABLE: &str = "maniac_changed_ids";
 const COLUMNS: &str = "event TEXT, table_name TEXT, old_id INTEGER, new_id INTEGER";
@@ -33,13 +34,16 @@ fn name_of(store: &Store) -> String {
     format!("{:016x}", store.id().halves()[1])
 }
 
-/// Names one side of a merge: 0 is the branch, and 1 the source. A branch merges a version once.
-pub(crate) fn merge_event(store: &Store, branch: BranchId, source: Version, side: usize) -> String {
+/// Names one side of a merge. A branch merges a version once.
+pub(crate) fn merge_event(store: &Store, branch: BranchId, source: Version, side: Side) -> String {
     format!(
         "merge/{}/{}/{source}/{}",
         name_of(store),
         branch.0,
-        ["ours", "theirs"][side]
+        match side {
+            Side::Ours => "ours",
+            Side::Theirs => "theirs",
+        }
     )
 }
 
@@ -130,8 +134,8 @@ pub(crate) fn exists(snapshot: &Snapshot) -> Result<bool> {
 
 /// Returns a draft of a merge base without its records, so that the merge keeps those of both
 /// sides. The base loses the table too if a side lacks it.
-pub(crate) fn without_records(base: &Snapshot, sides: [&Snapshot; 2]) -> Result<Snapshot> {
-    let command = if exists(sides[0])? && exists(sides[1])? {
+pub(crate) fn without_records(base: &Snapshot, sides: Pair<&Snapshot>) -> Result<Snapshot> {
+    let command = if exists(sides.ours)? && exists(sides.theirs)? {
         "DELETE FROM"
     } else {
         "DROP TABLE"

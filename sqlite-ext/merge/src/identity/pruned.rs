@@ -29,6 +29,7 @@ use crate::planner::{MergePlan, changes};
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side, ThreeWay};
 
 /// Returns true if the log lacks a transaction between two stored versions.
 fn has_gap(base: &Snapshot, side: &Snapshot) -> Result<bool> {
@@ -114,14 +115,14 @@ pub(crate) fn doubtful_ids(base: &Node, side: &Snapshot) -> Result<BTreeSet<Reco
 /// Lists the rows with such ids that the other side uses. `aligned` are the planner's two sides.
 pub(crate) fn add_conflicts(
     base: &Node,
-    sides: &[Node; 2],
-    aligned: [&Snapshot; 2],
+    sides: &Pair<Node>,
+    aligned: Pair<&Snapshot>,
     policy: Policy,
     plan: &mut MergePlan,
 ) -> Result<()> {
-    // `shared_updates` has the ids that each side has updated, and that the other one uses.
-    for (side_index, (side, updates)) in sides.iter().zip(&plan.shared_updates.clone()).enumerate()
-    {
+    for updater in Side::BOTH {
+        let side = &sides[updater];
+        let updates = &plan.shared_updates[updater].clone();
         // A side that has `sides` is itself a merge of bases, and has no log.
         if updates.is_empty() || !side.sides.is_empty() {
             continue;
@@ -140,14 +141,7 @@ pub(crate) fn add_conflicts(
             if let Some(lowest) = lowest
                 && plan.rules.may_reuse_ids(table)
             {
-                refuse_doubtful_rows(
-                    table,
-                    ids.range(lowest..),
-                    aligned,
-                    side_index,
-                    policy,
-                    plan,
-                )?;
+                refuse_doubtful_rows(table, ids.range(lowest..), aligned, updater, policy, plan)?;
             }
         }
     }
@@ -156,8 +150,8 @@ pub(crate) fn add_conflicts(
 
 /// Refuses the merge for each table to which both sides have restored rows that the base lacks.
 /// Only the log shows whether those are the same rows.
-fn refuse_double_restorations(base: &Node, sides: &[Node; 2], plan: &mut MergePlan) -> Result<()> {
-    let [ours, theirs] = sides.each_ref().map(|side| &side.snapshot);
+fn refuse_double_restorations(base: &Node, sides: &Pair<Node>, plan: &mut MergePlan) -> Result<()> {
+    let Pair { ours, theirs } = sides.as_ref().map(|side| &side.snapshot);
     // A merge of bases has no log, and only a side with the ledger can have restored such rows.
     let has_records = ledger::exists(ours)? && ledger::exists(theirs)?;
     if !has_records || sides.iter().any(|side| !side.sides.is_empty()) {
@@ -196,23 +190,29 @@ fn refuse_possible_duplicates(table: &str, plan: &mut MergePlan) {
 /// Lists the rows of an undo, or of a merge into a followed file, whose identity is unknown without
 /// the log. `undone` is the stored version that an undo restores.
 pub(crate) fn add_conflicts_of_undo(
-    [base, ours, theirs]: [&Snapshot; 3],
+    ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
     undone: Option<&Snapshot>,
     policy: Policy,
     plan: &mut MergePlan,
 ) -> Result<()> {
     let Some(before) = undone else {
-        let sides = [ours, theirs].map(Node::stored);
-        return add_conflicts(&Node::stored(base), &sides, [ours, theirs], policy, plan);
+        let sides = Pair { ours, theirs }.map(Node::stored);
+        return add_conflicts(
+            &Node::stored(base),
+            &sides,
+            Pair { ours, theirs },
+            policy,
+            plan,
+        );
     };
     // An undo beyond the retention needs two tags, and is rare, so every id counts as doubtful.
     if !has_gap(before, ours)? {
         return Ok(());
     }
-    for (side, updates) in plan.shared_updates.clone().iter().enumerate() {
-        for (table, ids) in updates {
+    for side in Side::BOTH {
+        for (table, ids) in &plan.shared_updates[side].clone() {
             if plan.rules.may_reuse_ids(table) {
-                refuse_doubtful_rows(table, ids.iter(), [ours, theirs], side, policy, plan)?;
+                refuse_doubtful_rows(table, ids.iter(), Pair { ours, theirs }, side, policy, plan)?;
             }
         }
     }
@@ -233,28 +233,28 @@ pub(crate) fn add_conflicts_of_undo(
 
 /// Refuses the merge for each of these ids whose rows differ between the sides. A policy cannot
 /// decide, because it would mix two rows, tear one apart, or delete a row that nobody has deleted.
-/// `side` is the index of the side that may have reused them.
+/// `side` may have reused them.
 fn refuse_doubtful_rows<'i>(
     table: &str,
     ids: impl Iterator<Item = &'i i64>,
-    sides: [&Snapshot; 2],
-    side: usize,
+    sides: Pair<&Snapshot>,
+    side: Side,
     policy: Policy,
     plan: &mut MergePlan,
 ) -> Result<()> {
     let (Some(ours), Some(_)) = (
-        RowsById::open(sides[0], table)?,
-        RowsById::open(sides[1], table)?,
+        RowsById::open(sides.ours, table)?,
+        RowsById::open(sides.theirs, table)?,
     ) else {
         return Ok(());
     };
     let Some(id_column) = ours.table.rowid_alias.map(|n| &ours.table.columns[n].name) else {
         return Ok(());
     };
-    let dbs = [to_snapshot(sides[0])?, to_snapshot(sides[1])?];
+    let dbs = sides.try_map(to_snapshot)?;
     for &id in ids {
-        let current = row_json(&dbs[0], table, id)?;
-        let new = row_json(&dbs[1], table, id)?;
+        let current = row_json(&dbs.ours, table, id)?;
+        let new = row_json(&dbs.theirs, table, id)?;
         // Against a deletion no values mix, so the row is only in danger if its side loses.
         if (current.is_none() || new.is_none()) && policy.loser() != Some(side) {
             continue;
@@ -265,7 +265,13 @@ fn refuse_doubtful_rows<'i>(
         let is_this_row = |row: &Conflict| row.table == table && row.key == key;
         let identity = plan.rules.identity(table);
         let is_identified = match (identity, &current, &new) {
-            (Some(columns), Some(current), Some(new)) => has_equal_values(columns, [current, new]),
+            (Some(columns), Some(current), Some(new)) => has_equal_values(
+                columns,
+                Pair {
+                    ours: current,
+                    theirs: new,
+                },
+            ),
             _ => false,
         };
         // Equal values, or those of the rule 'identified by', show that the two are one row.
@@ -278,7 +284,10 @@ fn refuse_doubtful_rows<'i>(
         let reason = format!(
             "{} may have deleted row {id} of \"{table}\" and reused its id, which the pruned log no longer shows \
              (if the two are one row, give the rule {table}={}; if not, first give one of them another id)",
-            ["this side", "the other side"][side],
+            match side {
+                Side::Ours => "this side",
+                Side::Theirs => "the other side",
+            },
             Rule::IdsNotReused
         );
         plan.refusals.push(Conflict {
@@ -291,10 +300,10 @@ fn refuse_doubtful_rows<'i>(
 }
 
 /// Returns true if two rows, as JSON, have equal values that are not NULL in these columns.
-fn has_equal_values(columns: &[String], rows: [&str; 2]) -> bool {
+fn has_equal_values(columns: &[String], rows: Pair<&str>) -> bool {
     let rows = rows.map(|row| serde_json::from_str::<Map<_, _>>(row).unwrap_or_default());
     columns.iter().all(|column| {
-        let [ours, theirs] = rows.each_ref().map(|row| {
+        let Pair { ours, theirs } = rows.as_ref().map(|row| {
             let field = row
                 .iter()
                 .find(|(name, _)| name.eq_ignore_ascii_case(column));

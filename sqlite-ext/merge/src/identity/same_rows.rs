@@ -25,7 +25,7 @@ use crate::schema_cache::schema_of;
 use crate::virtual_tables::search::reader::prepare_if_valid;
 
 /// One row, with the id that it has on each side.
-struct Pair {
+struct MatchedIds {
     mover_id: i64,
     keeper_id: i64,
 }
@@ -76,7 +76,7 @@ impl Uniter<'_> {
             let mut pairs = Vec::new();
             for (mover_id, keeper_id) in inserted.into_iter().zip(keeper_ids.unwrap_or_default()) {
                 if let Some(keeper_id) = keeper_id {
-                    pairs.push(Pair {
+                    pairs.push(MatchedIds {
                         mover_id,
                         keeper_id,
                     });
@@ -111,7 +111,7 @@ impl Uniter<'_> {
     }
 
     /// Returns the mover's new rows whose identifying key a row of the keeper has.
-    fn identical_rows(&self, table: &Table, constraints: &Constraints) -> Result<Vec<Pair>> {
+    fn identical_rows(&self, table: &Table, constraints: &Constraints) -> Result<Vec<MatchedIds>> {
         let name = table.name.to_ascii_lowercase();
         let identity = self.rules.identity(&name).unwrap_or_default();
         // An id that refers to another table follows that table's row, and cannot move alone.
@@ -172,7 +172,7 @@ impl Uniter<'_> {
             if is_comparable
                 && let Some(keeper_id) = find.query_row(values, |row| row.get(0)).optional()?
             {
-                pairs.push(Pair {
+                pairs.push(MatchedIds {
                     mover_id,
                     keeper_id,
                 });
@@ -202,7 +202,7 @@ impl Uniter<'_> {
     }
 
     /// Gives the mover's row of each pair the keeper's id, if the base has neither.
-    fn unite(&mut self, table: &str, pairs: Vec<Pair>, sameness: Sameness) -> Result<()> {
+    fn unite(&mut self, table: &str, pairs: Vec<MatchedIds>, sameness: Sameness) -> Result<()> {
         let mut new_pairs = Vec::new();
         for pair in pairs {
             let mut is_new = true;
@@ -222,7 +222,7 @@ impl Uniter<'_> {
 
         let leaving = BTreeSet::from_iter(new_pairs.iter().map(|pair| pair.mover_id));
         let mut in_the_way = Vec::new();
-        for Pair { keeper_id, .. } in &new_pairs {
+        for MatchedIds { keeper_id, .. } in &new_pairs {
             if !leaving.contains(keeper_id) && mover.has(*keeper_id)? {
                 in_the_way.push(*keeper_id);
             }
@@ -243,7 +243,7 @@ impl Uniter<'_> {
             moves.insert(table, old, new);
         }
         for pair in new_pairs {
-            let Pair {
+            let MatchedIds {
                 mover_id,
                 keeper_id,
             } = pair;

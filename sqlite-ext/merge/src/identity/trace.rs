@@ -19,12 +19,12 @@ use super::ids::{Ids, NewIds, RowsById};
 use super::ledger::{
     KEEP, Ledger, PUSH, RETURN, RecordKey, merge_event, returned_checksum, undo_event,
 };
-use crate::conflict::{OURS, THEIRS};
 use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::planner::integer_key;
 use crate::schema_cache::schema_of;
 use crate::spool::each;
+use crate::three_way::{Pair, Side};
 
 /// The most versions outside the direct paths in which a tracer looks for its rows.
 const MAX_DETOURS: usize = 256;
@@ -172,10 +172,9 @@ impl<'t> Tracer<'t> {
                 stored.flat_map(|base| side.snapshot.paths_from(&base.snapshot))
             {
                 if let Parents::Merge([_, (source, _)]) = parents {
-                    events.extend(
-                        [OURS, THEIRS]
-                            .map(|n| merge_event(side.snapshot.store(), branch, source, n)),
-                    );
+                    events.extend(Pair::from_fn(|of| {
+                        merge_event(side.snapshot.store(), branch, source, of)
+                    }));
                 }
             }
         }
@@ -396,7 +395,9 @@ impl<'t> Tracer<'t> {
                 Parents::Commits(from) => {
                     self.through_commits(&start, from, at, states[&from].clone())?
                 }
-                Parents::Merge(both) => self.through_merge(&start, both, at, &states)?,
+                Parents::Merge([ours, theirs]) => {
+                    self.through_merge(&start, Pair { ours, theirs }, at, &states)?
+                }
             };
             // Forget the states that no later point has as a parent.
             states.retain(|point, _| last_uses.get(point) > Some(&&at));
@@ -755,48 +756,48 @@ impl<'t> Tracer<'t> {
     fn through_merge(
         &self,
         start: &TraceStart<'_>,
-        parents: [Point; 2],
+        parents: Pair<Point>,
         at: Point,
         states: &BTreeMap<Point, Vec<Fate>>,
     ) -> Result<Vec<Fate>> {
         let any_snapshot = start.base;
         let traced = parents.map(|parent| states.get(&parent));
         // A parent that does not descend from the base was not traced, but may have the rows too.
-        let parent_fates = |side: usize| match traced[side] {
+        let parent_fates = |side: Side| match traced[side] {
             Some(fates) => Ok(Some(fates.clone())),
             None => match any_snapshot.ancestor((parents[side].1, parents[side].0))? {
                 Some(parent) => self.fates_elsewhere(start.base, &parent, start.ids),
                 None => Ok(None),
             },
         };
-        let parent_ids = |side: usize| Ok(parent_fates(side)?.as_deref().map(ids_of));
+        let parent_ids = |side: Side| Ok(parent_fates(side)?.as_deref().map(ids_of));
         let merged = self.rows_at(any_snapshot, at)?;
         // The kind is `None` if the merge is no longer in the log.
         let kind = merge_kind(any_snapshot, at)?;
 
         // Read the ids that the merge has changed on each side.
-        let mut moves = [BTreeMap::new(), BTreeMap::new()];
-        for side in [OURS, THEIRS] {
-            let event = merge_event(any_snapshot.store(), at.1, parents[THEIRS].0, side);
+        let mut moves = Pair::from_fn(|_| BTreeMap::new());
+        for side in Side::BOTH {
+            let event = merge_event(any_snapshot.store(), at.1, parents.theirs.0, side);
             moves[side].extend(self.ledger.of_event(&event, self.table)?);
             moves[side].extend(start.ledger.of_event(&event, self.table)?);
         }
 
         // Returns the ids of the rows that have come through one parent, if they are known.
-        let through = |side: usize| {
+        let through = |side: Side| {
             let Some(before) = parent_ids(side)? else {
                 return Ok(None);
             };
             // A reset to a version that was merged before must not repeat the moves of that merge.
-            if side == THEIRS && kind == Some(MergeKind::FastForward) {
+            if side == Side::Theirs && kind == Some(MergeKind::FastForward) {
                 return Ok(Some(before));
             }
             let mut ids = moved(&before, &moves[side]);
             // A merge that has renumbered the table has also recorded the rows that it replaced.
             // For any other, compare the rows.
             if moves.iter().all(BTreeMap::is_empty) {
-                let points = [parents[side], parents[1 - side], at];
-                self.clear_replaced(any_snapshot, points, &|| parent_ids(1 - side), &mut ids)?;
+                let points = [parents[side], parents[side.other()], at];
+                self.clear_replaced(any_snapshot, points, &|| parent_ids(side.other()), &mut ids)?;
             }
             if let Some(rows) = &merged
                 && !is_pruned(any_snapshot, Version(at.0.0 - 1), at)?
@@ -807,10 +808,10 @@ impl<'t> Tracer<'t> {
         };
 
         // Start with a parent that was traced, and consult the other one only for missing rows.
-        let first = if traced[THEIRS].is_some() {
-            THEIRS
+        let first = if traced.theirs.is_some() {
+            Side::Theirs
         } else {
-            OURS
+            Side::Ours
         };
         let mut ids = through(first)?.unwrap_or_default();
         let has_lost_rows = |ids: &Ids| {
@@ -819,10 +820,12 @@ impl<'t> Tracer<'t> {
         };
         match kind {
             // A fast-forward keeps none of our rows, so only their parent counts.
-            Some(MergeKind::FastForward) if first == OURS => ids = through(THEIRS)?.unwrap_or(ids),
+            Some(MergeKind::FastForward) if first == Side::Ours => {
+                ids = through(Side::Theirs)?.unwrap_or(ids)
+            }
             // A merge of an unknown kind may have kept any row that either parent has.
             Some(MergeKind::ByRows) | None if has_lost_rows(&ids) => {
-                fill(&mut ids, through(1 - first)?.unwrap_or_default());
+                fill(&mut ids, through(first.other())?.unwrap_or_default());
             }
             _ => {}
         }
@@ -831,13 +834,13 @@ impl<'t> Tracer<'t> {
         }
 
         // Other clones know a deleted row as the origin last had it, so that parent comes first.
-        let preferred = if is_origin(any_snapshot, parents[THEIRS].1) {
-            THEIRS
+        let preferred = if is_origin(any_snapshot, parents.theirs.1) {
+            Side::Theirs
         } else {
-            OURS
+            Side::Ours
         };
         let mut fates = Vec::from_iter(ids.iter().copied().map(Fate::of));
-        for side in [preferred, 1 - preferred] {
+        for side in [preferred, preferred.other()] {
             if traced[side].is_none() && !is_origin(any_snapshot, parents[side].1) {
                 continue;
             }

@@ -37,7 +37,6 @@ pub(crate) use self::diff::scan::{changes, count_rows};
 use self::diff::{Diff, scan};
 pub(crate) use self::key::integer_key;
 pub(crate) use self::matching::descent::{SchemaAt, descent, snapshot_at};
-use self::matching::lineages::Lineage;
 pub(crate) use self::matching::renames::Rename;
 pub(crate) use self::options::MergeOptions;
 use self::plan::Omitted;
@@ -60,6 +59,7 @@ use crate::conflict::Policy;
 use crate::counters::Counters;
 use crate::error::MergeError;
 use crate::schema_cache::schema_of;
+use crate::three_way::{Pair, ThreeWay};
 use crate::trigger::TEMP_TRIGGERS_VERSION;
 
 /// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
@@ -75,8 +75,8 @@ pub(crate) fn merge_plan(
 ) -> Result<MergePlan, MergeError> {
     // Only an undo has a scope.
     let plan_from = |base: &Snapshot, options: MergeOptions<'_>| match options.scope {
-        Some(scope) => plan_undo([base, ours, theirs], scope, options),
-        None => plan_merge([base, ours, theirs], options),
+        Some(scope) => plan_undo(ThreeWay { base, ours, theirs }, scope, options),
+        None => plan_merge(ThreeWay { base, ours, theirs }, options),
     };
     bases::plan(bases, options.policy, |base| {
         match plan_from(base, options) {
@@ -100,7 +100,7 @@ pub(crate) fn merge_plan(
 /// # Errors
 /// Fails as [`merge_plan`] does.
 pub(crate) fn renumbered_rows(
-    snapshots: [&Snapshot; 3],
+    snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<Vec<Renumbered>, MergeError> {
     Ok(plan_stages(snapshots, options)?.renumbered)
@@ -108,17 +108,17 @@ pub(crate) fn renumbered_rows(
 
 /// Plans a merge or a pull from one ancestor.
 fn plan_merge(
-    snapshots @ [_, ours, _]: [&Snapshot; 3],
+    snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
     let mut plan = plan_stages(snapshots, options)?;
-    ruled_tables::check_rules(&mut plan, ours, options.policy)?;
+    ruled_tables::check_rules(&mut plan, snapshots.ours, options.policy)?;
     Ok(plan)
 }
 
 /// Runs the first four stages for a merge or a pull.
 fn plan_stages(
-    snapshots @ [_, ours, theirs]: [&Snapshot; 3],
+    snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
     // `None` means that their side has no changes, so there is nothing to do.
@@ -136,25 +136,25 @@ fn plan_stages(
         rules,
         lineages,
         snapshots,
-        [&mut diff.ours, &mut diff.theirs],
+        Pair {
+            ours: &mut diff.ours,
+            theirs: &mut diff.theirs,
+        },
     )?;
     // Find the updated rows that the other side uses too. They may really be new rows under reused
     // ids.
-    plan.shared_updates = shared_updates::find(
-        rules,
-        [
-            (&diff.ours, ours, &diff.schemas.ours),
-            (&diff.theirs, theirs, &diff.schemas.theirs),
-        ],
-    )?;
+    plan.shared_updates = shared_updates::find(rules, diff)?;
 
     let mut decided = Decided::new(matched, &local, options, &mut plan)?;
     let schemas = &decided.diff.schemas;
     let edited = &decided.edited;
     // Find the columns in which triggers count, since a merge runs no triggers.
     plan.counted = Counters::find(
-        [&schemas.base, &schemas.ours, &schemas.theirs],
-        [&edited.here, &edited.there],
+        schemas.as_ref().map(|schema| &**schema),
+        Pair {
+            ours: &edited.here,
+            theirs: &edited.there,
+        },
     );
 
     // Only an undo omits changes.
@@ -172,7 +172,7 @@ fn plan_stages(
 
 /// Plans an undo, or a merge into a followed file.
 fn plan_undo(
-    snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+    snapshots @ ThreeWay { base, theirs, .. }: ThreeWay<&Snapshot>,
     scope: &Scope,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
@@ -204,11 +204,7 @@ fn plan_undo(
     diff.also_changed = diff.theirs.tables();
     // Refuse to undo the changes of a row whose id has passed to another row.
     if !scope.is_forced {
-        let sides = [
-            (&diff.ours, ours, &*diff.schemas.ours),
-            (&diff.theirs, theirs, &*diff.schemas.theirs),
-        ];
-        plan.shared_updates = shared_updates::find(rules, sides)?;
+        plan.shared_updates = shared_updates::find(rules, diff)?;
         plan.refusals = shared_updates::exchanged_ids(snapshots, &plan.shared_updates)?;
         for conflict in &mut plan.refusals {
             if let Some(reason) = &mut conflict.reason {
@@ -256,10 +252,7 @@ fn plan_undo(
     )?;
     overlap::add_conflicts(&mut plan.conflicts, overlapping);
     // Each inserted row gets back the rowid that it had on its side.
-    plan.rowids = [
-        Some(decided.rowids(theirs, Lineage::theirs)),
-        Some(decided.rowids(ours, Lineage::ours)),
-    ];
+    plan.rowids = Pair::from_fn(|side| Some(decided.rowids(side)));
     // Violated constraints are resolved only under a policy, on a live connection, and not if a
     // selection leaves out a change of the schema.
     plan.resolves_constraints &= policy != Policy::Abort

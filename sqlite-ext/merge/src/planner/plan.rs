@@ -10,6 +10,7 @@ use crate::conflict::Conflict;
 use crate::counters::Counters;
 use crate::rules::Rules;
 use crate::spool::Spool;
+use crate::three_way::Pair;
 use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::search::index::SearchIndex;
 
@@ -29,16 +30,16 @@ pub(crate) struct MergePlan {
     pub renumbering: Spool,
     /// The rows that `renumbering` moves.
     pub renumbered: Vec<Renumbered>,
-    /// The ids that our side and that theirs has updated, and that the other side uses, by table.
-    pub shared_updates: [BTreeMap<String, BTreeSet<i64>>; 2],
+    /// The ids that each side has updated, and that the other side uses, by table.
+    pub shared_updates: Pair<BTreeMap<String, BTreeSet<i64>>>,
     /// The statements that drop, rebuild and create tables, and drop other objects.
     pub statements: Vec<Statement>,
     /// The old and the new name of each table that the merge renames.
     pub renamed: Vec<(String, String)>,
     /// The name on their side and the merged name of each table that only our side has renamed.
     pub renamed_source: Vec<(String, String)>,
-    /// For our side and for theirs, true if the result has rows that this side has changed.
-    pub has_rows_of: [bool; 2],
+    /// True if the result has rows that the side has changed.
+    pub has_rows_of: Pair<bool>,
     /// The indexes, views and triggers that must exist after the merge.
     pub objects: Vec<SchemaObject>,
     /// The unique indexes that only our side has. A violation counts as a conflict with the index,
@@ -100,8 +101,8 @@ pub(crate) struct MergePlan {
     /// An undo's changes of columns with the rule 'sum', as updates whose new values are added to
     /// the current ones.
     pub increments: Spool,
-    /// For an undo, the rowids of the rows that `changes` and that `replayed` insert.
-    pub rowids: [Option<Rowids>; 2],
+    /// For an undo, the rowids that each side's inserted rows had there.
+    pub rowids: Pair<Option<Rowids>>,
     /// True for a merge of sides with the same constraints, whose violations a policy resolves.
     pub resolves_constraints: bool,
     /// The tables without a key in which a side has given rows other rowids.

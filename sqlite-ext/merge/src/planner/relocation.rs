@@ -17,9 +17,9 @@ use crate::error::Result;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, ThreeWay};
 use crate::virtual_tables::content::{Content, virtual_tables};
 use crate::virtual_tables::index_step::{Index, IndexStep};
-use crate::virtual_tables::search::index::OUR_VERSION;
 use crate::virtual_tables::triggers::feeds;
 
 /// For each table with moved rows, the tables and columns that hold its ids.
@@ -49,8 +49,8 @@ pub(crate) fn plan_relocation(
             ours: schema.clone(),
             theirs: schema.clone(),
         },
-        snapshots: [snapshot; 3],
-        changes: [&unchanged; 2],
+        snapshots: ThreeWay::from_fn(|_| snapshot),
+        changes: Pair::from_fn(|_| &unchanged),
         lineages: &lineages,
         decisions: &Vec::from_iter(lineages.iter().map(Decision::ours)),
     }
@@ -109,7 +109,11 @@ pub(crate) fn plan_relocation(
     searches.add_to(&mut plan);
     for index in &mut plan.searches {
         // Each document comes from the one version, as that of a row which only we have inserted.
-        index.versions = [None, index.versions[OUR_VERSION].take(), None];
+        index.versions = ThreeWay {
+            base: None,
+            ours: index.versions.ours.take(),
+            theirs: None,
+        };
     }
     Ok((plan, id_columns))
 }

@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_sqlite_format::{Database, has_keyword};
-use maniac_store::Snapshot;
 
 use super::diff::Diff;
 use super::diff::scan;
@@ -26,11 +25,12 @@ use super::schema::required_columns::incomplete_rows;
 use super::schema::statements as schema;
 use super::schema::tables::{self, Decision, Edited, edited};
 use super::schema::written_columns::WrittenColumns;
-use crate::conflict::{Conflict, OURS, Policy, THEIRS};
+use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side, ThreeWay};
 use crate::trigger::Trigger;
 use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 use crate::virtual_tables::replaced::Replacements;
@@ -44,7 +44,7 @@ pub(crate) struct Matched<'s> {
 impl<'s> Matched<'s> {
     /// Fails with `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete.
     pub(crate) fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
-        let [base, ours, theirs] = diff.snapshots;
+        let ThreeWay { base, ours, theirs } = diff.snapshots;
         let schemas = &diff.schemas;
         let base = SchemaAt::new(base, &schemas.base);
         let ours = SchemaAt::new(ours, &schemas.ours);
@@ -113,9 +113,8 @@ impl<'s> Decided<'s> {
             options.theirs_first.contains(&table.name)
                 || added.any(|(column, _)| rules.default_of(&table.name, &column.name).is_some())
         };
-        let [_, ours, _] = diff.snapshots;
         // An empty database has no header yet, and gets the default encoding.
-        let encoding = Database::open(ours)?
+        let encoding = Database::open(diff.snapshots.ours)?
             .map(|database| database.header().encoding)
             .unwrap_or_default();
         let mut decisions = tables::decide(
@@ -165,18 +164,21 @@ impl<'s> Decided<'s> {
             );
         }
         decided.find_unknown_triggers(policy, plan);
-        plan.has_rows_of = [OURS, THEIRS].map(|side| decided.has_rows_of(side, rules));
+        plan.has_rows_of = Pair::from_fn(|side| decided.has_rows_of(side, rules));
         Ok(decided)
     }
 
     /// Returns true if the result has rows that a side has changed. `user_version` counts as a
     /// row, because applications record their migrations in it.
-    fn has_rows_of(&self, side: usize, rules: &Rules) -> bool {
+    fn has_rows_of(&self, side: Side, rules: &Rules) -> bool {
         let settings = &self.diff.settings;
-        if [&settings.ours, &settings.theirs][side].header != settings.base.header {
+        let (header, edited) = match side {
+            Side::Ours => (&settings.ours.header, &self.edited.here),
+            Side::Theirs => (&settings.theirs.header, &self.edited.there),
+        };
+        if *header != settings.base.header {
             return true;
         }
-        let edited = [&self.edited.here, &self.edited.there][side];
         self.lineages
             .iter()
             .zip(&self.decisions)
@@ -221,7 +223,7 @@ impl<'s> Decided<'s> {
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
     ) -> Result<()> {
-        let [base, ours, theirs] = self.diff.snapshots;
+        let ThreeWay { base, ours, theirs } = self.diff.snapshots;
         let schemas = &self.diff.schemas;
         let edited = &self.edited;
         for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
@@ -283,8 +285,11 @@ impl<'s> Decided<'s> {
         } = options;
         let is_revert = scope.is_some_and(|scope| scope.is_revert);
         let is_script = scope.is_some_and(|scope| scope.is_script);
-        let snapshots @ [base, ours, theirs] = self.diff.snapshots;
-        let changes = [&self.diff.ours, &self.diff.theirs];
+        let snapshots @ ThreeWay { base, ours, theirs } = self.diff.snapshots;
+        let changes = Pair {
+            ours: &self.diff.ours,
+            theirs: &self.diff.theirs,
+        };
         let schemas = &mut self.diff.schemas;
         let lineages = &mut self.lineages;
         let decisions = &mut self.decisions;
@@ -390,7 +395,7 @@ impl<'s> Decided<'s> {
         let names = Vec::from_iter(
             refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)),
         );
-        let [_, _, theirs] = self.diff.snapshots;
+        let theirs = self.diff.snapshots.theirs;
         let mut rows = self.diff.theirs.sibling();
         for table in schema_of(theirs)?
             .tables
@@ -419,7 +424,7 @@ impl<'s> Decided<'s> {
             schemas, settings, ..
         } = &self.diff;
         let lineages = &self.lineages;
-        let snapshots @ [base, ours, theirs] = self.diff.snapshots;
+        let snapshots @ ThreeWay { base, ours, theirs } = self.diff.snapshots;
 
         // Choose new ids for our rows that collide with theirs.
         let mut renumbering = Renumbering::default();
@@ -526,16 +531,15 @@ impl<'s> Decided<'s> {
     }
 
     /// Returns the rowids that the rows of the merged tables have on one side.
-    pub(crate) fn rowids(
-        &self,
-        snapshot: &Snapshot,
-        side: fn(&Lineage) -> Option<&SideTable>,
-    ) -> Rowids {
+    pub(crate) fn rowids(&self, side: Side) -> Rowids {
         let pairs = self.lineages.iter().zip(&self.decisions);
         Rowids::new(
-            snapshot,
+            self.diff.snapshots[side],
             pairs.filter_map(|(lineage, decision)| {
-                Some([&*side(lineage)?.table, &*decision.merged.as_ref()?.table])
+                Some([
+                    &*lineage.side(side)?.table,
+                    &*decision.merged.as_ref()?.table,
+                ])
             }),
         )
     }

@@ -27,6 +27,7 @@ use crate::outcome::Merged;
 use crate::planner::MergePlan;
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
+use crate::three_way::Pair;
 
 /// The offset in the database header of the number of reserved bytes in each page.
 const RESERVED_BYTES_OFFSET: usize = 20;
@@ -266,7 +267,7 @@ impl Undo {
             return Ok(());
         }
         // A connection with functions or collations of its own is the application's.
-        if !can_use_draft(db, [ours, theirs])? {
+        if !can_use_draft(db, Pair { ours, theirs })? {
             return Ok(());
         }
         let (merged, draft) = self.draft(main, ours)?;

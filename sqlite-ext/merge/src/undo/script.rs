@@ -22,6 +22,7 @@ use crate::planner::{MergePlan, in_main};
 use crate::schema_cache::schema_of;
 use crate::sides::Sides;
 use crate::spool::{Spool, each};
+use crate::three_way::Pair;
 use crate::virtual_tables::index_step::IndexStep;
 
 /// A script checks a condition by writing it to this table, whose constraint then ends the
@@ -54,7 +55,10 @@ impl Undo {
         // Refuse if the policy would leave a row referring to another parent than before.
         plan.refusals.extend(misplaced(
             &to_snapshot(ours)?,
-            [ours, &sides.theirs],
+            Pair {
+                ours,
+                theirs: &sides.theirs,
+            },
             &plan,
             policy,
         )?);
@@ -109,7 +113,7 @@ fn row_lines(
         appended,
         increments,
         tables,
-        rowids: [rowids, _],
+        rowids: Pair { theirs: rowids, .. },
         ..
     } = plan;
     let spools = [

@@ -15,10 +15,10 @@ use super::comparison::{Comparison, Upgrades, Versions};
 use super::edits::{Edit, Edits};
 use super::row::{Cell, Row};
 use crate::conflict::{Conflict, Kind, Policy};
-use crate::conflict::{OURS, THEIRS};
 use crate::error::Result;
 use crate::planner::{count_rows, winner};
 use crate::rules::Rule;
+use crate::three_way::{Pair, Side};
 
 pub(crate) const UNATTRIBUTED: &str =
     "the upgrade gave different results, and the edits of neither side alone explain them";
@@ -29,31 +29,31 @@ const UNMATCHED: &str = "the upgrade has left this row on one side only; a polic
 /// `values` are the results of the upgrades. `is_exact` is false if an edit may be a step of one.
 pub(crate) fn base_value<'v>(
     name: &str,
-    values: [&'v Cell; 2],
-    edits: [Option<&'v Edit>; 2],
+    values: Pair<&'v Cell>,
+    edits: Pair<Option<&'v Edit>>,
     is_exact: bool,
 ) -> Option<&'v Cell> {
-    let before = |side: usize| edits[side]?.before.as_ref()?.get(name);
-    let after = |side: usize| edits[side]?.after.as_ref()?.get(name);
+    let before = |side: Side| edits[side]?.before.as_ref()?.get(name);
+    let after = |side: Side| edits[side]?.after.as_ref()?.get(name);
     // True if the side's upgrade has left the value as its last edit had written it.
-    let is_unconverted = |side: usize| after(side) == Some(values[side]);
+    let is_unconverted = |side: Side| after(side) == Some(values[side]);
 
     // For each side: `None` if it has not edited the row, and else whether it edited this column.
     let has_edited = edits.map(|edit| edit.map(|edit| edit.columns.contains(name)));
-    match has_edited {
+    match [has_edited.ours, has_edited.theirs] {
         // Both have edited the column. Its old value is the base only if no upgrade has changed it.
-        [Some(true), Some(true)] => before(OURS).filter(|old| {
+        [Some(true), Some(true)] => before(Side::Ours).filter(|old| {
             is_exact
-                && before(THEIRS) == Some(old)
-                && is_unconverted(OURS)
-                && is_unconverted(THEIRS)
+                && before(Side::Theirs) == Some(old)
+                && is_unconverted(Side::Ours)
+                && is_unconverted(Side::Theirs)
         }),
-        _ if values[OURS] == values[THEIRS] => Some(values[OURS]),
-        [Some(true), _] => Some(values[THEIRS]),
-        [_, Some(true)] => Some(values[OURS]),
+        _ if values.ours == values.theirs => Some(values.ours),
+        [Some(true), _] => Some(values.theirs),
+        [_, Some(true)] => Some(values.ours),
         // If only the other side's upgrade has written the value, it may include an edit.
-        [Some(false), None] if !is_unconverted(OURS) => Some(values[THEIRS]),
-        [None, Some(false)] if !is_unconverted(THEIRS) => Some(values[OURS]),
+        [Some(false), None] if !is_unconverted(Side::Ours) => Some(values.theirs),
+        [None, Some(false)] if !is_unconverted(Side::Theirs) => Some(values.ours),
         _ => None,
     }
 }
@@ -69,7 +69,7 @@ enum NewParent {
 pub(crate) struct Attribution<'u> {
     table: &'u Comparison<'u>,
     /// The side that loses a conflict.
-    loser: usize,
+    loser: Side,
     /// The side whose generated values the conflicts suggest keeping.
     advised: Policy,
     /// The columns that differ in a row which no side has edited, and so have other inputs. Each
@@ -84,14 +84,22 @@ impl<'u> Attribution<'u> {
     /// Finds the columns that differ even in rows which neither side has edited.
     pub(crate) fn new(
         table: &'u Comparison<'u>,
-        loser: usize,
+        loser: Side,
         advised: Policy,
     ) -> Result<Attribution<'u>> {
         let mut independent = HashMap::new();
         table.each_key(&mut |_, versions| {
             if let Versions {
-                upgraded: [Some(ours), Some(theirs)],
-                edits: [None, None],
+                upgraded:
+                    Pair {
+                        ours: Some(ours),
+                        theirs: Some(theirs),
+                    },
+                edits:
+                    Pair {
+                        ours: None,
+                        theirs: None,
+                    },
             } = versions
             {
                 for n in 0..ours.values.len() {
@@ -106,13 +114,13 @@ impl<'u> Attribution<'u> {
         // Count only as many rows as it takes to see whether a column differs in all unedited ones.
         let Upgrades { sides, schema, .. } = table.upgrades;
         let max = independent.values().max().unwrap_or(&0);
-        let edited = [OURS, THEIRS]
+        let edited = Side::BOTH
             .iter()
             .filter_map(|side| table.edits(*side))
             .map(Edits::len)
             .sum::<usize>() as u64;
         let rows = match schema.table(&table.layout.table) {
-            Some(table) => count_rows(&sides[OURS].snapshot, table, max + edited + 1)?,
+            Some(table) => count_rows(&sides.ours.snapshot, table, max + edited + 1)?,
             None => 0,
         };
         Ok(Attribution {
@@ -137,7 +145,8 @@ impl<'u> Attribution<'u> {
         let heads = self.table.read(&upgrades.heads, key)?;
         let edits = versions.edits;
         let is_inserted = edits.iter().flatten().any(|edit| edit.before.is_none());
-        let base = match &versions.upgraded {
+        let rows = &versions.upgraded;
+        let base = match [&rows.ours, &rows.theirs] {
             // `is_exact` is false if an edit may be a step of an upgrade. Equal rows that both have
             // inserted may then come from the upgrade, and so belong to the base.
             [Some(ours), Some(theirs)] if ours == theirs && is_inserted && !self.is_exact() => {
@@ -152,10 +161,13 @@ impl<'u> Attribution<'u> {
                 }
                 None
             }
-            [Some(ours), Some(theirs)] => Some(self.shared([ours, theirs], edits, &heads)),
+            [Some(ours), Some(theirs)] => Some(self.shared(Pair { ours, theirs }, edits, &heads)),
             // Counters need the row to know that both sides have deleted the same one.
             [None, None] => {
-                if let [Some(our_edit), Some(_)] = edits
+                if let Pair {
+                    ours: Some(our_edit),
+                    theirs: Some(_),
+                } = edits
                     && let Some(row) = &our_edit.before
                 {
                     let values = layout
@@ -171,16 +183,16 @@ impl<'u> Attribution<'u> {
                 }
             }
             // Only one side has the row.
-            rows => match edits {
+            _ => match [edits.ours, edits.theirs] {
                 // The side that has not edited the row shows whether the base has it.
-                [Some(_), None] => rows[THEIRS].clone(),
-                [None, Some(_)] => rows[OURS].clone(),
+                [Some(_), None] => rows.theirs.clone(),
+                [None, Some(_)] => rows.ours.clone(),
                 // No edit explains the row. That is expected only in a new table whose rows the
                 // rule 'identified by' matches. In a shifted table, a rowid may mean another row on
                 // each side, so the next arm applies.
                 [None, None] if !self.table.is_shifted() => {
                     let is_lookup = upgrades.rules.identity(&layout.table).is_some()
-                        && upgrades.sides[OURS].created.contains(&layout.table);
+                        && upgrades.sides.ours.created.contains(&layout.table);
                     if !is_lookup {
                         self.report_rows(&heads, UNMATCHED);
                     }
@@ -194,7 +206,9 @@ impl<'u> Attribution<'u> {
         };
 
         // If the row has no conflict yet, report its values that were computed from edited rows.
-        if self.conflicts.len() == conflicts_before && (base.is_none() || !heads.contains(&None)) {
+        if self.conflicts.len() == conflicts_before
+            && (base.is_none() || heads.iter().all(Option::is_some))
+        {
             self.report(&heads, &self.table.stale_columns(key, versions), STALE);
         }
         Ok(base)
@@ -205,7 +219,7 @@ impl<'u> Attribution<'u> {
         let Upgrades { sides, schema, .. } = self.table.upgrades;
         let layout = &self.table.layout;
         let mut new_parent = None;
-        for (side, row) in sides.iter().zip(&versions.upgraded) {
+        for (side, row) in sides.iter().zip(versions.upgraded.iter()) {
             let Some(row) = row else {
                 continue;
             };
@@ -238,9 +252,9 @@ impl<'u> Attribution<'u> {
     /// Returns the base of a row that both upgrades have, and reports the columns that are unknown.
     fn shared(
         &mut self,
-        rows: [&Row; 2],
-        edits: [Option<&Edit>; 2],
-        heads: &[Option<Row>; 2],
+        rows: Pair<&Row>,
+        edits: Pair<Option<&Edit>>,
+        heads: &Pair<Option<Row>>,
     ) -> Row {
         let Upgrades {
             rules, counters, ..
@@ -255,7 +269,7 @@ impl<'u> Attribution<'u> {
             let values = rows.map(|row| &row.values[n]);
             let rule = rules.of_column(&layout.table, name);
             let now = heads
-                .each_ref()
+                .as_ref()
                 .map(|head| head.as_ref().map(|head| &head.values[n]));
             // A column with other inputs is explained only by an edit of that very column.
             let edits = edits.map(|edit| {
@@ -268,7 +282,7 @@ impl<'u> Attribution<'u> {
                 let winner = winner(rule?, values, &Collation::Binary)?;
                 // The base gets the losing value, unless its side has edited it after the upgrade.
                 // That edit takes precedence.
-                let loser = 1 - winner;
+                let loser = winner.other();
                 let is_unedited = now[loser] == Some(values[loser]);
                 Some(if is_unedited {
                     values[loser]
@@ -281,8 +295,8 @@ impl<'u> Attribution<'u> {
             let is_counter = rule == Some(&Rule::Sum) || counters.has(&layout.table, name);
             let equal = [values.map(Some), now]
                 .into_iter()
-                .filter(|[ours, theirs]| ours == theirs && !is_counter)
-                .find_map(|[ours, _]| ours);
+                .filter(|pair| pair.ours == pair.theirs && !is_counter)
+                .find_map(|pair| pair.ours);
             match base_value(name, values, edits, self.is_exact())
                 .or(equal)
                 .or_else(by_rule)
@@ -311,7 +325,7 @@ impl<'u> Attribution<'u> {
     }
 
     /// Adds a conflict about whole rows.
-    pub(crate) fn report_rows(&mut self, rows: &[Option<Row>; 2], reason: &str) {
+    pub(crate) fn report_rows(&mut self, rows: &Pair<Option<Row>>, reason: &str) {
         self.report(
             rows,
             &Vec::from_iter(0..self.table.layout.columns.len()),
@@ -322,7 +336,7 @@ impl<'u> Attribution<'u> {
     /// Adds and returns a conflict about some columns, unless there are none, or no row.
     fn report(
         &mut self,
-        rows: &[Option<Row>; 2],
+        rows: &Pair<Option<Row>>,
         columns: &[usize],
         reason: &str,
     ) -> Option<&mut Conflict> {
@@ -330,8 +344,11 @@ impl<'u> Attribution<'u> {
             return None;
         }
         let row = rows.iter().flatten().next()?;
-        let [current, new] = rows
-            .each_ref()
+        let Pair {
+            ours: current,
+            theirs: new,
+        } = rows
+            .as_ref()
             .map(|row| row.as_ref().map(|row| row.json(columns.iter().copied())));
         let key = row.json(row.layout.key.iter().copied());
         self.conflicts.push(Conflict {

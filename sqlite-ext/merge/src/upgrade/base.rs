@@ -17,29 +17,33 @@ use super::edits::{UpgradedSide, targets};
 use super::row::Layout;
 use crate::bookkeeping::is_bookkeeping;
 use crate::conflict::{Conflict, Policy};
-use crate::conflict::{OURS, THEIRS};
 use crate::error::{MergeError, Result};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::schema_version::is_optional;
+use crate::three_way::{Pair, Side};
 use crate::virtual_tables::triggers::feeds;
 
 /// Returns the upgraded base, and the conflicts about the rows that it may have wrong.
 /// `advised` is the side whose generated values, such as times, the conflicts suggest keeping.
 pub(crate) fn upgraded_base(
     base: &Snapshot,
-    sides: [UpgradedSide; 2],
+    sides: Pair<UpgradedSide>,
     rules: &Rules,
     policy: Policy,
     advised: Policy,
 ) -> Result<(Snapshot, Vec<Conflict>)> {
     let old_schema = &*schema_of(base)?;
-    let schema = &*schema_of(&sides[OURS].snapshot)?;
+    let schema = &*schema_of(&sides.ours.snapshot)?;
     let upgrades = &Upgrades::new(sides, schema, rules)?;
     let old = &to_snapshot(base)?;
     let mut conflicts = Vec::new();
-    let loser = if policy == Policy::Ours { THEIRS } else { OURS };
-    let draft = edit_draft(&upgrades.sides[OURS].snapshot, |db| {
+    let loser = if policy == Policy::Ours {
+        Side::Theirs
+    } else {
+        Side::Ours
+    };
+    let draft = edit_draft(&upgrades.sides.ours.snapshot, |db| {
         // The draft is only compared with the sides, so rows are written to it exactly as given.
         db.set_db_config(SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, false)?;
@@ -74,7 +78,7 @@ struct Builder<'b> {
     old: &'b Connection,
     /// The schema of the stored base, to which `old` is connected.
     old_schema: &'b Schema,
-    loser: usize,
+    loser: Side,
     advised: Policy,
     conflicts: &'b mut Vec<Conflict>,
 }
@@ -86,8 +90,9 @@ impl Builder<'_> {
 
         // Find the tables in which the base may differ from our upgraded state.
         let mut names = targets(&upgrades.differences);
-        names.extend(sides[OURS].edits.keys().cloned());
-        let computed = sides[OURS]
+        names.extend(sides.ours.edits.keys().cloned());
+        let computed = sides
+            .ours
             .computed
             .iter()
             .filter_map(|(name, _)| schema.table(name));
@@ -97,7 +102,7 @@ impl Builder<'_> {
                 .map(|table| (table.name.clone(), false)),
         );
 
-        let their_schema = schema_of(&sides[THEIRS].snapshot)?;
+        let their_schema = schema_of(&sides.theirs.snapshot)?;
         let mut stale_indexes = BTreeSet::new();
         // `null_key` selects the rows with NULL in their key, which are identified by their rowids.
         for (name, null_key) in names {
@@ -141,7 +146,10 @@ impl Builder<'_> {
                 }
                 // This index cannot be rebuilt. A side without any edits has it as the base would.
                 TableKind::Shadow { of } => {
-                    match sides.iter().position(|side| side.edits.is_empty()) {
+                    match Side::BOTH
+                        .into_iter()
+                        .find(|&side| sides[side].edits.is_empty())
+                    {
                         Some(unedited) => self.copy(comparison, &upgrades.upgraded[unedited])?,
                         None => return Err(MergeError::UpgradedVirtualTable { table: of.clone() }),
                     }
@@ -214,7 +222,7 @@ impl Builder<'_> {
     /// Undoes our changes of the objects outside the schema version, unless they made them too.
     fn restore_objects(&self) -> Result<()> {
         let ours = self.upgrades.schema;
-        let theirs = schema_of(&self.upgrades.sides[THEIRS].snapshot)?;
+        let theirs = schema_of(&self.upgrades.sides.theirs.snapshot)?;
         let has =
             |schema: &Schema, row: &SchemaRow| schema.rows.iter().any(|other| other.sql == row.sql);
         // Drop what the stored base lacks: Maniac's new tables, and the objects that only we have.

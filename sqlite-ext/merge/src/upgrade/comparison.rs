@@ -10,19 +10,19 @@ use rusqlite::Connection;
 
 use super::edits::{Edit, Edits, UpgradedSide};
 use super::row::{Cell, Layout, Row};
-use crate::conflict::{OURS, THEIRS};
 use crate::counters::Counters;
 use crate::error::Result;
 use crate::planner::changes;
 use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side};
 
 /// The inputs from which the upgraded base is derived.
 pub(crate) struct Upgrades<'u> {
-    pub sides: [UpgradedSide; 2],
+    pub sides: Pair<UpgradedSide>,
     /// The connections to each side's state after its upgrade, and to its head.
-    pub upgraded: [Connection; 2],
-    pub heads: [Connection; 2],
+    pub upgraded: Pair<Connection>,
+    pub heads: Pair<Connection>,
     /// The rows in which the results of the two upgrades differ.
     pub differences: Spool,
     /// The schema of the new schema version.
@@ -34,15 +34,14 @@ pub(crate) struct Upgrades<'u> {
 
 impl<'u> Upgrades<'u> {
     pub(crate) fn new(
-        sides: [UpgradedSide; 2],
+        sides: Pair<UpgradedSide>,
         schema: &'u Schema,
         rules: &'u Rules,
     ) -> Result<Upgrades<'u>> {
-        let [ours, theirs] = &sides;
-        let upgraded = [to_snapshot(&ours.snapshot)?, to_snapshot(&theirs.snapshot)?];
-        let heads = [to_snapshot(&ours.head)?, to_snapshot(&theirs.head)?];
-        let (differences, _) = changes(&ours.snapshot, &theirs.snapshot)?;
-        let foreign_keys = rules.foreign_keys(&upgraded[OURS], schema)?;
+        let upgraded = sides.as_ref().try_map(|side| to_snapshot(&side.snapshot))?;
+        let heads = sides.as_ref().try_map(|side| to_snapshot(&side.head))?;
+        let (differences, _) = changes(&sides.ours.snapshot, &sides.theirs.snapshot)?;
+        let foreign_keys = rules.foreign_keys(&upgraded.ours, schema)?;
         Ok(Upgrades {
             sides,
             upgraded,
@@ -64,8 +63,8 @@ pub(crate) struct Comparison<'u> {
 
 /// The rows that have one key on the two sides.
 pub(crate) struct Versions<'u> {
-    pub upgraded: [Option<Row>; 2],
-    pub edits: [Option<&'u Edit>; 2],
+    pub upgraded: Pair<Option<Row>>,
+    pub edits: Pair<Option<&'u Edit>>,
 }
 
 impl<'u> Comparison<'u> {
@@ -78,7 +77,7 @@ impl<'u> Comparison<'u> {
     }
 
     /// Returns a side's edits of the table, unless their rowids may mean other rows.
-    pub(crate) fn edits(&self, side: usize) -> Option<&'u Edits> {
+    pub(crate) fn edits(&self, side: Side) -> Option<&'u Edits> {
         if self.is_shifted() {
             return None;
         }
@@ -88,11 +87,8 @@ impl<'u> Comparison<'u> {
     }
 
     /// Returns the row with a key in each of two databases.
-    pub(crate) fn read(&self, sides: &[Connection; 2], key: &[Cell]) -> Result<[Option<Row>; 2]> {
-        Ok([
-            self.layout.read(&sides[OURS], key)?,
-            self.layout.read(&sides[THEIRS], key)?,
-        ])
+    pub(crate) fn read(&self, sides: &Pair<Connection>, key: &[Cell]) -> Result<Pair<Option<Row>>> {
+        sides.as_ref().try_map(|db| self.layout.read(db, key))
     }
 
     /// Visits the keys whose rows differ, and those of equal rows that our edits may have reached.
@@ -108,7 +104,7 @@ impl<'u> Comparison<'u> {
         } = self.upgrades;
         let owner = self.owner();
         let versions = |key: &[Cell]| {
-            let edits = [OURS, THEIRS].map(|side| self.edits(side)?.get(&encoded(key)));
+            let edits = Pair::from_fn(|side| self.edits(side)?.get(&encoded(key)));
             self.read(upgraded, key)
                 .map(|upgraded| Versions { upgraded, edits })
         };
@@ -116,12 +112,13 @@ impl<'u> Comparison<'u> {
             .each_key(differences, &mut |key| visit(key, versions(key)?))?;
 
         let edited = self
-            .edits(OURS)
+            .edits(Side::Ours)
             .into_iter()
             .flat_map(Edits::values)
             .filter_map(|edit| edit.key(&self.layout));
         // An upgrade may have computed a value of a parent from its edited children.
-        let parents = sides[OURS]
+        let parents = sides
+            .ours
             .referenced
             .iter()
             .filter(|((table, _), _)| Some(table) == owner.as_ref());
@@ -129,7 +126,7 @@ impl<'u> Comparison<'u> {
         for key in BTreeMap::from_iter(keys.map(|key| (encoded(&key), key))).into_values() {
             let versions = versions(&key)?;
             // The rows that differ have been visited above.
-            if versions.upgraded[OURS] == versions.upgraded[THEIRS] {
+            if versions.upgraded.ours == versions.upgraded.theirs {
                 visit(&key, versions)?;
             }
         }
@@ -164,7 +161,7 @@ impl<'u> Comparison<'u> {
         };
 
         // A row is tied to a side that has changed one of its parents, or a row that refers to it.
-        let is_tied = [OURS, THEIRS].map(|side| {
+        let is_tied = Pair::from_fn(|side| {
             let earlier = edits.iter().flatten().flat_map(|edit| edit.parents.clone());
             let mut parents = row.parents().map(|(parent, _)| parent).chain(earlier);
             let is_referenced = |owner| sides[side].referenced.contains_key(&(owner, encoded(key)));
@@ -173,9 +170,9 @@ impl<'u> Comparison<'u> {
         });
         // Both sides have contributed if one is tied to the row, and the other is too or has edited
         // it.
-        let is_stale = [OURS, THEIRS]
+        let is_stale = Side::BOTH
             .into_iter()
-            .any(|side| is_tied[side] && (is_tied[1 - side] || edits[1 - side].is_some()));
+            .any(|side| is_tied[side] && (is_tied[side.other()] || edits[side.other()].is_some()));
         // A row that both have inserted has no place in the base.
         let is_new = edits
             .iter()

@@ -38,6 +38,7 @@ use crate::planner::{Rename, changes, count_rows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::schema_version::SchemaVersion;
+use crate::three_way::{Pair, Side, ThreeWay};
 
 /// The choices of the merge.
 #[derive(Clone, Copy)]
@@ -46,8 +47,7 @@ pub(crate) struct UpgradeOptions<'o> {
     pub rules: &'o Rules,
     pub renames: &'o [Rename],
     pub is_pull: bool,
-    /// The side whose rows keep their ids.
-    pub keeper: usize,
+    pub keeper: Side,
 }
 
 /// What the schema versions of two sides mean for their merge.
@@ -66,7 +66,7 @@ pub(crate) struct UpgradeOutcome {
 impl UpgradeOutcome {
     /// Aligns a clone with its origin, or fails with `UpgradeFirst`.
     pub(crate) fn of_pull(
-        snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+        snapshots @ ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
         let old = SchemaVersion::read(base)?;
@@ -98,7 +98,7 @@ impl UpgradeOutcome {
 
     /// Aligns two branches. Their schemas may differ, but a migration must not miss rows unnoticed.
     pub(crate) fn of_branches(
-        snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+        snapshots @ ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
         let old = SchemaVersion::read(base)?;
@@ -155,7 +155,7 @@ impl UpgradeOutcome {
 
     /// Derives the base for two sides that have made the same upgrade.
     fn upgraded(
-        [base, ours, theirs]: [&Snapshot; 3],
+        ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
         let UpgradeOptions {
@@ -169,18 +169,21 @@ impl UpgradeOutcome {
         let side = |head, is_origin| {
             UpgradedSide::read(&Timeline::read(base, head, is_origin)?, head, renames)
         };
-        let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
+        let mut sides = Pair {
+            ours: side(ours, false)?,
+            theirs: side(theirs, is_pull)?,
+        };
 
         // Each upgrade may have numbered the rows of a new table differently, so give them common
         // ids.
         let (lookup_ids, mut conflicts) =
-            lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
+            lookups::align([&sides[keeper], &sides[keeper.other()]], rules, policy)?;
         if !is_pull {
             // Report the rows that the migration may have inserted on both branches under different
             // ids.
             conflicts.extend(seeds::duplicates(&sides, policy)?);
         }
-        let mover = &mut sides[1 - keeper];
+        let mover = &mut sides[keeper.other()];
         mover.snapshot = relocated(&mover.snapshot, &lookup_ids, rules)?;
         mover.head = relocated(&mover.head, &lookup_ids, rules)?;
 

@@ -13,10 +13,11 @@ use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::identity::ids::RowsById;
 use crate::schema_cache::schema_of;
+use crate::three_way::Pair;
 
 /// Returns a conflict for each table that has such rows, unless the migration has created it.
 pub(crate) fn duplicates(
-    [ours, theirs]: &[UpgradedSide; 2],
+    Pair { ours, theirs }: &Pair<UpgradedSide>,
     policy: Policy,
 ) -> Result<Vec<Conflict>> {
     let schema = schema_of(&ours.head)?;

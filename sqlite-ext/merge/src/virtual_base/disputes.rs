@@ -15,6 +15,7 @@ use crate::error::Result;
 use crate::planner::changes;
 use crate::schema_cache::schema_of;
 use crate::spool::defined;
+use crate::three_way::Pair;
 
 const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
 
@@ -148,7 +149,7 @@ impl Disputes {
         &self,
         base: &Snapshot,
         collisions: &Collisions,
-        [ours, theirs]: [&Snapshot; 2],
+        Pair { ours, theirs }: Pair<&Snapshot>,
         policy: Policy,
     ) -> Result<(Snapshot, Vec<Conflict>)> {
         let schema = schema_of(theirs)?;

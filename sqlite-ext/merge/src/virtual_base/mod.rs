@@ -16,6 +16,7 @@ use self::disputes::{Collisions, Disputes};
 use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::identity::trace::Node;
+use crate::three_way::Pair;
 
 /// A stored or a virtual merge base.
 #[derive(Clone)]
@@ -38,7 +39,7 @@ impl Base {
 
 /// Merges two nodes into a draft, and also returns their conflicts.
 pub(crate) type MergeDrafts<'m> =
-    &'m dyn Fn(&Base, [&Node; 2], Policy) -> Result<(Node, Vec<Conflict>)>;
+    &'m dyn Fn(&Base, Pair<&Node>, Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
 /// cannot be merged without the user or without the application's functions.
@@ -105,7 +106,14 @@ impl Builder<'_> {
 
     /// Merges one more base into `merged`. `below` is the base of that merge.
     fn add_base(&self, merged: Base, next: &Node, below: &Base) -> Result<Base> {
-        let (node, conflicts) = (self.merge)(below, [&merged.node, next], Policy::Ours)?;
+        let (node, conflicts) = (self.merge)(
+            below,
+            Pair {
+                ours: &merged.node,
+                theirs: next,
+            },
+            Policy::Ours,
+        )?;
 
         // From the first conflict on, also follow the other policy.
         let earlier_rival = match merged.rival {
@@ -115,7 +123,14 @@ impl Builder<'_> {
         };
         let mut rival = None;
         if let Some(earlier) = earlier_rival {
-            let (node, _) = (self.merge)(below, [&earlier, next], Policy::Theirs)?;
+            let (node, _) = (self.merge)(
+                below,
+                Pair {
+                    ours: &earlier,
+                    theirs: next,
+                },
+                Policy::Theirs,
+            )?;
             rival = Some(node);
         }
 

@@ -36,13 +36,13 @@ use crate::error::Result;
 use crate::outcome::Applied;
 use crate::planner::MergePlan;
 use crate::spool::Spool;
+use crate::three_way::Pair;
 
 /// A merge whose changes have been applied, as far as the constraints of their tables allow.
 pub(crate) struct Integrity<'m> {
     pub db: &'m Connection,
     pub plan: &'m MergePlan,
-    /// Our side and their side.
-    pub sides: [&'m Snapshot; 2],
+    pub sides: Pair<&'m Snapshot>,
     pub policy: Policy,
     /// True if the connection enforces foreign keys.
     pub is_enforced: bool,
@@ -86,14 +86,14 @@ impl Integrity<'_> {
         }
 
         // There is something to resolve, which needs the rows of both sides.
-        let ours = to_snapshot(self.sides[0])?;
-        let theirs = to_snapshot(self.sides[1])?;
+        let ours = to_snapshot(self.sides.ours)?;
+        let theirs = to_snapshot(self.sides.theirs)?;
         // Show our side with the new ids that the merge has given to its rows. The plan renumbers
         // no row of their side.
-        let sides = [
-            Rows::of_side(&ours, &model, &plan.renumbered)?,
-            Rows::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),
-        ];
+        let sides = Pair {
+            ours: Rows::of_side(&ours, &model, &plan.renumbered)?,
+            theirs: Rows::of_side(&theirs, &model, &[])?.without_local_tables(&plan.rules),
+        };
         let mut resolver = Resolver::new(&model, plan, Rows::new(db), sides, policy)?;
         if policy == Policy::Abort {
             resolver.list_orphans(&orphans)?;

@@ -8,10 +8,11 @@ use maniac_sqlite_host::ReferentialAction::{self, Cascade, Restrict, SetDefault,
 use rusqlite::Result;
 
 use super::placement::Edits;
-use super::resolver::{Replacement, Resolver, Side};
+use super::resolver::{Replacement, Resolver};
 use super::row::Row;
 use super::suspects::Orphan;
 use crate::conflict::{Conflict, Kind, Resolution};
+use crate::three_way::Side;
 
 /// An orphan whose parent row one side has deleted, or has given another key.
 struct OrphanCase<'m> {

@@ -9,13 +9,14 @@ use maniac_sqlite_host::encoded;
 use rusqlite::Result;
 
 use super::model::{Reference, UniqueKey};
-use super::resolver::{Replacement, Resolver, Side};
+use super::resolver::{Replacement, Resolver};
 use super::row::{Row, RowKey, Values};
 use super::suspects::Orphan;
 use crate::apply::engine::Rejected;
 use crate::conflict::{Conflict, Kind};
 use crate::rules::Rule;
 use crate::spool::each;
+use crate::three_way::Side;
 
 /// Changes of references that are made together, because their parents may have exchanged keys.
 pub(crate) type Edits<'m> = BTreeMap<RowKey<'m>, Replacement<'m>>;

@@ -12,25 +12,10 @@ use super::suspects::Suspects;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::outcome::Applied;
 use crate::planner::MergePlan;
+use crate::three_way::{Pair, Side};
 
 /// A row is resolved far less often than this, unless a side violates its own constraints.
 const MAX_VISITS: usize = 100;
-
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Side {
-    Ours,
-    Theirs,
-}
-
-impl Side {
-    pub(crate) fn other(self) -> Side {
-        if self == Side::Ours {
-            Side::Theirs
-        } else {
-            Side::Ours
-        }
-    }
-}
 
 /// A row as its children know it, and the row that takes its place.
 pub(crate) struct Replacement<'m> {
@@ -51,7 +36,7 @@ pub(crate) struct Resolver<'m> {
     pub model: &'m Model,
     pub plan: &'m MergePlan,
     pub merged: Rows<'m>,
-    sides: [Rows<'m>; 2],
+    sides: Pair<Rows<'m>>,
     /// The side that the policy prefers.
     pub winner: Side,
     pub suspects: Suspects,
@@ -84,7 +69,7 @@ impl<'m> Resolver<'m> {
         model: &'m Model,
         plan: &'m MergePlan,
         merged: Rows<'m>,
-        sides: [Rows<'m>; 2],
+        sides: Pair<Rows<'m>>,
         policy: Policy,
     ) -> crate::error::Result<Resolver<'m>> {
         let mut appended = HashSet::new();
@@ -122,7 +107,7 @@ impl<'m> Resolver<'m> {
     }
 
     pub(crate) fn side(&self, side: Side) -> &Rows<'m> {
-        &self.sides[side as usize]
+        &self.sides[side]
     }
 
     /// Returns true if a row's key, or else its rowid, means the same row on both sides.

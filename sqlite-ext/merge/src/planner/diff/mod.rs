@@ -14,11 +14,11 @@ use crate::error::Result;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, ThreeWay};
 
 /// Stage 1: the changes of both sides since the base.
 pub(crate) struct Diff<'s> {
-    /// The base, our side and their side.
-    pub snapshots: [&'s Snapshot; 3],
+    pub snapshots: ThreeWay<&'s Snapshot>,
     pub schemas: Schemas,
     pub ours: Spool,
     pub theirs: Spool,
@@ -33,7 +33,7 @@ impl<'s> Diff<'s> {
     /// Returns `None` if their side has no changes.
     /// `changes` returns the row changes between two snapshots, and true if their schemas differ.
     pub(crate) fn read(
-        snapshots @ [base, ours, theirs]: [&'s Snapshot; 3],
+        snapshots @ ThreeWay { base, ours, theirs }: ThreeWay<&'s Snapshot>,
         changes: fn(&Snapshot, &Snapshot) -> Result<(Spool, bool)>,
     ) -> Result<Option<Diff<'s>>> {
         let (their_changes, has_schema_changes) = changes(base, theirs)?;
@@ -43,11 +43,7 @@ impl<'s> Diff<'s> {
         }
         let (our_changes, _) = changes(base, ours)?;
         let also_changed = HashSet::new();
-        let schemas = Schemas {
-            base: schema_of(base)?,
-            ours: schema_of(ours)?,
-            theirs: schema_of(theirs)?,
-        };
+        let schemas = snapshots.try_map(schema_of)?;
         Ok(Some(Diff {
             snapshots,
             schemas,
@@ -57,6 +53,13 @@ impl<'s> Diff<'s> {
             also_changed,
             settings,
         }))
+    }
+
+    pub(crate) fn changes(&self) -> Pair<&Spool> {
+        Pair {
+            ours: &self.ours,
+            theirs: &self.theirs,
+        }
     }
 
     /// Returns a plan without changes, which the later stages fill.
@@ -75,8 +78,4 @@ impl<'s> Diff<'s> {
 }
 
 /// The schemas of the ancestor and of both sides.
-pub(crate) struct Schemas {
-    pub base: Arc<Schema>,
-    pub ours: Arc<Schema>,
-    pub theirs: Arc<Schema>,
-}
+pub(crate) type Schemas = ThreeWay<Arc<Schema>>;

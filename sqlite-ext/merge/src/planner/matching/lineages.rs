@@ -9,6 +9,8 @@ use std::sync::Arc;
 use maniac_diff::TableMatch;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
+use crate::three_way::Side;
+
 /// One table as it is in the base and on both sides. It may be absent from any of them.
 pub(crate) struct Lineage {
     pub base: Option<Arc<Table>>,
@@ -34,9 +36,11 @@ impl Lineage {
         self.theirs.as_ref()
     }
 
-    /// Returns the table on our side for index 0, and on their side for 1.
-    pub(crate) fn side(&self, side: usize) -> Option<&SideTable> {
-        [self.ours(), self.theirs()][side]
+    pub(crate) fn side(&self, side: Side) -> Option<&SideTable> {
+        match side {
+            Side::Ours => self.ours(),
+            Side::Theirs => self.theirs(),
+        }
     }
 
     /// Returns the ancestor's name for the table, or else the new table's, so that both directions

@@ -35,6 +35,7 @@ use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::rules::Rules;
 use crate::spool::{Spool, each};
+use crate::three_way::Pair;
 use crate::virtual_tables::replaced::Replacements;
 
 /// The inputs of the merge of rows.
@@ -385,7 +386,13 @@ impl<'m> Rows<'m> {
             }
         }
 
-        self.values = self.value_rules([&ours, &theirs], &mut plan.counted);
+        self.values = self.value_rules(
+            Pair {
+                ours: &ours,
+                theirs: &theirs,
+            },
+            &mut plan.counted,
+        );
         self.take_whole_tables(&mut output)?;
         for key in &order {
             let &(part, _) = key;
@@ -432,10 +439,10 @@ impl<'m> Rows<'m> {
     }
 
     /// Reports to the counters which rows both sides have changed, and returns the rules for those
-    /// rows. `changes` are ours and theirs.
+    /// rows.
     fn value_rules(
         &self,
-        changes: [&Keyed<'_>; 2],
+        changes: Pair<&Keyed<'_>>,
         counters: &mut Counters,
     ) -> HashMap<Part, ValueRules<'m>> {
         let Sides {
@@ -446,7 +453,7 @@ impl<'m> Rows<'m> {
             ..
         } = *self.sides;
         let mut tables = HashMap::new();
-        for key @ (part, _) in changes[1].keys() {
+        for key @ (part, _) in changes.theirs.keys() {
             let shape = &self.shapes[part];
             let Some(merged) = &decisions[part.lineage].merged else {
                 continue;
@@ -455,8 +462,10 @@ impl<'m> Rows<'m> {
                 tables.insert(*part, merged);
             }
             if !counters.is_empty() {
-                let updated = [(0, &shape.ours), (1, &shape.theirs)]
-                    .map(|(n, side)| shape.updated(side, &changes[n][key]));
+                let updated = Pair {
+                    ours: shape.updated(&shape.ours, &changes.ours[key]),
+                    theirs: shape.updated(&shape.theirs, &changes.theirs[key]),
+                };
                 counters.note_shared_row(&merged.table.name, &updated);
             }
         }
@@ -493,8 +502,10 @@ impl<'m> Rows<'m> {
             theirs,
             ..
         } = row;
-        // `kept` is the row if our side wins the conflicting columns, and `taken` if theirs does.
-        let [kept, taken] = merged.rows();
+        let Pair {
+            ours: kept,
+            theirs: taken,
+        } = merged.rows();
         output.changes.update(shape, current, &kept);
         output.conflicting.update(shape, &kept, &taken);
 

@@ -25,6 +25,7 @@ use crate::planner::plan::{MergePlan, Renumbered};
 use crate::planner::same_rows::SameRows;
 use crate::rules::{Rule, Rules};
 use crate::spool::{Spool, each};
+use crate::three_way::{Pair, ThreeWay};
 use crate::virtual_tables::content::{Content, virtual_tables};
 use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::triggers::feeds;
@@ -193,8 +194,7 @@ pub(crate) struct Inputs<'i> {
     pub lineages: &'i [Lineage],
     /// Our schema.
     pub schema: &'i Schema,
-    /// The base, our side and their side.
-    pub snapshots: [&'i Snapshot; 3],
+    pub snapshots: ThreeWay<&'i Snapshot>,
     pub settings: &'i settings::Sides,
     pub base_to_ours: &'i Spool,
     pub base_to_theirs: &'i Spool,
@@ -224,7 +224,13 @@ impl Inputs<'_> {
         let theirs = Self::inserts_like(self.base_to_theirs, self.base_to_ours)?;
         let mut tables = Vec::new();
         for lineage in self.lineages {
-            tables.extend(self.collisions(lineage, [&ours, &theirs])?);
+            tables.extend(self.collisions(
+                lineage,
+                Pair {
+                    ours: &ours,
+                    theirs: &theirs,
+                },
+            )?);
         }
 
         // Rows that are equal may differ once their parents have been renumbered, so repeat until
@@ -304,7 +310,7 @@ impl Inputs<'_> {
     fn collisions<'c>(
         &self,
         lineage: &'c Lineage,
-        changes: [&'c [u8]; 2],
+        changes: Pair<&'c [u8]>,
     ) -> Result<Option<Collisions<'c>>> {
         let (Some(ours), Some(theirs)) = (&lineage.ours, &lineage.theirs) else {
             return Ok(None);
@@ -330,9 +336,9 @@ impl Inputs<'_> {
             return Ok(None);
         }
 
-        let their_rows = inserts(changes[1], &theirs.table)?;
+        let their_rows = inserts(changes.theirs, &theirs.table)?;
         let mut rows = Vec::new();
-        for (id, (our_header, our_row)) in inserts(changes[0], &ours.table)? {
+        for (id, (our_header, our_row)) in inserts(changes.ours, &ours.table)? {
             if let Some(&(_, their_row)) = their_rows.get(&id) {
                 rows.push(CollidingRow {
                     id,
@@ -353,7 +359,7 @@ impl Inputs<'_> {
             Some(&ours.table),
             Some(&theirs.table),
         ];
-        for (table, snapshot) in tables.into_iter().zip(self.snapshots) {
+        for (table, &snapshot) in tables.into_iter().zip(self.snapshots.iter()) {
             let Some(table) = table.filter(|table| !table.without_rowid) else {
                 continue;
             };

@@ -14,6 +14,7 @@ use crate::planner::schema::tables::{Decision, RowsFrom};
 use crate::rules::{Rules, bad_rule};
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, ThreeWay};
 
 /// The local tables of a merge, by their lower-case names.
 #[derive(Default)]
@@ -30,8 +31,11 @@ impl LocalTables {
     pub(crate) fn separate(
         rules: &Rules,
         lineages: &[Lineage],
-        [base, ours, theirs]: [&Snapshot; 3],
-        [our_changes, their_changes]: [&mut Spool; 2],
+        ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
+        Pair {
+            ours: our_changes,
+            theirs: their_changes,
+        }: Pair<&mut Spool>,
     ) -> Result<LocalTables> {
         // Unlike `Rules::read`, this skips unknown rules, which a later version may have removed.
         let earlier = Rules::known(base)?;

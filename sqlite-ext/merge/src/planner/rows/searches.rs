@@ -12,7 +12,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Draft, Snapshot};
 use rusqlite::Connection;
 
-use crate::conflict::{Conflict, THEIRS};
+use crate::conflict::Conflict;
 use crate::error::Result;
 use crate::planner::diff::Schemas;
 use crate::planner::matching::lineages::Lineage;
@@ -21,22 +21,19 @@ use crate::planner::rowids::has_hidden_rowid;
 use crate::planner::schema::tables::Decision;
 use crate::rules::Rules;
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side, ThreeWay};
 use crate::trigger::{TEMP_TRIGGERS_VERSION, Trigger};
 use crate::virtual_tables::content::{Content, VirtualTable, virtual_tables};
 use crate::virtual_tables::index_step::IndexStep;
-use crate::virtual_tables::search::index::{
-    BASE_VERSION, Link, OUR_VERSION, ROWID, SearchIndex, Storage, THEIR_VERSION, Version,
-};
+use crate::virtual_tables::search::index::{IndexedTable, Link, ROWID, SearchIndex, Storage};
 use crate::virtual_tables::search::reader::{Reader, shadow_table};
 use crate::virtual_tables::search::triggers::{Insert, canonical, inserts};
 
 /// What is needed to find the indexes.
 pub(crate) struct SearchInputs<'i> {
     pub schemas: &'i Schemas,
-    /// The base, our side and their side.
-    pub snapshots: [&'i Snapshot; 3],
-    /// Our changes and theirs.
-    pub changes: [&'i Spool; 2],
+    pub snapshots: ThreeWay<&'i Snapshot>,
+    pub changes: Pair<&'i Spool>,
     pub lineages: &'i [Lineage],
     pub decisions: &'i [Decision],
     pub rules: &'i Rules,
@@ -57,19 +54,16 @@ struct Definition<'d> {
     index: &'d VirtualTable,
     columns: Vec<String>,
     storage: Storage,
-    /// That side: [`OUR_VERSION`] or [`THEIR_VERSION`].
-    side: usize,
+    side: Side,
     schema: &'d Schema,
     db: &'d Connection,
     /// The connections to the versions that have the index.
-    versions: [Option<&'d Rc<Connection>>; 3],
+    versions: ThreeWay<Option<&'d Rc<Connection>>>,
 }
 
 /// Returns the table in the base, on our side and on their side.
-fn tables(lineage: &Lineage) -> [Option<&Table>; 3] {
-    let [ours, theirs] =
-        [&lineage.ours, &lineage.theirs].map(|side| side.as_ref().map(|side| &*side.table));
-    [lineage.base.as_deref(), ours, theirs]
+fn tables(lineage: &Lineage) -> ThreeWay<Option<&Table>> {
+    Pair::from_fn(|side| Some(&*lineage.side(side)?.table)).with_base(lineage.base.as_deref())
 }
 
 /// Returns the columns and the storage of a full-text index whose documents can be listed.
@@ -126,11 +120,7 @@ fn key_name(table: &Table, column: &str) -> String {
 impl SearchInputs<'_> {
     /// Finds each index whose documents can be tied to the rows of tables.
     pub(crate) fn find(&self) -> Result<Searches> {
-        let schemas = [
-            &*self.schemas.base,
-            &*self.schemas.ours,
-            &*self.schemas.theirs,
-        ];
+        let schemas = self.schemas.as_ref().map(|schema| &**schema);
         let all = schemas.map(virtual_tables);
         let mut result = Searches::default();
         if all
@@ -142,12 +132,12 @@ impl SearchInputs<'_> {
         }
 
         // Open each version as a draft, which can be read even if it is older than the retention.
-        let [base, ours, theirs] = self
+        let connections = self
             .snapshots
-            .map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
-        let connections = [base?, ours?, theirs?].map(Rc::new);
+            .try_map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()))?
+            .map(Rc::new);
         // One read transaction for each version serves all later queries.
-        for db in &connections {
+        for db in connections.iter() {
             db.execute_batch("BEGIN")?;
         }
 
@@ -156,11 +146,11 @@ impl SearchInputs<'_> {
                 continue;
             };
             let name = merged.table.name.to_ascii_lowercase();
-            let indexes = all.each_ref().map(|indexes| indexes.get(&name));
+            let indexes = all.as_ref().map(|indexes| indexes.get(&name));
             let defining_side = if decision.make {
-                THEIR_VERSION
+                Side::Theirs
             } else {
-                OUR_VERSION
+                Side::Ours
             };
             let Some(index) = indexes[defining_side] else {
                 continue;
@@ -172,8 +162,11 @@ impl SearchInputs<'_> {
                 other.content == index.content && layout(other) == layout(index)
             };
             // A version takes part only if it has the index with the same content and layout.
-            let versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION]
-                .map(|n| indexes[n].is_some_and(is_same).then_some(&connections[n]));
+            let versions = ThreeWay::from_fn(|role| {
+                indexes[role]
+                    .is_some_and(is_same)
+                    .then_some(&connections[role])
+            });
 
             // Read the triggers from their side, if the index is theirs or we have not changed
             // ours.
@@ -184,11 +177,11 @@ impl SearchInputs<'_> {
                         .map(|(row, _)| &row.sql),
                 )
             });
-            let has_old_triggers = triggers[BASE_VERSION] == triggers[OUR_VERSION];
-            let side = if decision.make || (has_old_triggers && versions[THEIR_VERSION].is_some()) {
-                THEIR_VERSION
+            let has_old_triggers = triggers.base == triggers.ours;
+            let side = if decision.make || (has_old_triggers && versions.theirs.is_some()) {
+                Side::Theirs
             } else {
-                OUR_VERSION
+                Side::Ours
             };
             let Some(db) = versions[side] else { continue };
             let definition = Definition {
@@ -205,7 +198,7 @@ impl SearchInputs<'_> {
                 Storage::Own => definition.links_of_documents(self.rules)?,
                 // Without stored documents, a removal needs the very values that were indexed. They
                 // are unknown if the index is new, or the two sides' triggers differ.
-                _ if decision.make || triggers[OUR_VERSION] != triggers[THEIR_VERSION] => continue,
+                _ if decision.make || triggers.ours != triggers.theirs => continue,
                 _ => (Vec::from_iter(definition.link_of_words()?), Vec::new()),
             };
             let searches = links
@@ -263,34 +256,33 @@ impl SearchInputs<'_> {
             .flatten()
             .any(|formula| has_keyword(formula, "from"));
         let shadow = format!("{name}_{}", storage.shadow());
-        let mut changed_documents = self.changes[THEIRS].sibling();
-        let examined = if reads_tables {
-            &self.changes[..]
+        let mut changed_documents = self.changes.theirs.sibling();
+        let examined: &[Side] = if reads_tables {
+            &Side::BOTH
         } else {
-            &self.changes[THEIRS..]
+            &[Side::Theirs]
         };
-        for changes in examined {
-            changes.for_each(&mut |header, change| {
+        for &side in examined {
+            self.changes[side].for_each(&mut |header, change| {
                 if header.name.eq_ignore_ascii_case(&shadow) {
                     changed_documents.push(&header, &change);
                 }
             })?;
         }
 
-        let mut versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION].map(|n| {
-            Some(Version {
-                db: definition.versions[n]?.clone(),
-                table: tables[n]?.name.clone(),
+        let mut versions = ThreeWay::from_fn(|role| {
+            Some(IndexedTable {
+                db: definition.versions[role]?.clone(),
+                table: tables[role]?.name.clone(),
             })
         });
         // A rowid that is not the table's key may differ between the versions, so the primary key
         // must then identify the row.
         let has_local_keys = link.key == ROWID && has_hidden_rowid(merged);
         if self.is_upgraded && has_local_keys {
-            versions[BASE_VERSION] = None;
+            versions.base = None;
         }
-        let is_altered =
-            decision.make || tables[OUR_VERSION].is_none_or(|ours| ours.sql != merged.sql);
+        let is_altered = decision.make || tables.ours.is_none_or(|ours| ours.sql != merged.sql);
         let index = SearchIndex {
             identity: if has_local_keys {
                 merged
@@ -304,7 +296,7 @@ impl SearchInputs<'_> {
             // Otherwise TEMP triggers collect the changed keys, and only those are examined.
             examines_all: is_new
                 || is_altered
-                || versions[BASE_VERSION].is_none()
+                || versions.base.is_none()
                 || rusqlite::version_number() < TEMP_TRIGGERS_VERSION,
             link: Link {
                 table: merged.name.clone(),
@@ -500,7 +492,7 @@ impl Definition<'_> {
         if searches.len() <= 1 {
             return Ok(true);
         }
-        let Some(db) = self.versions[THEIR_VERSION] else {
+        let Some(db) = self.versions.theirs else {
             return Ok(true);
         };
         // Compare the number of all documents with the sum of the numbers of each kind.
@@ -509,7 +501,7 @@ impl Definition<'_> {
             shadow_table(self.name(), "content")
         );
         for search in searches {
-            let Some(theirs) = &search.versions[THEIR_VERSION] else {
+            let Some(theirs) = &search.versions.theirs else {
                 continue;
             };
             sql += &format!(
@@ -546,7 +538,7 @@ impl Searches {
             .iter_mut()
             .filter(|index| index.link.key == ROWID)
         {
-            let Some(ours) = &index.versions[OUR_VERSION] else {
+            let Some(ours) = &index.versions.ours else {
                 continue;
             };
             let rows = plan.renumbered.iter().filter(|row| row.table == ours.table);

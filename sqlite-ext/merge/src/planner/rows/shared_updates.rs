@@ -16,14 +16,14 @@ use crate::constraints;
 use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
+use crate::planner::diff::Diff;
 use crate::planner::key::integer_key;
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, ThreeWay};
 use crate::virtual_tables::search::reader::prepare_if_valid;
 
-/// The changes of a side, its snapshot and its schema.
-type ChangedSide<'s> = (&'s Spool, &'s Snapshot, &'s Schema);
 type IdsByTable = BTreeMap<String, BTreeSet<i64>>;
 
 fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
@@ -31,7 +31,7 @@ fn row_id(header: &TableHeader<'_>, change: &Change<'_>) -> RowId {
 }
 
 /// Returns the tables with integer ids in which a side has updated rows.
-fn updated_tables((changes, _, schema): ChangedSide<'_>) -> BTreeSet<&str> {
+fn updated_tables<'c>(changes: &'c Spool, schema: &Schema) -> BTreeSet<&'c str> {
     let has_ids = |name: &&str| {
         schema
             .table(name)
@@ -49,24 +49,27 @@ fn updated_tables((changes, _, schema): ChangedSide<'_>) -> BTreeSet<&str> {
 
 /// Returns the ids of each side's updated rows, if the other side changes them, refers to them, or
 /// takes away their new parent.
-pub(crate) fn find(rules: &Rules, sides: [ChangedSide<'_>; 2]) -> Result<[IdsByTable; 2]> {
-    let [(here, ours, our_schema), (there, theirs, their_schema)] = sides;
-    let tables = sides.map(updated_tables);
-    if here.rows() == 0 || there.rows() == 0 || tables.iter().all(BTreeSet::is_empty) {
+pub(crate) fn find(rules: &Rules, diff: &Diff<'_>) -> Result<Pair<IdsByTable>> {
+    let Diff {
+        snapshots, schemas, ..
+    } = diff;
+    let changes = diff.changes();
+    let tables = Pair::from_fn(|side| updated_tables(changes[side], &schemas[side]));
+    if changes.iter().any(|changes| changes.rows() == 0) || tables.iter().all(BTreeSet::is_empty) {
         return Ok(Default::default());
     }
-    let our_keys = &ReusedKeys::new(ours, our_schema, rules)?;
-    let their_keys = if our_schema == their_schema {
+    let our_keys = &ReusedKeys::new(snapshots.ours, &schemas.ours, rules)?;
+    let their_keys = if schemas.ours == schemas.theirs {
         our_keys
     } else {
-        &ReusedKeys::new(theirs, their_schema, rules)?
+        &ReusedKeys::new(snapshots.theirs, &schemas.theirs, rules)?
     };
-    let here = (here, our_keys);
-    let there = (there, their_keys);
-    Ok([
-        of_side(&tables[0], here, there)?,
-        of_side(&tables[1], there, here)?,
-    ])
+    let here = (changes.ours, our_keys);
+    let there = (changes.theirs, their_keys);
+    Ok(Pair {
+        ours: of_side(&tables.ours, here, there)?,
+        theirs: of_side(&tables.theirs, there, here)?,
+    })
 }
 
 /// Runs [`find`] for the side that has made the changes `updater`, in its `tables`.
@@ -143,12 +146,12 @@ fn of_side(
 /// Returns a conflict for each of the `shared` ids that has passed to another row, as a unique name
 /// shows. One transaction that deletes and inserts leaves no other trace of that.
 pub(crate) fn exchanged_ids(
-    [base, ours, theirs]: [&Snapshot; 3],
-    shared: &[IdsByTable; 2],
+    ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
+    shared: &Pair<IdsByTable>,
 ) -> Result<Vec<Conflict>> {
     let schema = schema_of(base)?;
     let mut conflicts = Vec::new();
-    for (side, tables) in [ours, theirs].into_iter().zip(shared) {
+    for (side, tables) in [(ours, &shared.ours), (theirs, &shared.theirs)] {
         if !tables.keys().any(|table| has_unique_key(&schema, table)) {
             continue;
         }

@@ -9,13 +9,14 @@ use maniac_changeset::{Field, Record, push_value};
 use maniac_sqlite_format::{Collation, Column, Table};
 
 use super::shape::Shape;
-use crate::conflict::{OURS, Policy, Resolution, THEIRS};
+use crate::conflict::{Policy, Resolution};
 use crate::counters::Counters;
 use crate::number::Number;
 use crate::planner::key::normalize;
 use crate::planner::matching::lineages::Lineage;
 use crate::planner::schema::columns::MergedTable;
 use crate::rules::{Rule, Rules};
+use crate::three_way::{Pair, Side};
 
 /// The treatment of a column that both sides have changed.
 #[derive(Clone, Copy, PartialEq)]
@@ -59,9 +60,13 @@ pub(crate) struct MergedValues {
 }
 
 impl MergedValues {
-    /// Returns the row under the policies 'ours' and 'theirs'.
-    pub(crate) fn rows(&self) -> [Vec<Field<'_>>; 2] {
-        [&self.ours, &self.theirs].map(|row| {
+    /// Returns the row that results if each side wins the conflicting columns.
+    pub(crate) fn rows(&self) -> Pair<Vec<Field<'_>>> {
+        let records = Pair {
+            ours: &self.ours,
+            theirs: &self.theirs,
+        };
+        records.map(|row| {
             Record::parse(row, self.width)
                 .expect("a field for each column")
                 .fields()
@@ -326,13 +331,13 @@ fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'
     (ours + theirs - Number::or_zero(base)?).value()
 }
 
-/// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
+/// Returns the side whose value a rule chooses without any other input.
 /// Returns `None` if the rule needs more than the two values, or cannot order them.
 pub(crate) fn winner(
     rule: &Rule,
-    [ours, theirs]: [&Value<'_>; 2],
+    Pair { ours, theirs }: Pair<&Value<'_>>,
     collation: &Collation,
-) -> Option<usize> {
+) -> Option<Side> {
     let order = || {
         compare(ours.clone(), theirs.clone(), collation)
             .or((ours == theirs).then_some(Ordering::Equal))
@@ -343,7 +348,11 @@ pub(crate) fn winner(
         Rule::Min => order()?.is_gt(),
         _ => return None,
     };
-    Some(if theirs_wins { THEIRS } else { OURS })
+    Some(if theirs_wins {
+        Side::Theirs
+    } else {
+        Side::Ours
+    })
 }
 
 /// Orders two values of one kind. Returns `None` for a tie, for NULL, and for an unknown collation.

@@ -15,9 +15,10 @@ use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use super::columns::{self, MergedTable};
 use super::written_columns::WrittenColumns;
 use crate::bookkeeping::is_bookkeeping;
-use crate::conflict::{Conflict, OURS, Policy, RESOLVED_CONFLICTS_TABLE, THEIRS};
+use crate::conflict::{Conflict, Policy, RESOLVED_CONFLICTS_TABLE};
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::Spool;
+use crate::three_way::Side;
 
 /// The source of a merged table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +41,12 @@ impl RowsFrom {
         matches!(self, RowsFrom::Theirs | RowsFrom::TheirsAndOurs)
     }
 
-    /// Returns true if the table gets the changes of our side, for index 0, or of theirs, for 1.
-    pub(crate) fn includes(self, side: usize) -> bool {
+    /// Returns true if the table gets the changes of a side.
+    pub(crate) fn includes(self, side: Side) -> bool {
         match self {
             RowsFrom::Both | RowsFrom::TheirsAndOurs => true,
-            RowsFrom::Ours => side == OURS,
-            RowsFrom::Changes | RowsFrom::Theirs => side == THEIRS,
+            RowsFrom::Ours => side == Side::Ours,
+            RowsFrom::Changes | RowsFrom::Theirs => side == Side::Theirs,
         }
     }
 }
@@ -291,14 +292,14 @@ fn is_own_log(lineage: &Lineage) -> bool {
 
 /// Returns true if a side has created, dropped or altered the table, and the other one has not done
 /// the same.
-fn is_redefined(lineage: &Lineage, side: usize) -> bool {
+fn is_redefined(lineage: &Lineage, side: Side) -> bool {
     let definition = |side| lineage.side(side).map(|present| &*present.table);
     let is_equal = |one: Option<&Table>, other: Option<&Table>| match (one, other) {
         (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
         (one, other) => one.is_none() && other.is_none(),
     };
     !is_equal(definition(side), lineage.base.as_deref())
-        && !is_equal(definition(side), definition(1 - side))
+        && !is_equal(definition(side), definition(side.other()))
 }
 
 /// Fails if one side wrote to a column that the other side dropped.

@@ -22,6 +22,7 @@ use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::defined;
 use crate::spool::{Spool, each};
+use crate::three_way::ThreeWay;
 
 /// The last update of one column of a row.
 pub(crate) struct ColumnWrite {
@@ -65,7 +66,7 @@ impl LaterWrites {
         rules: &Rules,
     ) -> Result<Option<LaterWrites>> {
         let Diff {
-            snapshots: [base, ours, theirs],
+            snapshots: ThreeWay { base, ours, theirs },
             schemas,
             ours: net,
             theirs: changes,

@@ -12,7 +12,6 @@ use maniac_sqlite_format::{Collation, TableKind};
 
 use super::later_writes::{ColumnWrite, LaterWrites, Writes};
 use crate::column_names::is_named_as_counter;
-use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::counters::Counters;
 use crate::error::Result;
@@ -25,6 +24,7 @@ use crate::planner::rows::shape::bytes;
 use crate::planner::rows::values::winner;
 use crate::spool::Spool;
 use crate::spool::defined;
+use crate::three_way::{Pair, Side};
 
 /// Compares an undo with the later writes.
 pub(crate) struct Overlap<'o> {
@@ -257,11 +257,14 @@ impl Overlap<'_> {
                 continue;
             };
             let rule = self.plan.rules.of_column(table, column);
-            // `winner` returns `None` if the rule cannot decide from the two values alone.
-            match rule.and_then(|rule| winner(rule, [value, &restored], &Collation::Binary)) {
-                Some(OURS) => superseded.push(RewrittenField { index, write }),
+            let values = Pair {
+                ours: value,
+                theirs: &restored,
+            };
+            match rule.and_then(|rule| winner(rule, values, &Collation::Binary)) {
+                Some(Side::Ours) => superseded.push(RewrittenField { index, write }),
                 // The rule prefers the restored value, so the undo writes it.
-                Some(_) => {}
+                Some(Side::Theirs) => {}
                 None => {
                     undecided.push(RewrittenField { index, write });
                     // A mistake that has only cleared values was probably corrected by an

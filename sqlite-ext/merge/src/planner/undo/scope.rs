@@ -15,6 +15,7 @@ use crate::planner::diff::Schemas;
 use crate::planner::matching::renames::schema_cookie;
 use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
+use crate::three_way::ThreeWay;
 use crate::virtual_tables::content::{Content, virtual_tables};
 
 /// The choices that distinguish an undo from a merge of two branches.
@@ -135,7 +136,7 @@ impl Scope {
 /// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
 /// record has the amounts to add.
 pub(crate) fn take_increments(diff: &mut Diff<'_>, rules: &Rules) -> Result<Spool> {
-    let [base, ours, _] = diff.snapshots;
+    let ThreeWay { base, ours, .. } = diff.snapshots;
     let schemas = &diff.schemas;
     let changes = &mut diff.theirs;
     let mut increments = changes.sibling();

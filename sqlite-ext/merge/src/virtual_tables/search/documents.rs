@@ -5,9 +5,10 @@
 
 use maniac_base::Value;
 
-use super::index::{BASE_VERSION, Document, OUR_VERSION, SearchIndex, THEIR_VERSION};
+use super::index::{Document, SearchIndex};
 use super::reader::Row;
 use crate::conflict::Policy;
+use crate::three_way::{Pair, Side, ThreeWay};
 
 /// A row and its documents in one version.
 #[derive(Default)]
@@ -28,8 +29,7 @@ struct ChangedColumns {
 pub(crate) struct DocumentMerge<'m> {
     pub index: &'m SearchIndex,
     pub policy: Policy,
-    /// The entries in the base, on our side and on their side.
-    pub entries: &'m [Entry; 3],
+    pub entries: &'m ThreeWay<Entry>,
     /// The side that has won a conflict, if there was one.
     pub winner: Option<Policy>,
 }
@@ -162,8 +162,8 @@ impl<'m> DocumentMerge<'m> {
         merged: Option<&Row>,
         of: impl Fn(&'m Entry) -> Option<T>,
     ) -> Option<T> {
-        let [base, ours, theirs] = self.entries.each_ref().map(of);
-        let [here, there] = [OUR_VERSION, THEIR_VERSION].map(|side| match merged {
+        let ThreeWay { base, ours, theirs } = self.entries.as_ref().map(of);
+        let changed = Pair::from_fn(|side| match merged {
             Some(merged) => self.changed_columns(merged, side),
             None => ChangedColumns::default(),
         });
@@ -172,14 +172,14 @@ impl<'m> DocumentMerge<'m> {
         let counts = |value: &Option<T>, changed: ChangedColumns| {
             value.is_some() && *value != base && (changed.kept > 0 || changed.lost == 0)
         };
-        match (counts(&ours, here), counts(&theirs, there)) {
+        match (counts(&ours, changed.ours), counts(&theirs, changed.theirs)) {
             (false, false) => base.or(ours).or(theirs),
             (false, true) => theirs,
             // Both have changed it. Prefer the side of whose row less was lost, and then the
             // policy's.
             (true, true) if ours != theirs => {
-                let takes_theirs = there.lost < here.lost
-                    || (there.lost == here.lost && self.policy == Policy::Theirs);
+                let takes_theirs = changed.theirs.lost < changed.ours.lost
+                    || (changed.theirs.lost == changed.ours.lost && self.policy == Policy::Theirs);
                 self.winner = Some(if takes_theirs {
                     Policy::Theirs
                 } else {
@@ -192,17 +192,11 @@ impl<'m> DocumentMerge<'m> {
     }
 
     /// Compares a side's row with the base's, or with the other side's if the base has none.
-    /// `side` is [`OUR_VERSION`] or [`THEIR_VERSION`].
-    fn changed_columns(&self, merged: &Row, side: usize) -> ChangedColumns {
-        let other_side = if side == OUR_VERSION {
-            THEIR_VERSION
-        } else {
-            OUR_VERSION
-        };
-        let row_of = |version: usize| self.entries[version].row.as_ref();
-        let before = row_of(BASE_VERSION).or(row_of(other_side));
+    fn changed_columns(&self, merged: &Row, side: Side) -> ChangedColumns {
+        let rows = self.entries.as_ref().map(|entry| entry.row.as_ref());
+        let before = rows.base.or(rows[side.other()]);
         let mut changed = ChangedColumns::default();
-        let (Some(before), Some(after)) = (before, row_of(side)) else {
+        let (Some(before), Some(after)) = (before, rows[side]) else {
             return changed;
         };
         for n in 0..merged.columns.len() {

@@ -10,14 +10,10 @@ use maniac_base::Value;
 use rusqlite::Connection;
 
 use crate::spool::Spool;
+use crate::three_way::ThreeWay;
 
 /// The name that stands for a rowid, and for its alias.
 pub(crate) const ROWID: &str = "_rowid_";
-
-/// The indexes of the base, of our side and of theirs, in arrays such as [`SearchIndex::versions`].
-pub(crate) const BASE_VERSION: usize = 0;
-pub(crate) const OUR_VERSION: usize = 1;
-pub(crate) const THEIR_VERSION: usize = 2;
 
 /// A row of a full-text index, as the values of its columns. It describes a row of a table.
 pub(crate) type Document = Vec<Value<'static>>;
@@ -60,8 +56,8 @@ pub(crate) struct Link {
     pub condition: Option<String>,
 }
 
-/// The database as it is in the merge base, or on one side.
-pub(crate) struct Version {
+/// The indexed table as it is in the merge base, or on one side.
+pub(crate) struct IndexedTable {
     pub db: Rc<Connection>,
     /// The name of the table there.
     pub table: String,
@@ -77,8 +73,8 @@ pub(crate) struct SearchIndex {
     pub row_columns: Vec<String>,
     /// The columns that identify a row in all versions. A hidden rowid does not.
     pub identity: Vec<String>,
-    /// The base, our side and their side, if they have both the index and the table.
-    pub versions: [Option<Version>; 3],
+    /// The versions that have both the index and the table.
+    pub versions: ThreeWay<Option<IndexedTable>>,
     /// Changes of the shadow table, whose documents are examined even if their rows are unchanged.
     pub changed_documents: Spool,
     /// The old keys of our renumbered rows, by their new ones.

@@ -12,10 +12,11 @@ use maniac_sqlite_host::{HostError, base_value, sql_value};
 use rusqlite::{Connection, ErrorCode, Statement, params_from_iter};
 
 use super::documents::{DocumentMerge, Entry};
-use super::index::{Document, OUR_VERSION, SearchIndex, Storage};
+use super::index::{Document, SearchIndex, Storage};
 use super::reader::{Reader, Row};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
+use crate::three_way::{Role, Side, ThreeWay};
 
 /// The most keys that are in memory at once.
 const BATCH: usize = 50_000;
@@ -98,7 +99,7 @@ struct IndexUpdate<'c> {
     index: &'c SearchIndex,
     policy: Policy,
     merged: Reader<'c>,
-    versions: Vec<Option<Reader<'c>>>,
+    versions: ThreeWay<Option<Reader<'c>>>,
     /// The keys that our rows have given up.
     vacated: HashSet<i64>,
     insert: Statement<'c>,
@@ -127,13 +128,10 @@ impl<'c> IndexUpdate<'c> {
             ),
         };
         let merged = Reader::new(db, &index.link.table, index)?;
-        let mut versions = Vec::new();
-        for version in &index.versions {
-            versions.push(match version {
-                Some(version) => Some(Reader::new(&version.db, &version.table, index)?),
-                None => None,
-            });
-        }
+        let versions = index.versions.as_ref().try_map(|version| match version {
+            Some(version) => Reader::new(&version.db, &version.table, index).map(Some),
+            None => Ok(None),
+        })?;
         Ok(IndexUpdate {
             db,
             index,
@@ -229,8 +227,8 @@ impl<'c> IndexUpdate<'c> {
         let mut all = keys.to_vec();
         for key in keys {
             let merged = self.merged.row(key)?;
-            for side in 0..self.versions.len() {
-                if let Some((version_key, _)) = self.find(side, key, merged.as_ref())?
+            for role in Role::ALL {
+                if let Some((version_key, _)) = self.find(role, key, merged.as_ref())?
                     && version_key != *key
                 {
                     all.push(version_key);
@@ -247,11 +245,11 @@ impl<'c> IndexUpdate<'c> {
     /// Returns `None` if that version lacks the index, or has nothing that corresponds.
     fn find(
         &mut self,
-        side: usize,
+        role: Role,
         key: &Value<'static>,
         merged: Option<&Row>,
     ) -> rusqlite::Result<Option<(Value<'static>, Option<Row>)>> {
-        let Some(version) = &mut self.versions[side] else {
+        let Some(version) = &mut self.versions[role] else {
             return Ok(None);
         };
         // The key is a rowid that may differ in each version, so find the row by its primary key.
@@ -265,7 +263,7 @@ impl<'c> IndexUpdate<'c> {
 
         // Our renumbered rows have their old keys in our version.
         let mut key = key.clone();
-        if side == OUR_VERSION
+        if role == Role::Side(Side::Ours)
             && let Some(id) = key.as_integer()
         {
             if let Some(&old) = self.index.old_keys.get(&id) {
@@ -281,13 +279,13 @@ impl<'c> IndexUpdate<'c> {
     /// Gives a key the documents that its merged row needs.
     fn correct(&mut self, key: &Value<'static>) -> rusqlite::Result<()> {
         let merged = self.merged.row(key)?;
-        let mut entries = <[Entry; 3]>::default();
-        for (side, entry) in entries.iter_mut().enumerate() {
-            if let Some((key, row)) = self.find(side, key, merged.as_ref())?
-                && let Some(version) = &mut self.versions[side]
+        let mut entries = ThreeWay::<Entry>::default();
+        for role in Role::ALL {
+            if let Some((key, row)) = self.find(role, key, merged.as_ref())?
+                && let Some(version) = &mut self.versions[role]
             {
                 let (_, documents) = version.documents(&key, row.as_ref())?;
-                *entry = Entry { row, documents };
+                entries[role] = Entry { row, documents };
             }
         }
         let mut merge = DocumentMerge {
@@ -303,7 +301,7 @@ impl<'c> IndexUpdate<'c> {
 
         // An index without documents still has the words of the row that had this key on our side,
         // so derive its current documents from that row.
-        let indexed = match &mut self.versions[OUR_VERSION] {
+        let indexed = match &mut self.versions.ours {
             Some(ours) if self.index.storage != Storage::Own => ours.row(key)?,
             _ => None,
         };
@@ -335,7 +333,7 @@ impl<'c> IndexUpdate<'c> {
     }
 
     /// Describes a document that could not be computed, and for which `winner` was chosen.
-    fn conflict(&self, key: &Value<'_>, entries: &[Entry; 3], winner: Policy) -> Conflict {
+    fn conflict(&self, key: &Value<'_>, entries: &ThreeWay<Entry>, winner: Policy) -> Conflict {
         let json = |names: &[String], values: &[Value<'_>]| {
             let mut object = JsonObject::default();
             for (name, value) in names.iter().zip(values) {
@@ -349,7 +347,11 @@ impl<'c> IndexUpdate<'c> {
             link,
             ..
         } = self.index;
-        let [old, current, new] = entries.each_ref().map(|entry| {
+        let ThreeWay {
+            base: old,
+            ours: current,
+            theirs: new,
+        } = entries.as_ref().map(|entry| {
             let mut objects = Vec::from_iter(
                 entry
                     .documents
