@@ -13,7 +13,7 @@ use crate::three_way::Pair;
 struct Definition {
     table: Arc<Table>,
     /// The base's index of each column.
-    origins: Vec<Option<usize>>,
+    base_columns: Vec<Option<usize>>,
 }
 
 /// For each table of the base, its definitions there and on the sides that still have it.
@@ -24,7 +24,7 @@ impl Names {
         let mut tables = Vec::from_iter(base.tables.iter().map(|table| {
             vec![Definition {
                 table: table.clone(),
-                origins: (0..table.columns.len()).map(Some).collect(),
+                base_columns: (0..table.columns.len()).map(Some).collect(),
             }]
         }));
         for pair in sides.into_iter().flat_map(|side| match_tables(base, side)) {
@@ -33,7 +33,7 @@ impl Names {
             {
                 tables[index].push(Definition {
                     table,
-                    origins: pair.columns,
+                    base_columns: pair.columns,
                 });
             }
         }
@@ -80,14 +80,14 @@ impl Names {
 
         // Find the column's index in the base, and then a name for it that `target` has.
         let definitions = self.definitions(table);
-        let origin = definitions
+        let base_column = definitions
             .iter()
-            .find_map(|definition| definition.origins[definition.table.position(column)?])?;
+            .find_map(|definition| definition.base_columns[definition.table.position(column)?])?;
         definitions.iter().find_map(|definition| {
             let index = definition
-                .origins
+                .base_columns
                 .iter()
-                .position(|other| *other == Some(origin))?;
+                .position(|other| *other == Some(base_column))?;
             let name = &definition.table.columns[index].name;
             target.position(name).is_some().then_some(name.as_str())
         })

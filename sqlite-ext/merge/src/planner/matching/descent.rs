@@ -36,15 +36,15 @@ impl<'s> SchemaAt<'s> {
 }
 
 /// What a table descends from.
-struct TableOrigin {
+struct TracedTable {
     /// The ancestor's table.
     table: Arc<Table>,
     /// The index in that table of each of the descendant's columns.
     columns: Vec<Option<usize>>,
 }
 
-/// The origins of tables, by the names that the tables have now.
-type Traced = HashMap<String, TableOrigin>;
+/// The ancestor's tables, by the names that they have now.
+type Traced = HashMap<String, TracedTable>;
 
 /// A pair of tables after tracing.
 struct CheckedPair {
@@ -104,7 +104,7 @@ fn pairs(
     for mut pair in pairs {
         let mut is_corrected = false;
         if is_guessed(&pair) {
-            match origins(
+            match base_columns(
                 base.snapshot,
                 side.snapshot,
                 &pair,
@@ -136,16 +136,16 @@ fn is_reverted(base: &Snapshot, side: &Snapshot) -> bool {
 /// Turns a trace that ends at the `newer` schema into one that starts there.
 fn inverted(forward: Traced, newer: &Schema) -> Traced {
     let mut backward = Traced::new();
-    for (name, origin) in forward {
+    for (name, ancestry) in forward {
         let Some(table) = newer.table(&name) else {
             continue;
         };
-        let columns = (0..origin.table.columns.len())
-            .map(|n| origin.columns.iter().position(|from| *from == Some(n)))
+        let columns = (0..ancestry.table.columns.len())
+            .map(|n| ancestry.columns.iter().position(|from| *from == Some(n)))
             .collect();
         backward.insert(
-            origin.table.name.clone(),
-            TableOrigin {
+            ancestry.table.name.clone(),
+            TracedTable {
                 table: table.clone(),
                 columns,
             },
@@ -172,13 +172,13 @@ fn trace(
         }
     }
 
-    // At first, each table and column is its own origin.
+    // At first, each table and column descends from itself.
     let mut traced = Traced::new();
     for table in &base.schema.tables {
         let columns = (0..table.columns.len()).map(Some).collect();
         traced.insert(
             table.name.clone(),
-            TableOrigin {
+            TracedTable {
                 table: table.clone(),
                 columns,
             },
@@ -223,10 +223,10 @@ fn trace(
                 SchemaAt::new(&after, &next),
             )?;
             // Only the tables that this change has dropped remain in `traced`.
-            traced.retain(|_, origin| {
+            traced.retain(|_, ancestry| {
                 !kept
                     .values()
-                    .any(|other| Arc::ptr_eq(&origin.table, &other.table))
+                    .any(|other| Arc::ptr_eq(&ancestry.table, &other.table))
             });
             if !traced.is_empty() {
                 dropped.push((traced, before, schema));
@@ -239,19 +239,19 @@ fn trace(
     // A table that was rebuilt in several transactions continues from its state before the drop.
     for (tables, before, old_schema) in dropped {
         let before = SchemaAt::new(&before, &old_schema);
-        for (name, origin) in step(&tables, renames, before, SchemaAt::new(side, &schema))? {
+        for (name, ancestry) in step(&tables, renames, before, SchemaAt::new(side, &schema))? {
             if tables.contains_key(&name) {
-                traced.entry(name).or_insert(origin);
+                traced.entry(name).or_insert(ancestry);
             }
         }
     }
     Some(traced)
 }
 
-/// Returns the state that the branch of `lineage` had at a version of the store.
-pub(crate) fn snapshot_at(lineage: &Snapshot, version: Version) -> Result<Snapshot, StoreError> {
-    let store = lineage.store();
-    let branch = lineage.branch();
+/// Returns the state that the branch of `on_branch` had at a version of the store.
+pub(crate) fn snapshot_at(on_branch: &Snapshot, version: Version) -> Result<Snapshot, StoreError> {
+    let store = on_branch.store();
+    let branch = on_branch.branch();
     store.snapshot(
         branch,
         store.refs().resolve(branch, VersionRef::Version(version))?,
@@ -270,15 +270,15 @@ fn step(
     for pair in match_tables(before.schema, after.schema) {
         if let Some(old) = &pair.old
             && let Some(new) = &pair.new
-            && let Some(origin) = traced.get(&old.name)
+            && let Some(ancestry) = traced.get(&old.name)
             && let Some(proved) = prove(before.snapshot, after.snapshot, &pair, renames).ok()?
         {
-            let table = origin.table.clone();
+            let table = ancestry.table.clone();
             let columns = proved
                 .iter()
-                .map(|before| origin.columns[(*before)?])
+                .map(|before| ancestry.columns[(*before)?])
                 .collect();
-            next.insert(new.name.clone(), TableOrigin { table, columns });
+            next.insert(new.name.clone(), TracedTable { table, columns });
         }
     }
     Some(next)
@@ -316,13 +316,13 @@ impl<'p> InheritedTable<'p> {
     /// Returns their name of each column that our side has renamed, by our name.
     fn renamed_columns(&self) -> HashMap<&'p String, &'p String> {
         let mut renamed = HashMap::new();
-        for (column, origin) in self.ours.columns.iter().zip(self.our_columns) {
-            if let Some(origin) = *origin
-                && self.ancestor.columns[origin].name != column.name
+        for (column, base_column) in self.ours.columns.iter().zip(self.our_columns) {
+            if let Some(base_column) = *base_column
+                && self.ancestor.columns[base_column].name != column.name
                 && let Some(theirs) = self
                     .their_columns
                     .iter()
-                    .position(|other| *other == Some(origin))
+                    .position(|other| *other == Some(base_column))
             {
                 renamed.insert(&column.name, &self.theirs.columns[theirs].name);
             }
@@ -389,7 +389,7 @@ fn through_merge(
         );
         traced.insert(
             table.name.clone(),
-            TableOrigin {
+            TracedTable {
                 table: source_table.clone(),
                 columns,
             },
@@ -420,7 +420,7 @@ fn namesakes<T>(
 /// Returns the ancestor's column for each column. The evidence, in order of precedence, is the
 /// caller's renames, the log and the name. Returns `None` if the table does not descend
 /// from the ancestor's.
-fn origins(
+fn base_columns(
     base: &Snapshot,
     side: &Snapshot,
     pair: &TableMatch,
@@ -431,7 +431,7 @@ fn origins(
         return Ok(None);
     };
     let proved = match traced.and_then(|traced| traced.get(&new.name)) {
-        Some(origin) if Arc::ptr_eq(&origin.table, old) => Some(origin.columns.clone()),
+        Some(ancestry) if Arc::ptr_eq(&ancestry.table, old) => Some(ancestry.columns.clone()),
         // The log shows that the table was created under its new name.
         _ if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
         // Otherwise compare the two versions directly. In an undo the side precedes the base, and

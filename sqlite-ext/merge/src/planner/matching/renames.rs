@@ -143,7 +143,7 @@ fn check_names(
         let sources = (0..old.columns.len()).filter(|other| {
             columns
                 .iter()
-                .position(|origin| *origin == Some(*other))
+                .position(|base_column| *base_column == Some(*other))
                 .is_none_or(|to| differ(*other, to))
         });
         let targets = (0..columns.len())

@@ -30,7 +30,7 @@ pub(crate) fn merge(
     let before = read(base)?;
     let here = read(&ours.table)?;
     let there = read(&theirs.table)?;
-    // A side has no origins if it has replaced the table, as a change of the key does.
+    // A side has no base columns if it has replaced the table, as a change of the key does.
     let (Some(our_columns), Some(their_columns)) = (&ours.columns, &theirs.columns) else {
         return Err("changed on both branches, and its key on one".into());
     };
@@ -40,12 +40,12 @@ pub(crate) fn merge(
         ours: SideColumns {
             table: &ours.table,
             text: &here,
-            origins: our_columns,
+            base_columns: our_columns,
         },
         theirs: SideColumns {
             table: &theirs.table,
             text: &there,
-            origins: their_columns,
+            base_columns: their_columns,
         },
         merged: Vec::new(),
     };
@@ -96,8 +96,8 @@ pub(crate) fn only_names_and_columns(base: &Table, other: &SideTable) -> bool {
         return false;
     }
     let same_column = |at: usize| match columns[at] {
-        Some(origin) => same_statement(
-            before.columns[origin].definition,
+        Some(base_column) => same_statement(
+            before.columns[base_column].definition,
             after.columns[at].definition,
         ),
         // Copying the rows would re-evaluate a default such as CURRENT_TIMESTAMP, so a new column
@@ -196,7 +196,7 @@ struct SideColumns<'t> {
     table: &'t Table,
     text: &'t TableText<'t>,
     /// The ancestor's index of each column.
-    origins: &'t [Option<usize>],
+    base_columns: &'t [Option<usize>],
 }
 
 /// The merge of a table's columns.
@@ -210,19 +210,19 @@ struct Columns<'t> {
 
 impl Columns<'_> {
     fn merge(mut self) -> Result<Vec<Column>, String> {
-        for (at, origin) in self.ours.origins.iter().enumerate() {
-            match *origin {
-                Some(origin) => self.merge_inherited(origin, at)?,
+        for (at, base_column) in self.ours.base_columns.iter().enumerate() {
+            match *base_column {
+                Some(base_column) => self.merge_inherited(base_column, at)?,
                 None => self.merge_added(at)?,
             }
         }
 
         // What remains of their columns is what we have dropped, and what only they have added.
-        for (at, origin) in self.theirs.origins.iter().enumerate() {
-            match *origin {
-                Some(origin) if self.ours.origins.contains(&Some(origin)) => {}
-                Some(origin) => self.check_unchanged(
-                    origin,
+        for (at, base_column) in self.theirs.base_columns.iter().enumerate() {
+            match *base_column {
+                Some(base_column) if self.ours.base_columns.contains(&Some(base_column)) => {}
+                Some(base_column) => self.check_unchanged(
+                    base_column,
                     self.theirs,
                     at,
                     "dropped on this branch, changed on the other",
@@ -267,15 +267,15 @@ impl Columns<'_> {
     /// Fails with `reason` unless a side's column is unchanged from the ancestor.
     fn check_unchanged(
         &self,
-        origin: usize,
+        base_column: usize,
         side: SideColumns<'_>,
         at: usize,
         reason: &str,
     ) -> Result<(), String> {
-        let name = &self.base.columns[origin].name;
+        let name = &self.base.columns[base_column].name;
         let is_unchanged = side.table.columns[at].name == *name
             && same_statement(
-                self.base_text.columns[origin].definition,
+                self.base_text.columns[base_column].definition,
                 side.text.columns[at].definition,
             );
         if is_unchanged {
@@ -286,26 +286,26 @@ impl Columns<'_> {
     }
 
     /// Merges a column of the ancestor that our side still has.
-    fn merge_inherited(&mut self, origin: usize, here: usize) -> Result<(), String> {
+    fn merge_inherited(&mut self, base_column: usize, here: usize) -> Result<(), String> {
         let Some(there) = self
             .theirs
-            .origins
+            .base_columns
             .iter()
-            .position(|column| *column == Some(origin))
+            .position(|column| *column == Some(base_column))
         else {
             return self.check_unchanged(
-                origin,
+                base_column,
                 self.ours,
                 here,
                 "changed on this branch, dropped on the other",
             );
         };
-        let base = &self.base_text.columns[origin];
+        let base = &self.base_text.columns[base_column];
         let ours = &self.ours.text.columns[here];
         let theirs = &self.theirs.text.columns[there];
 
         // `written` is the name as the statement spells it.
-        let old_name = &self.base.columns[origin].name;
+        let old_name = &self.base.columns[base_column].name;
         let our_name = &self.ours.table.columns[here].name;
         let their_name = &self.theirs.table.columns[there].name;
         let (name, written) = if our_name == their_name || old_name == their_name {
@@ -334,12 +334,12 @@ impl Columns<'_> {
     fn merge_added(&mut self, here: usize) -> Result<(), String> {
         let name = &self.ours.table.columns[here].name;
         let is_twin = |&at: &usize| {
-            self.theirs.origins[at].is_none()
+            self.theirs.base_columns[at].is_none()
                 && self.theirs.table.columns[at]
                     .name
                     .eq_ignore_ascii_case(name)
         };
-        let there = (0..self.theirs.origins.len()).find(is_twin);
+        let there = (0..self.theirs.base_columns.len()).find(is_twin);
         if let Some(there) = there
             && !same_statement(
                 self.ours.text.columns[here].definition,

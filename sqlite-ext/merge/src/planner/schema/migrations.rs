@@ -161,18 +161,18 @@ impl Ancestor<'_> {
         side: TableOnSide<'s>,
         is_recorded: bool,
     ) -> Result<Vec<&'s str>, HistoryError> {
-        let Some(origins) = &side.table.columns else {
+        let Some(base_columns) = &side.table.columns else {
             return Ok(Vec::new());
         };
         let has_migrated = is_recorded || self.has_migrated(side);
         let mut names = Vec::new();
         for (index, column) in side.table.table.columns.iter().enumerate() {
             let updates = side.written.updates(side.table, index);
-            let is_replaced = origins[index].is_none_or(|origin| {
-                self.table.columns[origin].affinity != column.affinity
-                    || origins[..index]
+            let is_replaced = base_columns[index].is_none_or(|base_column| {
+                self.table.columns[base_column].affinity != column.affinity
+                    || base_columns[..index]
                         .iter()
-                        .any(|earlier| *earlier > Some(origin))
+                        .any(|earlier| *earlier > Some(base_column))
             });
             if updates <= 1 {
                 continue;
@@ -243,24 +243,28 @@ impl Ancestor<'_> {
             .columns
             .iter()
             .zip(side.table.columns.iter().flatten());
-        columns.any(|(column, origin)| origin.is_none() && column.name.eq_ignore_ascii_case(name))
+        columns.any(|(column, base_column)| {
+            base_column.is_none() && column.name.eq_ignore_ascii_case(name)
+        })
     }
 
     /// Returns two columns of one type that have exchanged their positions and kept their names.
     /// Without rows, that is indistinguishable from an exchange of their names.
     fn exchanged(&self, side: TableOnSide<'_>) -> Option<(&str, &str)> {
-        let origins = side.table.columns.as_ref()?;
-        let moved = origins
+        let base_columns = side.table.columns.as_ref()?;
+        let moved = base_columns
             .iter()
             .enumerate()
-            .filter(|(index, origin)| origin.is_some_and(|origin| origin != *index));
+            .filter(|(index, base_column)| {
+                base_column.is_some_and(|base_column| base_column != *index)
+            });
         let [(one, _), (two, _)] = moved.collect::<Vec<_>>()[..] else {
             return None;
         };
         let first = self.table.columns.get(one)?;
         let second = self.table.columns.get(two)?;
-        let is_exchange = origins[one] == Some(two)
-            && origins[two] == Some(one)
+        let is_exchange = base_columns[one] == Some(two)
+            && base_columns[two] == Some(one)
             && side.table.table.columns[one].name == second.name
             && first
                 .declared_type

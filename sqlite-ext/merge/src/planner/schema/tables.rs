@@ -521,7 +521,13 @@ fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
         return vec![None; one.table.columns.len()];
     };
     one.iter()
-        .map(|base| base.and_then(|base| other.iter().position(|origin| *origin == Some(base))))
+        .map(|base| {
+            base.and_then(|base| {
+                other
+                    .iter()
+                    .position(|base_column| *base_column == Some(base))
+            })
+        })
         .collect()
 }
 

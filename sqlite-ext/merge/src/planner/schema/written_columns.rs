@@ -116,9 +116,9 @@ impl WrittenColumns {
     pub(crate) fn dropped_by(&self, writer: &SideTable, other: &SideTable) -> Option<String> {
         let written = self.written.get(&writer.table.name)?;
         let kept = other.columns.as_ref()?;
-        let origins = writer.columns.as_ref()?.iter().enumerate();
-        let dropped = origins.filter(|(column, origin)| {
-            origin.is_some() && written.contains_key(column) && !kept.contains(origin)
+        let base_columns = writer.columns.as_ref()?.iter().enumerate();
+        let dropped = base_columns.filter(|(column, base_column)| {
+            base_column.is_some() && written.contains_key(column) && !kept.contains(base_column)
         });
         let names: Vec<String> = dropped
             .map(|(column, _)| format!("\"{}\"", writer.table.columns[column].name))
