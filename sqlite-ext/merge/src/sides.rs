@@ -173,8 +173,8 @@ impl<'m> Sides<'m> {
         }
 
         // If later rows have taken ids that the undo needs, resolve that and plan again.
-        // The empty set says that no table has yet rejected our rows.
-        let mut plan = sides.plan(options.policy, &HashSet::new())?;
+        let theirs_first = HashSet::new();
+        let mut plan = sides.plan(options.policy, &theirs_first)?;
         if !plan.reused_ids.is_empty() {
             sides.reused = ReusedIds::resolve(
                 [&sides.bases.newest, ours],
@@ -182,7 +182,7 @@ impl<'m> Sides<'m> {
                 &plan,
                 &mut sides.options,
             )?;
-            plan = sides.plan(options.policy, &HashSet::new())?;
+            plan = sides.plan(options.policy, &theirs_first)?;
         }
         Ok(Sides {
             prepared: Some(plan),

@@ -55,12 +55,10 @@ pub fn apply(
     drop(engine);
 
     // Bring the indexes of virtual tables in line with the rows that were applied.
-    // An index is torn if a change of one of its shadow tables had a conflict.
     let torn = indexes.torn(&mut conflicts);
     let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
     if !rolled_back {
-        // The last argument asks for the rebuilds that are needed only after a conflict.
-        virtual_tables::finish(db, schema, &translated.indexes, !conflicts.is_empty())?;
+        virtual_tables::finish(db, schema, &translated.indexes, &conflicts)?;
     }
     // `repair` rebuilds the inconsistent indexes, and returns a conflict for each that it cannot.
     let refused = indexes.repair(&torn, rolled_back)?;

@@ -7,14 +7,21 @@ use std::ops::Range;
 
 use maniac_changeset::{Change, Group, Item, Op, Reader, TableHeader};
 
+use crate::conflict::Policy;
 use crate::error::Result;
 use crate::key_filter::KeyFilter;
+use crate::planner::MergePlan;
 use crate::spool::Spool;
+use crate::three_way::Side;
 
 /// Returns a side's changes, with its conflicting ones if it wins. They are applied together,
 /// because a conflicting row may have to be deleted before another is inserted.
-pub(crate) fn combined(changes: &Spool, conflicting: &Spool, wins: bool) -> Result<Spool> {
-    let sources: &[&Spool] = if wins {
+pub(crate) fn changes_of(side: Side, plan: &MergePlan, policy: Policy) -> Result<Spool> {
+    let (changes, conflicting) = match side {
+        Side::Ours => (&plan.replayed, &plan.conflicting_replayed),
+        Side::Theirs => (&plan.changes, &plan.conflicting),
+    };
+    let sources: &[&Spool] = if policy.loser() == Some(side.other()) {
         &[changes, conflicting]
     } else {
         &[changes]

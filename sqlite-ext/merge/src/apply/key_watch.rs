@@ -35,7 +35,6 @@ impl KeyWatch {
         plan: &MergePlan,
         touched: &[String],
     ) -> Result<Option<KeyWatch>> {
-        // The flag is set only if TEMP triggers would see every change of a row.
         if !plan.allows_temp_triggers {
             return Ok(None);
         }

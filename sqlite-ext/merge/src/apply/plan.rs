@@ -6,7 +6,7 @@ use maniac_sqlite_host::{is_constraint, is_refusal};
 use maniac_store::Snapshot;
 use rusqlite::Connection;
 
-use super::combine::combined;
+use super::combine::changes_of;
 use super::engine::{Engine, Rejected};
 use super::foreign_keys::{Violations, invalid_keys};
 use super::guard::SettingsGuard;
@@ -19,7 +19,7 @@ use crate::conflict::{Conflict, Kind, Policy};
 use crate::error::Result;
 use crate::outcome::Applied;
 use crate::planner::{MergePlan, Statement};
-use crate::three_way::Pair;
+use crate::three_way::{Pair, Side};
 use crate::virtual_tables::search;
 
 /// Executes the plan. If the new definition of a table rejects our rows, stops and returns that
@@ -32,13 +32,8 @@ pub(crate) fn execute_plan(
     sides: Pair<&Snapshot>,
     applied: &mut Applied,
 ) -> Result<Option<String>> {
-    // The last argument adds a side's conflicting changes if the policy prefers that side.
-    let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
-    let replayed = combined(
-        &plan.replayed,
-        &plan.conflicting_replayed,
-        policy == Policy::Ours,
-    )?;
+    let changes = changes_of(Side::Theirs, plan, policy)?;
+    let replayed = changes_of(Side::Ours, plan, policy)?;
     let mut tables = plan.touched_tables();
     tables.extend(changes.tables());
 
@@ -177,8 +172,7 @@ pub(crate) fn execute_plan(
     if applied.rolled_back {
         return Ok(None);
     }
-    // The last argument asks for the rebuilds that are needed only after a conflict.
-    virtual_tables::finish(db, "main", &plan.indexes, !applied.conflicts.is_empty())?;
+    virtual_tables::finish(db, "main", &plan.indexes, &applied.conflicts)?;
     add_conflicts(applied, search::update::finish(db, &plan.searches, policy)?);
     if applied.rolled_back {
         return Ok(None);

@@ -51,7 +51,7 @@ pub(crate) fn finish(
     db: &Connection,
     schema: &str,
     indexes: &[Index],
-    has_conflicts: bool,
+    conflicts: &[Conflict],
 ) -> Result<()> {
     for step in [
         IndexStep::Configure,
@@ -64,7 +64,7 @@ pub(crate) fn finish(
                 IndexStep::Configure => configure(db, schema, &index.table),
                 IndexStep::Rebuild => rebuild(db, schema, &index.table),
                 IndexStep::Reread => reread(db, schema, &index.table),
-                IndexStep::RebuildAfterConflicts if has_conflicts => {
+                IndexStep::RebuildAfterConflicts if !conflicts.is_empty() => {
                     rebuild(db, schema, &index.table)
                 }
                 // `Write` only notes that rows are written through the module, so it needs no step.

@@ -71,8 +71,8 @@ pub(crate) fn relocate(
         }
     }
 
-    // Rebuild the other indexes. `false` says that no conflict has been resolved.
-    virtual_tables::finish(db, "main", &plan.indexes, false)?;
+    // Rebuild the other indexes.
+    virtual_tables::finish(db, "main", &plan.indexes, &[])?;
     plan.refusals
         .extend(search::update::finish(db, &plan.searches, Policy::Abort)?);
     // An index that cannot follow the rows makes the whole move fail.

@@ -121,13 +121,11 @@ fn plan_stages(
     snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    // `None` means that their side has no changes, so there is nothing to do.
     let Some(diff) = Diff::read(snapshots, scan::changes)? else {
         return Ok(MergePlan::default());
     };
     let MergeOptions { policy, rules, .. } = options;
-    // `false` says that this is no undo.
-    let mut plan = diff.empty_plan(options.rules, false);
+    let mut plan = diff.empty_plan(rules);
 
     let mut matched = Matched::new(diff, options.renames)?;
     let Matched { diff, lineages } = &mut matched;
@@ -176,13 +174,12 @@ fn plan_undo(
     scope: &Scope,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    // `None` means that there is nothing to undo.
     let Some(mut diff) = Diff::read(snapshots, scan::recent_changes)? else {
         return Ok(MergePlan::default());
     };
     let MergeOptions { policy, rules, .. } = options;
-    // `true` says that this is an undo.
-    let mut plan = diff.empty_plan(options.rules, true);
+    let mut plan = diff.empty_plan(rules);
+    plan.is_undo = true;
 
     // Leave out the changes outside the selected table or row.
     let mut omitted = Omitted::default();

@@ -12,7 +12,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, StoreError};
 
 use super::request::Undo;
-use crate::apply::combine::combined;
+use crate::apply::combine::changes_of;
 use crate::apply::row_sql::{NewValues, row_sql};
 use crate::check::{misplaced, planned};
 use crate::conflict::Policy;
@@ -22,7 +22,7 @@ use crate::planner::{MergePlan, in_main};
 use crate::schema_cache::schema_of;
 use crate::sides::Sides;
 use crate::spool::{Spool, each};
-use crate::three_way::Pair;
+use crate::three_way::{Pair, Side};
 use crate::virtual_tables::index_step::IndexStep;
 
 /// A script checks a condition by writing it to this table, whose constraint then ends the
@@ -73,8 +73,7 @@ impl Undo {
             plan.numbers.append(&mut plan.conflicting_numbers);
         }
 
-        // The conflicting changes are included if the policy lets the undo win.
-        let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
+        let changes = changes_of(Side::Theirs, &plan, policy)?;
         let is_empty = changes.rows() == 0
             && plan.touched_tables().is_empty()
             && plan.numbers.is_empty()
@@ -172,7 +171,6 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
         .iter()
         .find(|index| index.step == IndexStep::Reread)
         .map(|index| &index.table);
-    // `overwritten` lists the tables that are dropped or refilled, or lose a column.
     if let Some(table) = plan.overwritten.first().or(raw) {
         return Err(MergeError::BadArgument(format!(
             "this undo drops or replaces data of {table} as a whole, so a script could lose the application's next \

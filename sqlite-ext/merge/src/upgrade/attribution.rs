@@ -278,7 +278,6 @@ impl<'u> Attribution<'u> {
                 })
             });
             let by_rule = || {
-                // `winner` returns `None` if the rule cannot decide from the two values alone.
                 let winner = winner(rule?, values, &Collation::Binary)?;
                 // The base gets the losing value, unless its side has edited it after the upgrade.
                 // That edit takes precedence.

@@ -29,7 +29,7 @@ use maniac_base::Version;
 use maniac_store::Snapshot;
 
 use self::edits::UpgradedSide;
-use self::timeline::{Phase, Timeline};
+use self::timeline::{BranchKind, Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::identity::ids::NewIds;
@@ -165,13 +165,16 @@ impl UpgradeOutcome {
             is_pull,
             keeper,
         } = options;
-        // In the origin's history, each commit says whether it is an upgrade.
-        let side = |head, is_origin| {
-            UpgradedSide::read(&Timeline::read(base, head, is_origin)?, head, renames)
+        let their_kind = if is_pull {
+            BranchKind::Tracking
+        } else {
+            BranchKind::Ordinary
         };
+        let side =
+            |head, kind| UpgradedSide::read(&Timeline::read(base, head, kind)?, head, renames);
         let mut sides = Pair {
-            ours: side(ours, false)?,
-            theirs: side(theirs, is_pull)?,
+            ours: side(ours, BranchKind::Ordinary)?,
+            theirs: side(theirs, their_kind)?,
         };
 
         // Each upgrade may have numbered the rows of a new table differently, so give them common
@@ -213,8 +216,7 @@ fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Resul
 
 /// Returns true if an upgrade between `base` and `head` may have changed such rows.
 fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) -> Result<bool> {
-    // `false` says that this is not the origin's history.
-    let Timeline(periods) = Timeline::read(base, head, false)?;
+    let Timeline(periods) = Timeline::read(base, head, BranchKind::Ordinary)?;
     for period in periods {
         if period.phase != Phase::Edits && has_changes(&period.from, &period.to, version)? {
             return Ok(true);
@@ -275,8 +277,7 @@ pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Sn
     if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
         return Ok(Vec::new());
     }
-    // `false` says that this is not the origin's history.
-    let Timeline(periods) = Timeline::read(&base, main, false)?;
+    let Timeline(periods) = Timeline::read(&base, main, BranchKind::Ordinary)?;
     let rules = Rules::read(main)?;
     for state in periods.iter().map(|period| &period.to) {
         // An earlier state must not publish the rows of a table that is local now. If one would,

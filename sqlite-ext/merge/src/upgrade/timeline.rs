@@ -31,9 +31,24 @@ pub(crate) struct Period {
 #[derive(Default)]
 pub(crate) struct Timeline(pub Vec<Period>);
 
+/// The kind of branch whose history is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BranchKind {
+    Ordinary,
+    /// The tracking branch, on which each commit says if it is an upgrade.
+    Tracking,
+}
+
+/// Whether an upgrade can show that earlier transactions were steps of it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    StandsAlone,
+    MayIncludeEarlier,
+}
+
 impl Timeline {
-    /// Reads the history of `head`. On the tracking branch, each commit says if it is an upgrade.
-    pub(crate) fn read(base: &Snapshot, head: &Snapshot, is_origin: bool) -> Result<Timeline> {
+    /// Reads the history of `head`.
+    pub(crate) fn read(base: &Snapshot, head: &Snapshot, kind: BranchKind) -> Result<Timeline> {
         let mut builder = TimelineBuilder {
             timeline: Timeline::default(),
             version: SchemaVersion::read(base)?,
@@ -65,19 +80,18 @@ impl Timeline {
             // The history before this commit is pruned, so its phase is unknown.
             if before.version() > from.version().max(since) {
                 let from = std::mem::replace(&mut from, before.clone());
-                // With `true`, the period stands alone, and is never joined to an earlier upgrade.
                 builder.add(
                     Period {
                         phase: Phase::Mixed,
                         from,
                         to: before.clone(),
                     },
-                    true,
+                    Extent::StandsAlone,
                 )?;
             }
 
             // A merge, or a resync of a followed file, can hold edits beside an upgrade.
-            let is_whole = if is_origin {
+            let is_whole = if kind == BranchKind::Tracking {
                 maniac_sync::is_upgrade(&before, &to).map_err(MergeError::Sync)?
             } else {
                 Some(entry.version) != merge && !entry.is_resync
@@ -88,7 +102,11 @@ impl Timeline {
                 Phase::Mixed
             };
             let from = std::mem::replace(&mut from, to.clone());
-            builder.add(Period { phase, from, to }, is_origin)?;
+            let extent = match kind {
+                BranchKind::Ordinary => Extent::MayIncludeEarlier,
+                BranchKind::Tracking => Extent::StandsAlone,
+            };
+            builder.add(Period { phase, from, to }, extent)?;
         }
         // Cover any rest that the log lacks. It counts as edits if the schema version is unchanged.
         builder.add(
@@ -97,7 +115,7 @@ impl Timeline {
                 from,
                 to: head.clone(),
             },
-            true,
+            Extent::StandsAlone,
         )?;
         builder.timeline.0.pop_if(|last| last.phase == Phase::Edits);
         Ok(builder.timeline)
@@ -121,13 +139,12 @@ struct TimelineBuilder {
 }
 
 impl TimelineBuilder {
-    /// Adds a commit, whose phase applies if it changes the schema version. Unless it
-    /// `stands_alone`, it may show that earlier transactions were steps of the same upgrade.
-    fn add(&mut self, mut commit: Period, stands_alone: bool) -> Result<()> {
+    /// Adds a commit, whose phase applies if it changes the schema version.
+    fn add(&mut self, mut commit: Period, extent: Extent) -> Result<()> {
         let before = std::mem::replace(&mut self.version, SchemaVersion::read(&commit.to)?);
         if before == self.version {
             commit.phase = Phase::Edits;
-        } else if commit.phase == Phase::Upgrade && !stands_alone {
+        } else if commit.phase == Phase::Upgrade && extent == Extent::MayIncludeEarlier {
             let is_recorded =
                 before.stamp != self.version.stamp && !self.version.stamp.is_unfinished;
             // `open` is the period that has begun an upgrade which is not recorded yet.

@@ -25,6 +25,13 @@ struct OrphanCase<'m> {
     changed: Option<Row<'m>>,
 }
 
+/// What has happened to the parent row of an orphan.
+#[derive(Clone, Copy, PartialEq)]
+enum ParentChange {
+    Deleted,
+    NewKey,
+}
+
 impl<'m> Resolver<'m> {
     /// Lists the new orphans as unresolved conflicts.
     pub(crate) fn list_orphans(&mut self, orphans: &[Orphan<'m>]) -> Result<()> {
@@ -248,27 +255,33 @@ impl<'m> Resolver<'m> {
 
     /// Follows the action of a case through all descendants, and returns the rows that forbid it.
     fn follow(&mut self, case: &OrphanCase<'m>) -> Result<Vec<Orphan<'m>>> {
-        // The flag is true if the parent row is deleted, and false if it only has another key.
-        let mut queue = vec![(case.orphan.clone(), case.changed.is_none())];
+        let first = match case.changed {
+            Some(_) => ParentChange::NewKey,
+            None => ParentChange::Deleted,
+        };
+        let mut queue = vec![(case.orphan.clone(), first)];
         let mut blockers = Vec::new();
-        while let Some((orphan, is_deleted)) = queue.pop() {
+        while let Some((orphan, parent)) = queue.pop() {
             let Some(orphan) = self.refreshed(&orphan)? else {
                 continue;
             };
             let Orphan { key, ref row } = orphan;
-            let (action, event) = if is_deleted {
-                (key.on_delete, "is deleted")
-            } else {
-                (key.on_update, "has another key")
+            let (action, event) = match parent {
+                ParentChange::Deleted => (key.on_delete, "is deleted"),
+                ParentChange::NewKey => (key.on_update, "has another key"),
             };
             if self.pinned.contains(&row.key()) {
                 blockers.push(orphan);
-            } else if is_deleted && action == Cascade {
+            } else if parent == ParentChange::Deleted && action == Cascade {
                 self.delete(row)?;
                 self.report_orphan(&orphan, case.side, None, event)?;
                 for key in self.model.keys_to(row.relation) {
                     let children = self.merged.children(self.model, key, &row.pick(&key.to))?;
-                    queue.extend(children.into_iter().map(|row| (Orphan { key, row }, true)));
+                    queue.extend(
+                        children
+                            .into_iter()
+                            .map(|row| (Orphan { key, row }, ParentChange::Deleted)),
+                    );
                 }
             } else if let Some(reset) = self.reset(&orphan, action)? {
                 // `reset` has followed SET NULL or SET DEFAULT, and no constraint has forbidden it.

@@ -63,13 +63,11 @@ impl<'s> Diff<'s> {
     }
 
     /// Returns a plan without changes, which the later stages fill.
-    pub(crate) fn empty_plan(&self, rules: &Rules, is_undo: bool) -> MergePlan {
+    pub(crate) fn empty_plan(&self, rules: &Rules) -> MergePlan {
         let rules = rules.clone();
-        // A sibling is an empty spool that keeps its data in the same place.
         let by_hidden_rowid = self.theirs.sibling();
         MergePlan {
             source_changed: true,
-            is_undo,
             rules,
             by_hidden_rowid,
             ..MergePlan::default()

@@ -19,7 +19,7 @@ use std::collections::{HashMap, HashSet};
 use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
 
-use self::moves::{AppliedTo, Moves, Part};
+use self::moves::{InsertedRowids, Moves, Part};
 use self::shape::{ChangeWriter, Shape, bytes, take};
 use self::values::{MergedValues, RuleContext, ValueRules};
 use super::diff::Schemas;
@@ -35,7 +35,7 @@ use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::rules::Rules;
 use crate::spool::{Spool, each};
-use crate::three_way::Pair;
+use crate::three_way::{Pair, Side};
 use crate::virtual_tables::replaced::Replacements;
 
 /// The inputs of the merge of rows.
@@ -377,7 +377,6 @@ impl<'m> Rows<'m> {
                     changes.iter().all(|(_, change)| change.op == Op::Insert)
                 })
             };
-            // `is_document` is true for a full-text table that is merged by its documents.
             if !self.sides.replaced.is_document(part.lineage)
                 && is_inserted(&theirs)
                 && is_inserted(&ours)
@@ -421,15 +420,16 @@ impl<'m> Rows<'m> {
             .iter()
             .map(|(part, shape)| (&shape.name[..], *part))
             .collect();
-        // With `reinserts`, an insert gets an unused rowid. A conflicting insert restores a deleted
-        // row, whose old rowid a moved row may have taken.
-        let renumbered = |output: ChangeWriter, of, reinserts| {
-            self.sides.moves.renumbered(output.0, of, &names, reinserts)
+        // A conflicting insert gets an unused rowid, because it restores a deleted row, whose old
+        // rowid a moved row may have taken.
+        let renumbered = |output: ChangeWriter, of, inserted| {
+            self.sides.moves.renumbered(output.0, of, &names, inserted)
         };
-        plan.changes = renumbered(output.changes, AppliedTo::Ours, false)?;
-        plan.conflicting = renumbered(output.conflicting, AppliedTo::Ours, true)?;
-        plan.replayed = renumbered(replayed.changes, AppliedTo::Theirs, false)?;
-        plan.conflicting_replayed = renumbered(replayed.conflicting, AppliedTo::Theirs, true)?;
+        plan.changes = renumbered(output.changes, Side::Ours, InsertedRowids::AsGiven)?;
+        plan.conflicting = renumbered(output.conflicting, Side::Ours, InsertedRowids::Unused)?;
+        plan.replayed = renumbered(replayed.changes, Side::Theirs, InsertedRowids::AsGiven)?;
+        plan.conflicting_replayed =
+            renumbered(replayed.conflicting, Side::Theirs, InsertedRowids::Unused)?;
         plan.appended = output.appended.0;
         plan.appended_replayed = replayed.appended.0;
         plan.conflicts.extend(output.conflicts);

@@ -34,6 +34,7 @@ use maniac_store::Snapshot;
 use crate::error::MergeError;
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::{Spool, each};
+use crate::three_way::Side;
 
 /// Identifies the rows of one table that are keyed in the same way: by the table's key, or by rowid
 /// because their key has a NULL.
@@ -75,11 +76,11 @@ pub(crate) struct Moves {
     pub unmatched: BTreeSet<usize>,
 }
 
-/// The side whose rows a changeset will be applied to.
-#[derive(Clone, Copy)]
-pub(crate) enum AppliedTo {
-    Ours,
-    Theirs,
+/// The rowids that the inserts of a changeset get.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum InsertedRowids {
+    AsGiven,
+    Unused,
 }
 
 /// One side of the merge.
@@ -216,17 +217,17 @@ impl Moves {
     }
 
     /// Translates a changeset from the ancestor's rowids to those of the side `of`. `names` maps
-    /// its table names to parts. With `reinserts`, inserted rows get unused rowids.
+    /// its table names to parts.
     pub(crate) fn renumbered(
         &self,
         changeset: Spool,
-        of: AppliedTo,
+        of: Side,
         names: &HashMap<&str, Part>,
-        reinserts: bool,
+        inserted: InsertedRowids,
     ) -> Result<Spool, MergeError> {
         let moved = match of {
-            AppliedTo::Ours => &self.ours,
-            AppliedTo::Theirs => &self.theirs,
+            Side::Ours => &self.ours,
+            Side::Theirs => &self.theirs,
         };
         if moved.is_empty() {
             return Ok(changeset);
@@ -239,7 +240,7 @@ impl Moves {
             let Some(moved) = moved.get(part) else {
                 return out.push(&header, &change);
             };
-            if change.op == Op::Insert && reinserts {
+            if change.op == Op::Insert && inserted == InsertedRowids::Unused {
                 let next = free.entry(*part).or_default();
                 let record = with_rowid(*next, change.keyed());
                 *next += 1;

@@ -30,8 +30,7 @@ enum Method {
     Extreme(Ordering),
     /// The side with the larger value in this field wins.
     NewestBy(usize),
-    PreferOurs,
-    PreferTheirs,
+    Prefer(Side),
 }
 
 /// The rules for the fields of a merged table.
@@ -101,11 +100,10 @@ impl MergedValues {
     }
 
     /// Notes that a rule has chosen one side's value of field `n`.
-    fn supersede(&mut self, n: usize, ours_wins: bool) {
-        let resolution = if ours_wins {
-            Resolution::Omitted
-        } else {
-            Resolution::Replaced
+    fn supersede(&mut self, n: usize, winner: Side) {
+        let resolution = match winner {
+            Side::Ours => Resolution::Omitted,
+            Side::Theirs => Resolution::Replaced,
         };
         self.superseded.push((n, resolution));
     }
@@ -167,9 +165,9 @@ impl<'t> ValueRules<'t> {
                 Some(Rule::Min) => Method::Extreme(Ordering::Less),
                 _ if let Some(Rule::Prefer(side)) = rules.of_column(table, &column.name) => {
                     if *side == Policy::Ours {
-                        Method::PreferOurs
+                        Method::Prefer(Side::Ours)
                     } else {
-                        Method::PreferTheirs
+                        Method::Prefer(Side::Theirs)
                     }
                 }
                 // A column that has the time for others takes the later time itself.
@@ -257,8 +255,7 @@ impl<'t> ValueRules<'t> {
                 let field = if order == winning { here } else { there };
                 field.value()
             };
-            // The result is `None` if the method cannot decide.
-            let result = match method {
+            let decided = match method {
                 Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
                 Method::Sum => sum(&start, here, there),
                 // Two values agree only if neither side has changed the count.
@@ -267,11 +264,10 @@ impl<'t> ValueRules<'t> {
                     .filter(|value| here == there && *value == start),
                 _ if here == there => here.value(),
                 Method::Plain => None,
-                Method::PreferOurs | Method::PreferTheirs => {
-                    let ours_wins = method == Method::PreferOurs;
-                    merged.supersede(n, ours_wins);
+                Method::Prefer(side) => {
+                    merged.supersede(n, side);
                     // In a swapped merge, `there` is our value.
-                    if ours_wins == shape.is_swapped {
+                    if (side == Side::Ours) == shape.is_swapped {
                         there.value()
                     } else {
                         here.value()
@@ -280,14 +276,19 @@ impl<'t> ValueRules<'t> {
                 Method::Extreme(winning) => order(n).and_then(|order| winner(order, winning)),
                 Method::NewestBy(time) => match order(time) {
                     Some(order) => {
-                        merged.supersede(n, order.is_gt());
+                        let newer = if order.is_gt() {
+                            Side::Ours
+                        } else {
+                            Side::Theirs
+                        };
+                        merged.supersede(n, newer);
                         winner(order, Ordering::Greater)
                     }
                     None => None,
                 },
             };
 
-            if let Some(result) = result {
+            if let Some(result) = decided {
                 push_value(&mut merged.ours, &result);
                 push_value(&mut merged.theirs, &result);
             } else {
@@ -311,7 +312,7 @@ impl<'t> ValueRules<'t> {
     fn reason(&self, column: &str, method: Method) -> Option<String> {
         let name = format!("{}.{column}", self.table.name);
         Some(match method {
-            Method::Plain | Method::PreferOurs | Method::PreferTheirs => return None,
+            Method::Plain | Method::Prefer(_) => return None,
             Method::Counted => {
                 format!(
                     "{name} is a counter; maniac_merge_rule('{name}', 'sum') adds independent changes"

@@ -46,6 +46,20 @@ const INCOMPLETE: &str =
 const RENUMBERED: &str =
     "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
 
+/// What identifies the rows of a virtual table.
+#[derive(Clone, Copy, PartialEq)]
+enum RowKey {
+    Rowid,
+    FirstColumn,
+}
+
+/// Whether their side has changed the shadow tables of an index.
+#[derive(Clone, Copy, PartialEq)]
+enum TheirIndex {
+    Unchanged,
+    Changed,
+}
+
 /// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
 /// lineage and decision are rewritten to have the columns of those rows.
 pub(crate) struct Merge<'m> {
@@ -200,7 +214,9 @@ impl Merge<'_> {
             }
             // The index stays ours, and `false` says that no change of theirs to it is merged. Its
             // content table may still change.
-            (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
+            (Some(ours), theirs) if !drop => {
+                self.index_of_other_table(ours, theirs, TheirIndex::Unchanged)
+            }
             _ => Ok(()),
         }
     }
@@ -281,7 +297,7 @@ impl Merge<'_> {
         match &theirs.content {
             Content::Documents { columns } => {
                 // Documents are identified by their rowids, so they have no key column.
-                self.set_columns(n, columns, false);
+                self.set_columns(n, columns, RowKey::Rowid);
                 if let Some(stored) = theirs.shadow("content") {
                     read::inserts(self.theirs, stored, name, &mut out)?;
                 }
@@ -289,7 +305,7 @@ impl Merge<'_> {
             }
             Content::Entries { columns, .. } => {
                 // The first column of an R-Tree is its key.
-                self.set_columns(n, columns, true);
+                self.set_columns(n, columns, RowKey::FirstColumn);
                 let entries = read::entries(self.theirs, theirs)?;
                 // The changes from an empty tree insert all entries.
                 read::changes(name, columns.len(), &Default::default(), &entries, &mut out);
@@ -358,9 +374,9 @@ impl Merge<'_> {
         }
     }
 
-    /// Makes the row merge treat a virtual table as a table with these columns. With `has_key`, the
-    /// first column is the primary key.
-    fn set_columns(&mut self, n: usize, columns: &[String], has_key: bool) {
+    /// Makes the row merge treat a virtual table as a table with these columns.
+    fn set_columns(&mut self, n: usize, columns: &[String], row_key: RowKey) {
+        let has_key = row_key == RowKey::FirstColumn;
         let with_rows = |table: &Arc<Table>| {
             let column = |name: &String| Column {
                 name: name.clone(),
@@ -436,14 +452,14 @@ impl Merge<'_> {
         let changed_there = versions.touched(self.changed_there);
         if !changed_there {
             // They have not changed the index, but perhaps its content table.
-            return self.index_of_other_table(ours, Some(theirs), false);
+            return self.index_of_other_table(ours, Some(theirs), TheirIndex::Unchanged);
         }
         if ours.content != Content::Opaque {
             self.take_settings(ours, replaced);
         }
         match &ours.content {
             Content::Documents { columns } => {
-                self.set_columns(n, columns, false);
+                self.set_columns(n, columns, RowKey::Rowid);
                 for table in versions.each() {
                     if let Some(content) = table.shadow("content") {
                         replaced.rules.insert(
@@ -464,7 +480,7 @@ impl Merge<'_> {
                 self.add_step(ours, IndexStep::Write);
             }
             Content::Entries { columns, .. } => {
-                self.set_columns(n, columns, true);
+                self.set_columns(n, columns, RowKey::FirstColumn);
                 // If both sides recreated the table differently from the ancestor, it starts empty.
                 let before = match versions.base {
                     Some(base) if base.content == ours.content => read::entries(self.base, base)?,
@@ -515,7 +531,7 @@ impl Merge<'_> {
                 {
                     self.take_rows(ours, theirs, replaced);
                 } else {
-                    self.index_of_other_table(ours, Some(theirs), true)?;
+                    self.index_of_other_table(ours, Some(theirs), TheirIndex::Changed)?;
                 }
             }
             Content::Opaque if !changed_here => {
@@ -608,14 +624,14 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Plans to rebuild our external-content index if the merge makes it stale. `changed_there` is
-    /// true if their side has changed the index.
+    /// Plans to rebuild our external-content index if the merge makes it stale.
     fn index_of_other_table(
         &mut self,
         ours: &VirtualTable,
         theirs: Option<&VirtualTable>,
-        changed_there: bool,
+        their_index: TheirIndex,
     ) -> Result<()> {
+        let changed_there = their_index == TheirIndex::Changed;
         let Content::External { table, .. } = &ours.content else {
             return Ok(());
         };

@@ -110,12 +110,7 @@ pub(crate) fn plan(
             let Some(object) = here.or(there).or(before) else {
                 continue;
             };
-            let conflict = Conflict::of_object(
-                &key.0,
-                &object.name,
-                reason(here.is_some(), there.is_some()),
-                policy,
-            );
+            let conflict = Conflict::of_object(&key.0, &object.name, reason(here, there), policy);
             plan.schema_conflicts.push(Conflict {
                 old: text(before),
                 current: text(here),
@@ -180,11 +175,11 @@ fn merge_object(
     })
 }
 
-fn reason(exists_here: bool, exists_there: bool) -> &'static str {
-    match (exists_here, exists_there) {
-        (true, true) => "changed differently on both branches",
-        (true, false) => "changed on this branch, dropped on the other",
-        (false, _) => "dropped on this branch, changed on the other",
+fn reason(here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> &'static str {
+    match (here, there) {
+        (Some(_), Some(_)) => "changed differently on both branches",
+        (Some(_), None) => "changed on this branch, dropped on the other",
+        (None, _) => "dropped on this branch, changed on the other",
     }
 }
 
