@@ -10,7 +10,7 @@ use rusqlite::Connection;
 
 use crate::apply::guard::SettingsGuard;
 use crate::apply::key_collisions::{BranchKeys, misplaced_rows};
-use crate::apply::plan::execute_plan;
+use crate::apply::plan::{Execution, execute_plan};
 use crate::apply::savepoint::Savepoint;
 use crate::apply::virtual_tables;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
@@ -155,11 +155,8 @@ impl Check<'_> {
                 let rules = matching.identities.rules_in(stored)?;
                 relocate(db, stored, &matching.alignment.sides.ours, &rules)?;
             }
-            // A returned table has rejected our rows. Roll back, and plan to fill it with theirs
-            // first.
-            if let Some(table) =
-                execute_plan(db, &plan, policy, guard, Pair { ours, theirs }, applied)?
-            {
+            let execution = execute_plan(db, &plan, policy, guard, Pair { ours, theirs }, applied)?;
+            if let Execution::Replan { table } = execution {
                 theirs_first.insert(table);
                 continue;
             }

@@ -7,6 +7,7 @@ pub(crate) mod engine;
 pub(crate) mod foreign_keys;
 pub(crate) mod guard;
 mod integrity;
+mod key_check;
 pub(crate) mod key_collisions;
 mod key_watch;
 mod objects;
