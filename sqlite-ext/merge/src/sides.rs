@@ -502,37 +502,8 @@ impl<'m> Sides<'m> {
             Some(matching) => matching.plan(&self.bases, self.snapshots(), policy, &plan_from)?,
             None => plan_from(&self.bases)?,
         };
-        // Add the outcome for the ids of an undo that later rows have taken.
-        self.reused.add_to(&mut plan);
-        let repetition = self.repetition(&plan)?;
-        plan.refusals.extend(repetition);
-        if self.options.scope.is_some() {
-            let undone = match self.source {
-                Incoming::Revert { before, .. } => Some(before),
-                _ => None,
-            };
-            pruned::add_conflicts_of_undo(self.versions(), undone, policy, &mut plan)?;
-        }
-
-        // This is the side whose rows would get new ids.
-        let mover = if self.keeper == Side::Theirs && self.matching.is_some() {
-            &self.ours
-        } else {
-            &self.theirs
-        };
-        // Do not advise renumbering if a column may hold these ids beside those of other tables.
-        let withheld = polymorphic::withhold_renumbering(&mut plan, &self.bases.newest, mover)?;
-        let checks_references = self
-            .options
-            .scope
-            .as_ref()
-            .is_some_and(|scope| !scope.ignores_foreign_keys);
-        if checks_references && policy == Policy::Ours {
-            // This policy would omit the restored row, and give its references to the later one, so
-            // it is refused.
-            plan.refusals.extend(withheld);
-        }
-
+        self.add_conflicts_of_undo(policy, &mut plan)?;
+        self.withhold_renumbering(policy, &mut plan)?;
         match self.source {
             Incoming::Revert { before, after } => {
                 // Refuse to mix a later write with another row that the undo brings back under its
@@ -548,7 +519,54 @@ impl<'m> Sides<'m> {
             Incoming::Branch(_) | Incoming::Origin => {}
         }
 
-        // If our side keeps its ids, the planner must not have renumbered any of our rows.
+        self.refuse_renumbering_of_keeper(&mut plan);
+        self.add_undeclared_indexes(policy, &mut plan)?;
+
+        plan.conflicts
+            .extend(self.upgrade.conflicts.iter().cloned());
+        // An upgraded base already has their migration, but the merge must still be recorded.
+        plan.source_changed |= self.upgrade.base.is_some();
+        Ok(plan)
+    }
+
+    /// Adds what an undo does about taken ids, and its refusals that only the history shows.
+    fn add_conflicts_of_undo(&self, policy: Policy, plan: &mut MergePlan) -> Result<()> {
+        self.reused.add_to(plan);
+        let repetition = self.repetition(plan)?;
+        plan.refusals.extend(repetition);
+        if self.options.scope.is_some() {
+            let undone = match self.source {
+                Incoming::Revert { before, .. } => Some(before),
+                _ => None,
+            };
+            pruned::add_conflicts_of_undo(self.versions(), undone, policy, plan)?;
+        }
+        Ok(())
+    }
+
+    /// Withholds the advice to renumber ids that a column may hold beside those of other tables.
+    fn withhold_renumbering(&self, policy: Policy, plan: &mut MergePlan) -> Result<()> {
+        let mover = if self.keeper == Side::Theirs && self.matching.is_some() {
+            &self.ours
+        } else {
+            &self.theirs
+        };
+        let withheld = polymorphic::withhold_renumbering(plan, &self.bases.newest, mover)?;
+        let checks_references = self
+            .options
+            .scope
+            .as_ref()
+            .is_some_and(|scope| !scope.ignores_foreign_keys);
+        if checks_references && policy == Policy::Ours {
+            // This policy would omit the restored row, and give its references to the later one, so
+            // it is refused.
+            plan.refusals.extend(withheld);
+        }
+        Ok(())
+    }
+
+    /// Refuses the merge if the planner has renumbered our rows, although our side keeps its ids.
+    fn refuse_renumbering_of_keeper(&self, plan: &mut MergePlan) {
         if self.keeper == Side::Ours
             && let Some(Renumbered { table, old, .. }) = plan.renumbered.first()
         {
@@ -558,8 +576,11 @@ impl<'m> Sides<'m> {
             plan.refusals
                 .push(Conflict::broken("table", table, &reason));
         }
+    }
 
-        // An index without triggers or a rule cannot follow rows that have moved.
+    /// Adds a conflict for each index without triggers or a rule, if rows have moved. Such an index
+    /// cannot follow them.
+    fn add_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) -> Result<()> {
         if let Some(matching) = &self.matching
             && matching.alignment.sides.iter().any(|ids| !ids.is_empty())
         {
@@ -573,11 +594,6 @@ impl<'m> Sides<'m> {
             });
             plan.schema_conflicts.extend(conflicts);
         }
-
-        plan.conflicts
-            .extend(self.upgrade.conflicts.iter().cloned());
-        // An upgraded base already has their migration, but the merge must still be recorded.
-        plan.source_changed |= self.upgrade.base.is_some();
-        Ok(plan)
+        Ok(())
     }
 }

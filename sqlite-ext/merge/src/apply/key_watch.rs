@@ -45,27 +45,9 @@ impl KeyWatch {
             if !is_touched(&key.child) && !is_touched(&key.parent) {
                 continue;
             }
-            let from = plain_columns(
-                &plan.tables,
-                &key.child,
-                key.columns.iter().map(|(from, _)| Some(from)),
-            );
-            let to = plain_columns(
-                &plan.tables,
-                &key.parent,
-                key.columns.iter().map(|(_, to)| to.as_ref()),
-            );
-            let (Some(from), Some(to)) = (from, to) else {
+            let Some((from, to)) = watchable_columns(&plan.tables, &key) else {
                 return Ok(None);
             };
-            // IN would not convert a child's number to its parent's text, so use the full check.
-            if from
-                .iter()
-                .zip(&to)
-                .any(|(from, to)| to.affinity == Affinity::Text && from.affinity != to.affinity)
-            {
-                return Ok(None);
-            }
 
             let [from, to] = [from, to].map(|columns| {
                 Vec::from_iter(columns.iter().map(|column| quote_identifier(&column.name)))
@@ -154,6 +136,32 @@ impl KeyWatch {
         db.execute_batch(&self.cleanup)?;
         Ok(conflicts)
     }
+}
+
+/// Returns the referring and the referenced columns, or `None` if the key needs the full check.
+fn watchable_columns<'k>(
+    schema: &'k Schema,
+    key: &'k ForeignKey,
+) -> Option<(Vec<&'k Column>, Vec<&'k Column>)> {
+    let from = plain_columns(
+        schema,
+        &key.child,
+        key.columns.iter().map(|(from, _)| Some(from)),
+    )?;
+    let to = plain_columns(
+        schema,
+        &key.parent,
+        key.columns.iter().map(|(_, to)| to.as_ref()),
+    )?;
+    // IN would not convert a child's number to its parent's text.
+    let needs_conversion = from
+        .iter()
+        .zip(&to)
+        .any(|(from, to)| to.affinity == Affinity::Text && from.affinity != to.affinity);
+    if needs_conversion {
+        return None;
+    }
+    Some((from, to))
 }
 
 /// Returns the columns, if all exist, are compared bytewise, and are not generated.

@@ -120,6 +120,33 @@ struct DeclaredColumn {
     key_position: u8,
 }
 
+fn declared_columns(
+    db: &Connection,
+    schema: &str,
+    table: &str,
+) -> rusqlite::Result<Vec<DeclaredColumn>> {
+    let mut statement = db.prepare(
+        "SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid",
+    )?;
+    let rows = statement.query_map((table, schema), |row| {
+        Ok(DeclaredColumn {
+            name: row.get(0)?,
+            key_position: row.get(1)?,
+        })
+    })?;
+    rows.collect()
+}
+
+/// Returns true if a table has the columns of a changeset, which have these positions in the key.
+/// It may have further columns outside its key, which take their defaults.
+fn matches_key(columns: &[DeclaredColumn], key_positions: &[u8]) -> bool {
+    key_positions.len() <= columns.len()
+        && columns
+            .iter()
+            .enumerate()
+            .all(|(n, column)| *key_positions.get(n).unwrap_or(&0) == column.key_position)
+}
+
 /// The table that a section of a changeset applies to.
 pub(crate) struct TargetTable {
     pub name: String,
@@ -155,16 +182,7 @@ impl TargetTable {
             return refuse("changes to SQLite's internal tables cannot be applied");
         }
 
-        let mut statement = db.prepare(
-            "SELECT name, pk FROM main.pragma_table_xinfo(?1, ?2) WHERE hidden = 0 ORDER BY cid",
-        )?;
-        let rows = statement.query_map((target.table, schema), |row| {
-            Ok(DeclaredColumn {
-                name: row.get(0)?,
-                key_position: row.get(1)?,
-            })
-        })?;
-        let mut columns = rows.collect::<rusqlite::Result<Vec<_>>>()?;
+        let mut columns = declared_columns(db, schema, target.table)?;
         if columns.is_empty() {
             return refuse("there is no such table here");
         }
@@ -213,14 +231,7 @@ impl TargetTable {
             );
         }
 
-        // The table may have more columns than the changeset. These take their defaults, and
-        // must have the key position 0, which means that they are not part of the key.
-        let same_key = header.columns() <= columns.len()
-            && columns
-                .iter()
-                .enumerate()
-                .all(|(n, column)| *header.key.get(n).unwrap_or(&0) == column.key_position);
-        if !same_key {
+        if !matches_key(&columns, header.key) {
             return refuse("its columns or its key do not match the changeset");
         }
 
@@ -548,6 +559,34 @@ impl<'c> CheckedUpdates<'c> {
             // The caller defers such a change, and retries it later.
             Err(error) if is_constraint(&error) => Ok(false),
             rows => Ok(rows? > 0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DeclaredColumn, matches_key};
+
+    #[test]
+    fn a_table_may_only_add_columns_outside_its_key() {
+        let cases: [(&[u8], &[u8], bool); 6] = [
+            (&[1, 0], &[1, 0], true),
+            (&[1, 0, 0], &[1, 0], true),
+            (&[1, 0], &[1, 0, 0], false),
+            (&[1, 0, 2], &[1, 0], false),
+            (&[1, 2], &[2, 1], false),
+            (&[0, 1], &[1, 0], false),
+        ];
+        for (table, changeset, expected) in cases {
+            let columns = Vec::from_iter(table.iter().map(|&key_position| DeclaredColumn {
+                name: String::new(),
+                key_position,
+            }));
+            assert_eq!(
+                matches_key(&columns, changeset),
+                expected,
+                "{table:?} {changeset:?}"
+            );
         }
     }
 }

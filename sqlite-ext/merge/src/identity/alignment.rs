@@ -143,32 +143,7 @@ impl Aligner<'_> {
         let rows = Pair { ours, theirs };
         let tracer = Tracer::new(self.ledger, table);
 
-        // Collect the ids whose rows may have moved.
-        let mut suspects = BTreeSet::new();
-        for side in Side::BOTH {
-            let other = side.other();
-            // A row that has taken the id of another one looks like an update.
-            let updated = changed_ids(&changes[side], table, Op::Update)?;
-            // The other side's AUTOINCREMENT counter shows which ids it has used. If it has no row
-            // with such an id, it has deleted that row.
-            if let Some(counter) = rows[other].counter()? {
-                let inserted = changed_ids(&changes[side], table, Op::Insert)?;
-                for &id in inserted.iter().chain(&updated) {
-                    if id <= counter && !rows[other].has(id)? {
-                        out.freed[other].push((table.to_owned(), id));
-                    }
-                }
-            }
-            suspects.extend(updated);
-            suspects.extend(tracer.changed_ids(self.base, self.sides[side])?);
-
-            // A row that an undo or a reset has moved to another id looks deleted.
-            let deleted = changed_ids(&changes[side], table, Op::Delete)?;
-            if !deleted.is_empty() {
-                let moved_ids = self.ledger.moved_ids(table)?;
-                suspects.extend(deleted.into_iter().filter(|id| moved_ids.contains(id)));
-            }
-        }
+        let suspects = self.suspects(table, &tracer, &rows, changes, out)?;
 
         let source = &rows.theirs.snapshot;
         // For a pull, note the origin's deletions from a table with AUTOINCREMENT.
@@ -210,14 +185,15 @@ impl Aligner<'_> {
         // These are the mover's rows that come from the base. Each gets its id in this loop.
         let inherited = BTreeSet::from_iter(moving.iter().flatten());
         for ((&old, kept), moving) in suspects.iter().flatten().zip(kept).zip(&moving) {
-            // `None` means that the side has deleted the row.
-            let id = match (kept, *moving) {
-                (Some(id), _) => id,
-                (None, Some(id)) if !rows[keeper].has(id)? => id,
-                // Both have deleted the row, so it can keep its id in the base unless that is
-                // reused.
-                (None, None) if !rows[keeper].has(old)? && !rows[mover].has(old)? => old,
-                (None, _) => unused_id()?,
+            let traced = TracedIds {
+                base: old,
+                keeper: kept,
+                mover: *moving,
+            };
+            let has_row = |side: Side, id| rows[side].has(id);
+            let id = match traced.common_id(keeper, has_row)? {
+                Some(id) => id,
+                None => unused_id()?,
             };
             out.base.insert(table, old, id);
             out.sides[mover].insert(table, moving.unwrap_or(id), id);
@@ -226,6 +202,72 @@ impl Aligner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the ids whose rows may have moved, and notes in `out` those that a side has freed.
+    fn suspects(
+        &self,
+        table: &str,
+        tracer: &Tracer<'_>,
+        rows: &Pair<RowsById>,
+        changes: &Pair<Spool>,
+        out: &mut Alignment,
+    ) -> Result<BTreeSet<i64>> {
+        let mut suspects = BTreeSet::new();
+        for side in Side::BOTH {
+            let other = side.other();
+            // A row that has taken the id of another one looks like an update.
+            let updated = changed_ids(&changes[side], table, Op::Update)?;
+            // The other side's AUTOINCREMENT counter shows which ids it has used. If it has no row
+            // with such an id, it has deleted that row.
+            if let Some(counter) = rows[other].counter()? {
+                let inserted = changed_ids(&changes[side], table, Op::Insert)?;
+                for &id in inserted.iter().chain(&updated) {
+                    if id <= counter && !rows[other].has(id)? {
+                        out.freed[other].push((table.to_owned(), id));
+                    }
+                }
+            }
+            suspects.extend(updated);
+            suspects.extend(tracer.changed_ids(self.base, self.sides[side])?);
+
+            // A row that an undo or a reset has moved to another id looks deleted.
+            let deleted = changed_ids(&changes[side], table, Op::Delete)?;
+            if !deleted.is_empty() {
+                let moved_ids = self.ledger.moved_ids(table)?;
+                suspects.extend(deleted.into_iter().filter(|id| moved_ids.contains(id)));
+            }
+        }
+        Ok(suspects)
+    }
+}
+
+/// The ids of a row of the base. A side that has deleted the row has none.
+#[derive(Clone, Copy, Debug)]
+struct TracedIds {
+    base: i64,
+    keeper: Option<i64>,
+    mover: Option<i64>,
+}
+
+impl TracedIds {
+    /// Returns the id that the row gets in all versions, or `None` if it needs an unused one.
+    fn common_id(
+        self,
+        keeper: Side,
+        has_row: impl Fn(Side, i64) -> Result<bool>,
+    ) -> Result<Option<i64>> {
+        Ok(match (self.keeper, self.mover) {
+            (Some(id), _) => Some(id),
+            (None, Some(id)) if !has_row(keeper, id)? => Some(id),
+            // Both have deleted the row, so it can keep its id in the base unless that is reused.
+            (None, None)
+                if !has_row(keeper, self.base)? && !has_row(keeper.other(), self.base)? =>
+            {
+                Some(self.base)
+            }
+            (None, _) => None,
+        })
     }
 }
 
@@ -339,5 +381,32 @@ impl Alignment {
             }
         }
         Ok(moved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Side, TracedIds};
+
+    #[test]
+    fn a_row_keeps_an_id_unless_another_row_has_it() {
+        // Our side is the keeper, and the row has the id 1 in the base.
+        for (keeper, mover, other_row, expected) in [
+            (Some(2), Some(3), None, Some(2)),
+            (Some(2), None, Some((Side::Theirs, 2)), Some(2)),
+            (None, Some(3), None, Some(3)),
+            (None, Some(3), Some((Side::Ours, 3)), None),
+            (None, None, None, Some(1)),
+            (None, None, Some((Side::Ours, 1)), None),
+            (None, None, Some((Side::Theirs, 1)), None),
+        ] {
+            let traced = TracedIds {
+                base: 1,
+                keeper,
+                mover,
+            };
+            let id = traced.common_id(Side::Ours, |side, id| Ok(other_row == Some((side, id))));
+            assert_eq!(id.unwrap(), expected, "{traced:?} {other_row:?}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use maniac_base::{Version, checksum};
+use maniac_base::{BranchId, Version, checksum};
 use maniac_changeset::Op;
 use maniac_store::{Entry, Parents, Snapshot};
 
@@ -774,14 +774,7 @@ impl<'t> Tracer<'t> {
         let merged = self.rows_at(any_snapshot, at)?;
         // The kind is `None` if the merge is no longer in the log.
         let kind = merge_kind(any_snapshot, at)?;
-
-        // Read the ids that the merge has changed on each side.
-        let mut moves = Pair::from_fn(|_| BTreeMap::new());
-        for side in Side::BOTH {
-            let event = merge_event(any_snapshot.store(), at.1, parents.theirs.0, side);
-            moves[side].extend(self.ledger.of_event(&event, self.table)?);
-            moves[side].extend(start.ledger.of_event(&event, self.table)?);
-        }
+        let moves = self.moves_of_merge(start, at.1, parents.theirs.0)?;
 
         // Returns the ids of the rows that have come through one parent, if they are known.
         let through = |side: Side| {
@@ -849,6 +842,22 @@ impl<'t> Tracer<'t> {
             add_deletions(&mut fates, &earlier, [before.as_ref(), merged.as_ref()])?;
         }
         Ok(fates)
+    }
+
+    /// Reads the ids that a branch's merge of the version `source` has changed on each side.
+    fn moves_of_merge(
+        &self,
+        start: &TraceStart<'_>,
+        branch: BranchId,
+        source: Version,
+    ) -> Result<Pair<BTreeMap<i64, Option<i64>>>> {
+        let mut moves = Pair::from_fn(|_| BTreeMap::new());
+        for side in Side::BOTH {
+            let event = merge_event(start.base.store(), branch, source, side);
+            moves[side].extend(self.ledger.of_event(&event, self.table)?);
+            moves[side].extend(start.ledger.of_event(&event, self.table)?);
+        }
+        Ok(moves)
     }
 
     /// Clears the rows of one parent whose ids a merge has given to other rows of the other parent.

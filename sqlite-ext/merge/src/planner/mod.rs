@@ -58,6 +58,7 @@ pub(crate) use self::undo::scope::Scope;
 use crate::conflict::Policy;
 use crate::counters::Counters;
 use crate::error::MergeError;
+use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::three_way::{Pair, ThreeWay};
 use crate::trigger::TEMP_TRIGGERS_VERSION;
@@ -181,14 +182,7 @@ fn plan_undo(
     let mut plan = diff.empty_plan(rules);
     plan.is_undo = true;
 
-    // Leave out the changes outside the selected table or row.
-    let mut omitted = Omitted::default();
-    if let Some(table) = &scope.table {
-        let all = diff.theirs.tables();
-        diff.has_schema_changes = scope.select(table, &mut diff.schemas, &mut diff.theirs)?;
-        omitted.is_selection = true;
-        omitted.unselected = &all - &diff.theirs.tables();
-    }
+    let mut omitted = select_changes(&mut diff, scope)?;
     // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too. In
     // both cases they would miss changes, so the plan must not rely on them.
     plan.allows_temp_triggers = !diff.has_schema_changes
@@ -199,39 +193,12 @@ fn plan_undo(
     let diff = &mut matched.diff;
     // Later steps remove changes from `diff.theirs`, but their tables still count as changed.
     diff.also_changed = diff.theirs.tables();
-    // Refuse to undo the changes of a row whose id has passed to another row.
     if !scope.is_forced {
-        plan.shared_updates = shared_updates::find(rules, diff)?;
-        plan.refusals = shared_updates::exchanged_ids(snapshots, &plan.shared_updates)?;
-        for conflict in &mut plan.refusals {
-            if let Some(reason) = &mut conflict.reason {
-                *reason += ". To match rows by their ids, add --force or 'force'";
-            }
-        }
+        refuse_reused_ids(diff, rules, &mut plan)?;
     }
     // Columns with the rule 'sum' are undone by their differences, which keeps later increments.
     plan.increments = scope::take_increments(diff, rules)?;
-
-    // Decide the rows that later versions have written too.
-    if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
-        let schemas = &diff.schemas;
-        let counters = Counters::of(&diff.schemas.ours);
-        let has_inserts = diff
-            .theirs
-            .sections()
-            .iter()
-            .any(|section| section.updates < section.rows);
-        let overlap = Overlap {
-            later,
-            has_inserts,
-            schemas,
-            policy,
-            counters,
-            omitted: &mut omitted,
-            plan: &mut plan,
-        };
-        overlap.resolve(&mut diff.theirs)?;
-    }
+    resolve_later_writes(diff, scope, options, &mut omitted, &mut plan)?;
     // Set these conflicts aside, so that the merge of rows does not list their rows a second time.
     let overlapping = std::mem::take(&mut plan.conflicts);
 
@@ -266,4 +233,62 @@ fn plan_undo(
         });
     }
     Ok(plan)
+}
+
+/// Leaves out the changes outside the selected table or row.
+fn select_changes(diff: &mut Diff<'_>, scope: &Scope) -> Result<Omitted, MergeError> {
+    let mut omitted = Omitted::default();
+    if let Some(table) = &scope.table {
+        let all = diff.theirs.tables();
+        diff.has_schema_changes = scope.select(table, &mut diff.schemas, &mut diff.theirs)?;
+        omitted.is_selection = true;
+        omitted.unselected = &all - &diff.theirs.tables();
+    }
+    Ok(omitted)
+}
+
+/// Refuses to undo the changes of a row whose id has passed to another row.
+fn refuse_reused_ids(
+    diff: &Diff<'_>,
+    rules: &Rules,
+    plan: &mut MergePlan,
+) -> Result<(), MergeError> {
+    plan.shared_updates = shared_updates::find(rules, diff)?;
+    plan.refusals = shared_updates::exchanged_ids(diff.snapshots, &plan.shared_updates)?;
+    for conflict in &mut plan.refusals {
+        if let Some(reason) = &mut conflict.reason {
+            *reason += ". To match rows by their ids, add --force or 'force'";
+        }
+    }
+    Ok(())
+}
+
+/// Decides the rows that later versions have written too.
+fn resolve_later_writes(
+    diff: &mut Diff<'_>,
+    scope: &Scope,
+    MergeOptions { policy, rules, .. }: MergeOptions<'_>,
+    omitted: &mut Omitted,
+    plan: &mut MergePlan,
+) -> Result<(), MergeError> {
+    if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
+        let schemas = &diff.schemas;
+        let counters = Counters::of(&diff.schemas.ours);
+        let has_inserts = diff
+            .theirs
+            .sections()
+            .iter()
+            .any(|section| section.updates < section.rows);
+        let overlap = Overlap {
+            later,
+            has_inserts,
+            schemas,
+            policy,
+            counters,
+            omitted,
+            plan,
+        };
+        overlap.resolve(&mut diff.theirs)?;
+    }
+    Ok(())
 }

@@ -16,7 +16,7 @@ use super::rows;
 use super::rows::moves::{self, Moves};
 use super::rows::renumbering::{self, Renumbering};
 use super::rows::ruled_tables::LocalTables;
-use super::rows::searches::SearchInputs;
+use super::rows::searches::{SearchInputs, Searches};
 use super::rows::virtual_tables;
 use super::schema::columns::MergedTable;
 use super::schema::equal_constraints::has_equal_constraints;
@@ -275,59 +275,17 @@ impl<'s> Decided<'s> {
         plan: &mut MergePlan,
     ) -> Result<()> {
         let MergeOptions {
-            policy,
             rules,
             renumber,
             may_repeat,
-            is_upgraded,
             scope,
             ..
         } = options;
         let is_revert = scope.is_some_and(|scope| scope.is_revert);
-        let is_script = scope.is_some_and(|scope| scope.is_script);
-        let snapshots @ ThreeWay { base, ours, theirs } = self.diff.snapshots;
-        let changes = Pair {
-            ours: &self.diff.ours,
-            theirs: &self.diff.theirs,
-        };
-        let schemas = &mut self.diff.schemas;
-        let lineages = &mut self.lineages;
-        let decisions = &mut self.decisions;
 
         // Decide on the virtual tables first, because their rows replace those of shadow tables.
-        let searches = SearchInputs {
-            is_upgraded,
-            schemas,
-            snapshots,
-            changes,
-            lineages,
-            decisions,
-            rules,
-        };
-        // A script cannot compute the documents of a full-text index, so it has no such updates.
-        let searches = if is_script {
-            Default::default()
-        } else {
-            searches.find()?
-        };
-        let virtual_tables = virtual_tables::Merge {
-            schemas,
-            base,
-            ours,
-            theirs,
-            changed_here: &self.edited.here,
-            changed_there: &self.edited.there,
-            lineages,
-            decisions,
-            plan,
-            omitted,
-            may_resolve: policy != Policy::Abort,
-            searches: &searches,
-            is_pull: options.has_their_order,
-            is_script,
-            is_revert,
-        };
-        let replaced = &virtual_tables.run()?;
+        let (searches, replaced) = self.merge_virtual_tables(omitted, options, plan)?;
+        let replaced = &replaced;
 
         // `rewritten` replaces the changes of shadow tables by those of their virtual tables.
         let whole = &replaced.rewritten(self.refilled_rows()?, &replaced.whole)?;
@@ -363,6 +321,67 @@ impl<'s> Decided<'s> {
         }
         settings.counters(lineages, decisions, plan);
         Ok(())
+    }
+
+    /// Returns the full-text indexes that follow rows, and what replaces the other shadow tables.
+    fn merge_virtual_tables(
+        &mut self,
+        omitted: &Omitted,
+        options: MergeOptions<'_>,
+        plan: &mut MergePlan,
+    ) -> Result<(Searches, Replacements)> {
+        let MergeOptions {
+            policy,
+            rules,
+            is_upgraded,
+            scope,
+            ..
+        } = options;
+        let is_revert = scope.is_some_and(|scope| scope.is_revert);
+        let is_script = scope.is_some_and(|scope| scope.is_script);
+        let snapshots @ ThreeWay { base, ours, theirs } = self.diff.snapshots;
+        let changes = Pair {
+            ours: &self.diff.ours,
+            theirs: &self.diff.theirs,
+        };
+        let schemas = &mut self.diff.schemas;
+        let lineages = &mut self.lineages;
+        let decisions = &mut self.decisions;
+
+        let searches = SearchInputs {
+            is_upgraded,
+            schemas,
+            snapshots,
+            changes,
+            lineages,
+            decisions,
+            rules,
+        };
+        // A script cannot compute the documents of a full-text index, so it has no such updates.
+        let searches = if is_script {
+            Default::default()
+        } else {
+            searches.find()?
+        };
+        let virtual_tables = virtual_tables::Merge {
+            schemas,
+            base,
+            ours,
+            theirs,
+            changed_here: &self.edited.here,
+            changed_there: &self.edited.there,
+            lineages,
+            decisions,
+            plan,
+            omitted,
+            may_resolve: policy != Policy::Abort,
+            searches: &searches,
+            is_pull: options.has_their_order,
+            is_script,
+            is_revert,
+        };
+        let replaced = virtual_tables.run()?;
+        Ok((searches, replaced))
     }
 
     /// Adds the merged tables to the plan, and lists those that are overwritten or renamed.
@@ -424,7 +443,7 @@ impl<'s> Decided<'s> {
             schemas, settings, ..
         } = &self.diff;
         let lineages = &self.lineages;
-        let snapshots @ ThreeWay { base, ours, theirs } = self.diff.snapshots;
+        let snapshots = self.diff.snapshots;
 
         // Choose new ids for our rows that collide with theirs.
         let mut renumbering = Renumbering::default();
@@ -443,45 +462,63 @@ impl<'s> Decided<'s> {
         }
 
         // Take the moves out of the changes of keyless tables and of full-text documents.
-        let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
-            let mut content = HashMap::new();
-            for (n, lineage) in lineages.iter().enumerate() {
-                // A document whose rowid is the key of another table's row cannot have moved.
-                if replaced.is_document(n)
-                    && !replaced.keyed.contains(&n)
-                    && let Some(index) = &lineage.ours
-                    && let Some(table) = schema.table(&format!("{}_content", index.table.name))
-                {
-                    content.insert(n, table.clone());
-                }
-            }
-            // Documents can have moved only if the base is a draft, or has reached this side by a
-            // merge, since that renumbers them.
-            let may_have_moved =
-                !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
-            moves::Documents {
-                may_have_moved,
-                content,
-            }
-        });
+        let documents = Pair::from_fn(|side| self.documents(side, replaced));
         let here = moves::MergeSide {
-            snapshot: ours,
+            snapshot: snapshots.ours,
             changeset: here,
             present: Lineage::ours,
-            documents: &documents[0],
+            documents: &documents.ours,
         };
         let there = moves::MergeSide {
-            snapshot: theirs,
+            snapshot: snapshots.theirs,
             changeset: there,
             present: Lineage::theirs,
-            documents: &documents[1],
+            documents: &documents.theirs,
         };
         let mut moves = moves::extract(lineages, here, there)?;
         if !plan.renumbered.is_empty() {
             moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
         }
 
-        for (n, lineage) in lineages.iter().enumerate() {
+        self.report_moves(&moves, replaced, options.policy, plan);
+        Ok(moves)
+    }
+
+    /// Returns the full-text tables of a side whose documents only their rowids identify.
+    fn documents(&self, side: Side, replaced: &Replacements) -> moves::Documents {
+        let base = self.diff.snapshots.base;
+        let snapshot = self.diff.snapshots[side];
+        let schema = &self.diff.schemas[side];
+        let mut content = HashMap::new();
+        for (n, lineage) in self.lineages.iter().enumerate() {
+            // A document whose rowid is the key of another table's row cannot have moved.
+            if replaced.is_document(n)
+                && !replaced.keyed.contains(&n)
+                && let Some(index) = &lineage.ours
+                && let Some(table) = schema.table(&format!("{}_content", index.table.name))
+            {
+                content.insert(n, table.clone());
+            }
+        }
+        // Documents can have moved only if the base is a draft, or has reached this side by a
+        // merge, since that renumbers them.
+        let may_have_moved =
+            !content.is_empty() && (base.is_draft() || snapshot.merge_of(base).is_some());
+        moves::Documents {
+            may_have_moved,
+            content,
+        }
+    }
+
+    /// Lists the tables with moved rows in the plan, and adds their conflicts.
+    fn report_moves(
+        &self,
+        moves: &Moves,
+        replaced: &Replacements,
+        policy: Policy,
+        plan: &mut MergePlan,
+    ) {
+        for (n, lineage) in self.lineages.iter().enumerate() {
             if !moves.has(n) {
                 continue;
             }
@@ -496,9 +533,8 @@ impl<'s> Decided<'s> {
                 continue;
             };
             plan.schema_conflicts
-                .push(tables::conflict(lineage, reason.into(), options.policy));
+                .push(tables::conflict(lineage, reason.into(), policy));
         }
-        Ok(moves)
     }
 
     /// Adds a conflict for each index without triggers or a rule that may no longer fit its rows.

@@ -162,9 +162,8 @@ fn literal(text: &str) -> String {
     sql_literal(&Value::text(text))
 }
 
-/// Builds the frame. Fails if the plan overwrites data that a script could not compare first.
-/// `ours` is the current schema.
-fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
+/// Fails if the plan overwrites data that a script could not compare first.
+fn refuse_overwrites(plan: &MergePlan) -> Result<()> {
     // This step means that the shadow tables of a virtual table are copied as they are.
     let raw = plan
         .indexes
@@ -177,6 +176,12 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
              writes. Apply it instead"
         )));
     }
+    Ok(())
+}
+
+/// Builds the frame. `ours` is the current schema.
+fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
+    refuse_overwrites(plan)?;
 
     // Begin the transaction, and check by its length that the schema is unchanged.
     let mut touched = plan.touched_tables();

@@ -172,18 +172,7 @@ fn trace(
         }
     }
 
-    // At first, each table and column descends from itself.
-    let mut traced = Traced::new();
-    for table in &base.schema.tables {
-        let columns = (0..table.columns.len()).map(Some).collect();
-        traced.insert(
-            table.name.clone(),
-            TracedTable {
-                table: table.clone(),
-                columns,
-            },
-        );
-    }
+    let mut traced = unchanged(base.schema);
     let mut schema = base.schema.clone();
     let mut since = base.snapshot.version();
 
@@ -246,6 +235,22 @@ fn trace(
         }
     }
     Some(traced)
+}
+
+/// Returns the start of a trace, in which each table and column descends from itself.
+fn unchanged(schema: &Schema) -> Traced {
+    let mut traced = Traced::new();
+    for table in &schema.tables {
+        let columns = (0..table.columns.len()).map(Some).collect();
+        traced.insert(
+            table.name.clone(),
+            TracedTable {
+                table: table.clone(),
+                columns,
+            },
+        );
+    }
+    traced
 }
 
 /// Returns the state that the branch of `on_branch` had at a version of the store.

@@ -369,22 +369,14 @@ impl<'m> Rows<'m> {
             changes.push((header, change));
         })?;
 
-        // Note the keys that both sides have inserted, for `MergedRows::same_row`.
-        for row in &order {
-            let (part, key) = row;
-            let is_inserted = |side: &Keyed<'_>| {
-                side.get(row).is_some_and(|changes| {
-                    changes.iter().all(|(_, change)| change.op == Op::Insert)
-                })
-            };
-            if !self.sides.replaced.is_document(part.lineage)
-                && is_inserted(&theirs)
-                && is_inserted(&ours)
-            {
-                output.added_twice.insert(key.clone());
-            }
-        }
-
+        self.note_double_inserts(
+            &order,
+            Pair {
+                ours: &ours,
+                theirs: &theirs,
+            },
+            &mut output,
+        );
         self.values = self.value_rules(
             Pair {
                 ours: &ours,
@@ -414,7 +406,34 @@ impl<'m> Rows<'m> {
         }
         self.replay_unshared_changes(&theirs, &mut replayed)?;
 
-        // Translate the changesets to the rowids of the side that they are applied to.
+        self.finish(output, replayed, plan)
+    }
+
+    /// Notes those of the `rows` that both sides have inserted, for [`MergedRows::same_row`].
+    fn note_double_inserts(
+        &self,
+        rows: &[(Part, Vec<u8>)],
+        changes: Pair<&Keyed<'_>>,
+        output: &mut MergedRows,
+    ) {
+        for row in rows {
+            let (part, key) = row;
+            let is_inserted = |side: &Keyed<'_>| {
+                side.get(row).is_some_and(|changes| {
+                    changes.iter().all(|(_, change)| change.op == Op::Insert)
+                })
+            };
+            if !self.sides.replaced.is_document(part.lineage)
+                && is_inserted(changes.theirs)
+                && is_inserted(changes.ours)
+            {
+                output.added_twice.insert(key.clone());
+            }
+        }
+    }
+
+    /// Adds the results to the plan, in the rowids of the side that each is applied to.
+    fn finish(&self, output: MergedRows, replayed: MergedRows, plan: &mut MergePlan) -> Result<()> {
         let names: HashMap<&str, Part> = self
             .shapes
             .iter()

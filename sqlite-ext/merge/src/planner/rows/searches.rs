@@ -131,15 +131,7 @@ impl SearchInputs<'_> {
             return Ok(result);
         }
 
-        // Open each version as a draft, which can be read even if it is older than the retention.
-        let connections = self
-            .snapshots
-            .try_map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()))?
-            .map(Rc::new);
-        // One read transaction for each version serves all later queries.
-        for db in connections.iter() {
-            db.execute_batch("BEGIN")?;
-        }
+        let connections = self.connect()?;
 
         for decision in self.decisions.iter().filter(|decision| !decision.resolved) {
             let Some(merged) = &decision.merged else {
@@ -203,30 +195,19 @@ impl SearchInputs<'_> {
             };
             let searches = links
                 .into_iter()
-                .map(|link| self.search_index(&definition, link, decision.make));
-            let searches = searches
-                .collect::<Result<Option<Vec<_>>>>()?
-                .unwrap_or_default();
-            // The index cannot be updated by key. Remember its tables, in case their rows get new
-            // ids.
-            if searches.is_empty() || !definition.is_covered_by(&searches)? {
-                for table in related {
-                    result.unlinked.push((index.table.name.clone(), table));
-                }
-            } else {
-                result.indexes.extend(searches);
-            }
+                .map(|link| self.search_index(&definition, link, decision));
+            let searches = searches.collect::<Result<Option<Vec<_>>>>()?;
+            result.add(&definition, searches.unwrap_or_default(), related)?;
         }
         Ok(result)
     }
 
     /// Returns `None` if the link does not hold in all versions.
-    /// `is_new` is true if the merge creates the index.
     fn search_index(
         &self,
         definition: &Definition<'_>,
         link: Link,
-        is_new: bool,
+        index_decision: &Decision,
     ) -> Result<Option<SearchIndex>> {
         let is_linked = |table: &Table| table.name.eq_ignore_ascii_case(&link.table);
         let mut all = self.lineages.iter().map(tables).zip(self.decisions);
@@ -248,27 +229,7 @@ impl SearchInputs<'_> {
                 .map(|column| column.name.to_ascii_lowercase()),
         );
 
-        // Collect their changed documents. If a formula reads another table, collect ours too: the
-        // two sides' changes of that table add up, even in a document that only we changed.
-        let reads_tables = link
-            .formulas
-            .iter()
-            .flatten()
-            .any(|formula| has_keyword(formula, "from"));
-        let shadow = format!("{name}_{}", storage.shadow());
-        let mut changed_documents = self.changes.theirs.sibling();
-        let examined: &[Side] = if reads_tables {
-            &Side::BOTH
-        } else {
-            &[Side::Theirs]
-        };
-        for &side in examined {
-            self.changes[side].for_each(&mut |header, change| {
-                if header.name.eq_ignore_ascii_case(&shadow) {
-                    changed_documents.push(&header, &change);
-                }
-            })?;
-        }
+        let changed_documents = self.changed_documents(definition, &link)?;
 
         let mut versions = ThreeWay::from_fn(|role| {
             Some(IndexedTable {
@@ -294,7 +255,7 @@ impl SearchInputs<'_> {
                 vec![link.key.clone()]
             },
             // Otherwise TEMP triggers collect the changed keys, and only those are examined.
-            examines_all: is_new
+            examines_all: index_decision.make
                 || is_altered
                 || versions.base.is_none()
                 || rusqlite::version_number() < TEMP_TRIGGERS_VERSION,
@@ -311,13 +272,8 @@ impl SearchInputs<'_> {
             changed_documents,
         };
 
-        // Check that each version can be read through the link.
-        for version in index.versions.iter().flatten() {
-            match Reader::new(&version.db, &version.table, &index) {
-                Ok(reader) if storage == Storage::Own || reader.knows_formulas() => {}
-                Err(error) if !is_refusal(&error) => return Err(error.into()),
-                _ => return Ok(None),
-            }
+        if !is_readable(&index)? {
+            return Ok(None);
         }
         let has_key = if index.link.key == ROWID {
             !merged.without_rowid
@@ -326,6 +282,56 @@ impl SearchInputs<'_> {
         };
         Ok(has_key.then_some(index))
     }
+
+    /// Collects their changed documents. If a formula reads another table, collects ours too: the
+    /// two sides' changes of that table add up, even in a document that only we changed.
+    fn changed_documents(&self, definition: &Definition<'_>, link: &Link) -> Result<Spool> {
+        let reads_tables = link
+            .formulas
+            .iter()
+            .flatten()
+            .any(|formula| has_keyword(formula, "from"));
+        let shadow = format!("{}_{}", definition.name(), definition.storage.shadow());
+        let mut changed_documents = self.changes.theirs.sibling();
+        let examined: &[Side] = if reads_tables {
+            &Side::BOTH
+        } else {
+            &[Side::Theirs]
+        };
+        for &side in examined {
+            self.changes[side].for_each(&mut |header, change| {
+                if header.name.eq_ignore_ascii_case(&shadow) {
+                    changed_documents.push(&header, &change);
+                }
+            })?;
+        }
+        Ok(changed_documents)
+    }
+
+    /// Opens each version as a draft, which can be read even if it is older than the retention.
+    fn connect(&self) -> Result<ThreeWay<Rc<Connection>>> {
+        let connections = self
+            .snapshots
+            .try_map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()))?
+            .map(Rc::new);
+        // One read transaction for each version serves all later queries.
+        for db in connections.iter() {
+            db.execute_batch("BEGIN")?;
+        }
+        Ok(connections)
+    }
+}
+
+/// Returns true if each version can be read through the link of an index.
+fn is_readable(index: &SearchIndex) -> Result<bool> {
+    for version in index.versions.iter().flatten() {
+        match Reader::new(&version.db, &version.table, index) {
+            Ok(reader) if index.storage == Storage::Own || reader.knows_formulas() => {}
+            Err(error) if !is_refusal(&error) => return Err(error.into()),
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 impl Definition<'_> {
@@ -514,6 +520,24 @@ impl Definition<'_> {
 }
 
 impl Searches {
+    /// Adds the `searches` of one index if they cover all its documents. Otherwise the index cannot
+    /// be updated by key, so this remembers its `related` tables, in case their rows get new ids.
+    fn add(
+        &mut self,
+        definition: &Definition<'_>,
+        searches: Vec<SearchIndex>,
+        related: Vec<String>,
+    ) -> Result<()> {
+        if searches.is_empty() || !definition.is_covered_by(&searches)? {
+            for table in related {
+                self.unlinked.push((definition.name().to_owned(), table));
+            }
+        } else {
+            self.indexes.extend(searches);
+        }
+        Ok(())
+    }
+
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.indexes
             .iter()

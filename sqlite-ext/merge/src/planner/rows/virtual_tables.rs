@@ -32,6 +32,7 @@ use crate::planner::plan::{MergePlan, Omitted, SchemaObject};
 use crate::planner::rowids::has_hidden_rowid;
 use crate::planner::schema::columns::MergedTable;
 use crate::planner::schema::tables::{Decision, RowsFrom, identity};
+use crate::three_way::Pair;
 use crate::trigger::Trigger;
 use crate::virtual_tables::content::VirtualTable;
 use crate::virtual_tables::content::{Content, unmaintained_indexes, virtual_tables};
@@ -447,7 +448,6 @@ impl Merge<'_> {
         theirs: &VirtualTable,
         replaced: &mut Replacements,
     ) -> Result<()> {
-        let name = &ours.table.name;
         let changed_here = versions.touched(self.changed_here);
         let changed_there = versions.touched(self.changed_there);
         if !changed_there {
@@ -460,75 +460,14 @@ impl Merge<'_> {
         match &ours.content {
             Content::Documents { columns } => {
                 self.set_columns(n, columns, RowKey::Rowid);
-                for table in versions.each() {
-                    if let Some(content) = table.shadow("content") {
-                        replaced.rules.insert(
-                            content.name.to_ascii_lowercase(),
-                            ShadowRule::Documents(name.clone()),
-                        );
-                    }
-                }
-                // If a trigger writes to the table, assume that its rowids are another table's
-                // keys.
-                let keyed = [&self.schemas.ours, &self.schemas.theirs]
-                    .into_iter()
-                    .any(|schema| !Trigger::writers(schema, name).is_empty());
-                replaced.documents.insert(n);
-                if keyed {
-                    replaced.keyed.insert(n);
-                }
-                self.add_step(ours, IndexStep::Write);
+                self.merge_documents(n, versions, ours, replaced);
             }
             Content::Entries { columns, .. } => {
                 self.set_columns(n, columns, RowKey::FirstColumn);
-                // If both sides recreated the table differently from the ancestor, it starts empty.
-                let before = match versions.base {
-                    Some(base) if base.content == ours.content => read::entries(self.base, base)?,
-                    _ => Default::default(),
-                };
-                let our_entries = read::entries(self.ours, ours)?;
-                let mut their_entries = read::entries(self.theirs, theirs)?;
-
-                // The entry of a row that an undo leaves out stays as it is in the base.
-                let sources = self
-                    .schemas
-                    .ours
-                    .tables
-                    .iter()
-                    .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
-                for id in sources
-                    .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
-                    .flatten()
-                {
-                    their_entries.remove(id);
-                    if let Some(entry) = before.get(id) {
-                        their_entries.insert(*id, entry.clone());
-                    }
-                }
-
-                for (added, after) in [
-                    (&mut replaced.base_to_ours, &our_entries),
-                    (&mut replaced.base_to_theirs, &their_entries),
-                ] {
-                    let mut out = Writer::new();
-                    read::changes(name, columns.len(), &before, after, &mut out);
-                    added.append(&mut out.take());
-                }
-                self.add_step(ours, IndexStep::Write);
+                self.merge_entries(versions, Pair { ours, theirs }, columns, replaced)?;
             }
             Content::External { table, .. } => {
-                let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
-                // An index is not copied if an undo leaves out changes of its table, or if the plan
-                // becomes a script, which may run much later.
-                let may_copy = !self.omitted.has(table) && !self.is_script;
-                // Their index fits the merged table only if that gets exactly their rows and
-                // rowids. Otherwise the index is rebuilt.
-                if may_copy
-                    && !changed_here
-                    && !content_changed
-                    && !self.is_view(table)
-                    && !self.is_renumbered(theirs)
-                {
+                if !changed_here && self.their_index_fits(theirs, table) {
                     self.take_rows(ours, theirs, replaced);
                 } else {
                     self.index_of_other_table(ours, Some(theirs), TheirIndex::Changed)?;
@@ -551,6 +490,92 @@ impl Merge<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Has the rows of a full-text index's content table merged as rows of the index.
+    fn merge_documents(
+        &mut self,
+        n: usize,
+        versions: &Versions<'_>,
+        ours: &VirtualTable,
+        replaced: &mut Replacements,
+    ) {
+        let name = &ours.table.name;
+        for table in versions.each() {
+            if let Some(content) = table.shadow("content") {
+                replaced.rules.insert(
+                    content.name.to_ascii_lowercase(),
+                    ShadowRule::Documents(name.clone()),
+                );
+            }
+        }
+        // If a trigger writes to the table, assume that its rowids are another table's keys.
+        let keyed = [&self.schemas.ours, &self.schemas.theirs]
+            .into_iter()
+            .any(|schema| !Trigger::writers(schema, name).is_empty());
+        replaced.documents.insert(n);
+        if keyed {
+            replaced.keyed.insert(n);
+        }
+        self.add_step(ours, IndexStep::Write);
+    }
+
+    /// Has each side's changes of an R-Tree's entries merged as rows of the R-Tree.
+    fn merge_entries(
+        &mut self,
+        versions: &Versions<'_>,
+        Pair { ours, theirs }: Pair<&VirtualTable>,
+        columns: &[String],
+        replaced: &mut Replacements,
+    ) -> Result<()> {
+        let name = &ours.table.name;
+        // If both sides recreated the table differently from the ancestor, it starts empty.
+        let before = match versions.base {
+            Some(base) if base.content == ours.content => read::entries(self.base, base)?,
+            _ => Default::default(),
+        };
+        let our_entries = read::entries(self.ours, ours)?;
+        let mut their_entries = read::entries(self.theirs, theirs)?;
+
+        // The entry of a row that an undo leaves out stays as it is in the base.
+        let sources = self
+            .schemas
+            .ours
+            .tables
+            .iter()
+            .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
+        for id in sources
+            .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
+            .flatten()
+        {
+            their_entries.remove(id);
+            if let Some(entry) = before.get(id) {
+                their_entries.insert(*id, entry.clone());
+            }
+        }
+
+        for (added, after) in [
+            (&mut replaced.base_to_ours, &our_entries),
+            (&mut replaced.base_to_theirs, &their_entries),
+        ] {
+            let mut out = Writer::new();
+            read::changes(name, columns.len(), &before, after, &mut out);
+            added.append(&mut out.take());
+        }
+        self.add_step(ours, IndexStep::Write);
+        Ok(())
+    }
+
+    /// Returns true if their index of the table `content` can be copied. It fits the merged table
+    /// only if that gets exactly their rows and rowids.
+    fn their_index_fits(&self, theirs: &VirtualTable, content: &str) -> bool {
+        // An index is not copied if an undo leaves out changes of its table, or if the plan becomes
+        // a script, which may run much later.
+        let may_copy = !self.omitted.has(content) && !self.is_script;
+        may_copy
+            && !self.changed_here.contains(&content.to_ascii_lowercase())
+            && !self.is_view(content)
+            && !self.is_renumbered(theirs)
     }
 
     /// Takes their changes of an index's settings, if they have made any.

@@ -16,6 +16,7 @@ use crate::planner::diff::Schemas;
 use crate::planner::matching::lineages::Lineage;
 use crate::planner::plan::{MergePlan, ObjectKey, SchemaObject, Statement};
 use crate::planner::rowids::rowid_name;
+use crate::three_way::{Side, ThreeWay};
 use crate::virtual_tables::content::virtual_tables;
 
 /// Returns the schema objects that have SQL text.
@@ -63,70 +64,15 @@ pub(crate) fn plan(
     policy: Policy,
     plan: &mut MergePlan,
 ) {
-    let base = objects(&schemas.base);
-    let ours = objects(&schemas.ours);
-    let theirs = objects(&schemas.theirs);
+    let objects = schemas.as_ref().map(|schema| objects(schema));
     plan.ours = texts(&schemas.ours);
     plan.theirs = texts(&schemas.theirs);
 
-    // Choose the definition of each index, view and trigger.
     let resolved = ResolvedTables::of(lineages, decisions);
-    let mut merged = Objects::new();
-    let keys: BTreeSet<_> = base
-        .keys()
-        .chain(ours.keys())
-        .chain(theirs.keys())
-        .collect();
-    for key in keys {
-        let before = base.get(key);
-        let here = ours.get(key);
-        let there = theirs.get(key);
-        let text = |object: Option<&SchemaObject>| object.map(|object| object.sql.clone());
-        let exactly = |one, other| text(one) == text(other);
-        // Two definitions are alike if they differ only in white space, comments, quotes and case.
-        let alike = |one: Option<&SchemaObject>, other: Option<&SchemaObject>| match (one, other) {
-            (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
-            (one, other) => one.is_none() && other.is_none(),
-        };
-        let preferred = if policy == Policy::Theirs {
-            there
-        } else {
-            here
-        };
-        // A side that has changed the object wins over one that has not. `None` means that the
-        // object is dropped.
-        let chosen = if resolved.includes(here, there) {
-            preferred
-        } else if exactly(there, before) || alike(here, there) {
-            here
-        } else if exactly(here, before) || alike(here, before) {
-            there
-        } else if alike(there, before) {
-            here
-        } else if let Some(object) = merge_object(before, here, there) {
-            merged.insert(key.clone(), object);
-            continue;
-        } else {
-            let Some(object) = here.or(there).or(before) else {
-                continue;
-            };
-            let conflict = Conflict::of_object(&key.0, &object.name, reason(here, there), policy);
-            plan.schema_conflicts.push(Conflict {
-                old: text(before),
-                current: text(here),
-                new: text(there),
-                omits_change_of: policy.loser(),
-                ..conflict
-            });
-            preferred
-        };
-        if let Some(object) = chosen {
-            merged.insert(key.clone(), object.clone());
-        }
-    }
+    let merged = merge_objects(&objects, &resolved, policy, plan);
 
     // Drop those of ours that are not kept as they are.
-    for (key, object) in &ours {
+    for (key, object) in &objects.ours {
         if merged.get(key).map(|object| &object.sql) != Some(&object.sql) {
             // The plan needs the type as a static string.
             let kind = ["index", "view", "trigger"]
@@ -148,6 +94,71 @@ pub(crate) fn plan(
         let of_kind = merged.iter().filter(|(key, _)| key.0 == kind);
         plan.objects
             .extend(of_kind.map(|(_, object)| object.clone()));
+    }
+}
+
+/// Chooses the definition of each index, view and trigger, and adds their conflicts to the plan.
+fn merge_objects(
+    objects: &ThreeWay<Objects>,
+    resolved: &ResolvedTables,
+    policy: Policy,
+    plan: &mut MergePlan,
+) -> Objects {
+    let preferred = if policy == Policy::Theirs {
+        Side::Theirs
+    } else {
+        Side::Ours
+    };
+    let mut merged = Objects::new();
+    for key in BTreeSet::from_iter(objects.iter().flat_map(Objects::keys)) {
+        let versions = objects.as_ref().map(|objects| objects.get(key));
+        let ThreeWay { base, ours, theirs } = versions;
+        let texts = versions.map(|object| Some(object?.sql.as_str()));
+        let chosen = if resolved.includes(ours, theirs) {
+            preferred
+        } else if let Some(side) = side_with_change(texts) {
+            side
+        } else if let Some(object) = merge_object(base, ours, theirs) {
+            merged.insert(key.clone(), object);
+            continue;
+        } else {
+            let Some(object) = ours.or(theirs).or(base) else {
+                continue;
+            };
+            let conflict = Conflict::of_object(&key.0, &object.name, reason(ours, theirs), policy);
+            plan.schema_conflicts.push(Conflict {
+                old: texts.base.map(str::to_owned),
+                current: texts.ours.map(str::to_owned),
+                new: texts.theirs.map(str::to_owned),
+                omits_change_of: policy.loser(),
+                ..conflict
+            });
+            preferred
+        };
+        // If the chosen side lacks the object, it is dropped.
+        if let Some(object) = versions[chosen] {
+            merged.insert(key.clone(), object.clone());
+        }
+    }
+    merged
+}
+
+/// Returns the side whose definition of an object has all changes, or `None` if both sides have
+/// changed it differently. A side that has changed the object wins over one that has not.
+fn side_with_change(ThreeWay { base, ours, theirs }: ThreeWay<Option<&str>>) -> Option<Side> {
+    // Two definitions are alike if they differ only in white space, comments, quotes and case.
+    let alike = |one: Option<&str>, other: Option<&str>| match (one, other) {
+        (Some(one), Some(other)) => same_statement(one, other),
+        (one, other) => one.is_none() && other.is_none(),
+    };
+    if theirs == base || alike(ours, theirs) {
+        Some(Side::Ours)
+    } else if ours == base || alike(ours, base) {
+        Some(Side::Theirs)
+    } else if alike(theirs, base) {
+        Some(Side::Ours)
+    } else {
+        None
     }
 }
 
@@ -263,39 +274,8 @@ fn plan_tables(
             .zip(decisions)
             .filter(move |(lineage, _)| lineage.is_virtual() == is_virtual)
     };
-    let in_order = || of_kind(true).chain(of_kind(false));
-    let names = schemas
-        .ours
-        .rows
-        .iter()
-        .chain(&schemas.theirs.rows)
-        .map(|row| row.name.to_ascii_lowercase());
-    let names: BTreeSet<String> = names.collect();
-
-    // Drop tables, and choose an unused temporary name for each one that is rebuilt.
-    let mut moves = Vec::new();
-    for (lineage, decision) in in_order() {
-        let Some(ours) = &lineage.ours else { continue };
-        if let Some(merged) = &decision.merged
-            && merged.table.name != ours.table.name
-        {
-            plan.renamed
-                .push((ours.table.name.clone(), merged.table.name.clone()));
-        }
-        if decision.drop && !lineage.is_shadow() {
-            // Dropping a virtual table also drops its shadow tables, so they need no statement.
-            plan.push_for_table("DROP TABLE IF EXISTS", &ours.table.name);
-        } else if decision.make
-            && !decision.drop
-            && let Some(merged) = &decision.merged
-        {
-            let mut temporary = format!("maniac_merge_{}", ours.table.name);
-            while names.contains(&temporary.to_ascii_lowercase()) {
-                temporary.push('_');
-            }
-            moves.push((lineage, merged, temporary));
-        }
-    }
+    let in_order = Vec::from_iter(of_kind(true).chain(of_kind(false)));
+    let moves = drop_tables(&in_order, schemas, plan);
 
     // Move the tables that are rebuilt out of the way.
     for (lineage, _, temporary) in &moves {
@@ -317,8 +297,55 @@ fn plan_tables(
         });
     }
 
-    // Create the new tables. If an unknown module has already created one, replace that.
-    let created = || in_order().filter(|(_, decision)| decision.make);
+    create_tables(&in_order, &schemas.theirs, plan);
+    for (lineage, merged, temporary) in &moves {
+        copy(lineage, merged, temporary, plan);
+    }
+}
+
+/// Drops tables, and returns those that are rebuilt, each with an unused temporary name.
+fn drop_tables<'t>(
+    tables: &[(&'t Lineage, &'t Decision)],
+    schemas: &Schemas,
+    plan: &mut MergePlan,
+) -> Vec<(&'t Lineage, &'t MergedTable, String)> {
+    let names = schemas
+        .ours
+        .rows
+        .iter()
+        .chain(&schemas.theirs.rows)
+        .map(|row| row.name.to_ascii_lowercase());
+    let names: BTreeSet<String> = names.collect();
+
+    let mut moves = Vec::new();
+    for &(lineage, decision) in tables {
+        let Some(ours) = &lineage.ours else { continue };
+        if let Some(merged) = &decision.merged
+            && merged.table.name != ours.table.name
+        {
+            plan.renamed
+                .push((ours.table.name.clone(), merged.table.name.clone()));
+        }
+        if decision.drop && !lineage.is_shadow() {
+            // Dropping a virtual table also drops its shadow tables, so they need no statement.
+            plan.push_for_table("DROP TABLE IF EXISTS", &ours.table.name);
+        } else if decision.make
+            && !decision.drop
+            && let Some(merged) = &decision.merged
+        {
+            let mut temporary = format!("maniac_merge_{}", ours.table.name);
+            while names.contains(&temporary.to_ascii_lowercase()) {
+                temporary.push('_');
+            }
+            moves.push((lineage, merged, temporary));
+        }
+    }
+    moves
+}
+
+/// Creates the new tables. If an unknown module has already created one, replaces that.
+fn create_tables(tables: &[(&Lineage, &Decision)], theirs: &Schema, plan: &mut MergePlan) {
+    let created = || tables.iter().filter(|(_, decision)| decision.make);
     let is_created = |name: &str| {
         created().any(|(_, decision)| {
             decision
@@ -327,7 +354,7 @@ fn plan_tables(
                 .is_some_and(|merged| merged.table.name == name)
         })
     };
-    let modules = virtual_tables(&schemas.theirs)
+    let modules = virtual_tables(theirs)
         .into_values()
         .filter(|module| !module.known && is_created(&module.table.name));
     let created_by_modules: Vec<_> = modules.flat_map(|module| module.storage).collect();
@@ -335,9 +362,9 @@ fn plan_tables(
         let Some(MergedTable { table, .. }) = &decision.merged else {
             continue;
         };
-        let namesakes = decisions
+        let namesakes = tables
             .iter()
-            .flat_map(|decision| &decision.merged)
+            .flat_map(|(_, decision)| &decision.merged)
             .filter(|other| other.table.name.eq_ignore_ascii_case(&table.name));
         if created_by_modules
             .iter()
@@ -347,10 +374,6 @@ fn plan_tables(
             plan.push_for_table("DROP TABLE IF EXISTS", &table.name);
         }
         plan.push("table", &table.name, in_main(&table.sql));
-    }
-
-    for (lineage, merged, temporary) in &moves {
-        copy(lineage, merged, temporary, plan);
     }
 }
 
@@ -448,7 +471,33 @@ pub(crate) fn in_main(create: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::in_main;
+    use super::{Side, ThreeWay, in_main, side_with_change};
+
+    #[test]
+    fn the_side_that_has_changed_an_object_wins() {
+        let old = Some("CREATE VIEW v AS SELECT 1");
+        let respelled = Some("create view v as  select 1");
+        let new = Some("CREATE VIEW v AS SELECT 2");
+        let other = Some("CREATE VIEW v AS SELECT 3");
+        for (base, ours, theirs, expected) in [
+            (old, old, old, Some(Side::Ours)),
+            (old, new, old, Some(Side::Ours)),
+            (old, old, new, Some(Side::Theirs)),
+            (old, new, new, Some(Side::Ours)),
+            (old, respelled, new, Some(Side::Theirs)),
+            (old, new, respelled, Some(Side::Ours)),
+            (old, old, respelled, Some(Side::Ours)),
+            (old, old, None, Some(Side::Theirs)),
+            (old, None, None, Some(Side::Ours)),
+            (None, None, new, Some(Side::Theirs)),
+            (old, new, other, None),
+            (old, None, new, None),
+            (None, new, other, None),
+        ] {
+            let texts = ThreeWay { base, ours, theirs };
+            assert_eq!(side_with_change(texts), expected, "{texts:?}");
+        }
+    }
 
     #[test]
     fn the_name_gets_its_schema() {

@@ -294,11 +294,23 @@ impl Overlap<'_> {
             });
         }
 
-        // Write the update without the fields that have lost.
         let mut lost = superseded;
         if self.policy == Policy::Ours {
             lost.extend(undecided);
         }
+        self.write_without(&lost, [old, new], header, change, out);
+        true
+    }
+
+    /// Writes an update without the fields that have lost, unless it then changes nothing.
+    fn write_without(
+        &mut self,
+        lost: &[RewrittenField<'_>],
+        [old, new]: [Record<'_>; 2],
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+        out: &mut Spool,
+    ) {
         let rest = [old, new].map(|record| {
             let kept = |(n, field)| {
                 if lost.iter().any(|lost| lost.index == n) {
@@ -327,7 +339,6 @@ impl Overlap<'_> {
         } else {
             self.omit(header, integer_key(header, change));
         }
-        true
     }
 
     /// Describes fields that were written again, or returns `None` if there are none.

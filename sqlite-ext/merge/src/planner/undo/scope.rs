@@ -85,26 +85,7 @@ impl Scope {
             return refuse("these versions rename it, so it cannot be selected alone");
         }
 
-        // Their schema becomes the base's, with their definitions of only the selected tables.
-        let mut selected = Schema::default();
-        for (schema, takes_owned) in [(&base, false), (&theirs, true)] {
-            selected.rows.extend(
-                schema
-                    .rows
-                    .iter()
-                    .filter(|row| is_owned(&row.table_name) == takes_owned)
-                    .cloned(),
-            );
-            selected.tables.extend(
-                schema
-                    .tables
-                    .iter()
-                    .filter(|table| is_owned(&table.name) == takes_owned)
-                    .cloned(),
-            );
-        }
-        selected.rows.sort_by_key(|row| row.rowid);
-        selected.tables.sort_by_key(|table| table.schema_rowid);
+        let selected = with_selected_tables(&base, &theirs, is_owned);
         let is_redefined = selected
             .rows
             .iter()
@@ -131,6 +112,30 @@ impl Scope {
         })?;
         Ok(is_redefined)
     }
+}
+
+/// Returns the base's schema, with their definitions of only the tables that `is_owned` selects.
+fn with_selected_tables(base: &Schema, theirs: &Schema, is_owned: impl Fn(&str) -> bool) -> Schema {
+    let mut selected = Schema::default();
+    for (schema, takes_owned) in [(base, false), (theirs, true)] {
+        selected.rows.extend(
+            schema
+                .rows
+                .iter()
+                .filter(|row| is_owned(&row.table_name) == takes_owned)
+                .cloned(),
+        );
+        selected.tables.extend(
+            schema
+                .tables
+                .iter()
+                .filter(|table| is_owned(&table.name) == takes_owned)
+                .cloned(),
+        );
+    }
+    selected.rows.sort_by_key(|row| row.rowid);
+    selected.tables.sort_by_key(|table| table.schema_rowid);
+    selected
 }
 
 /// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
