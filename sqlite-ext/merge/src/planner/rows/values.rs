@@ -19,7 +19,7 @@ use crate::rules::{Rule, Rules};
 use crate::three_way::{Pair, Side};
 
 /// The treatment of a column that both sides have changed.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Method {
     /// Different values conflict.
     Plain,
@@ -31,6 +31,58 @@ enum Method {
     /// The side with the larger value in this field wins.
     NewestBy(usize),
     Prefer(Side),
+}
+
+/// What a [`Method`] makes of a field that both sides have written.
+#[derive(Debug, PartialEq)]
+enum Choice {
+    /// This side's value is the result, and no loss is reported.
+    Keep(Side),
+    Sum(Value<'static>),
+    /// The value of the side that the rule names supersedes the other.
+    Preferred(Side),
+    /// The value of the side with the later time supersedes the other.
+    Newer(Side),
+    Conflict,
+}
+
+impl Method {
+    /// Decides field `n`, whose value was `start`. `order` compares our value of any field with
+    /// theirs, as [`compare`] does.
+    fn choose(
+        self,
+        n: usize,
+        Pair { ours, theirs }: Pair<&Field<'_>>,
+        start: &Value<'_>,
+        order: impl Fn(usize) -> Option<Ordering>,
+    ) -> Choice {
+        match self {
+            Method::Sum | Method::Counted if ours.is_null() && theirs.is_null() => {
+                Choice::Keep(Side::Ours)
+            }
+            Method::Sum => sum(start, ours, theirs).map_or(Choice::Conflict, Choice::Sum),
+            // Two counts agree only if neither side has changed its own.
+            Method::Counted
+                if ours == theirs && ours.value().is_some_and(|value| value == *start) =>
+            {
+                Choice::Keep(Side::Ours)
+            }
+            Method::Counted => Choice::Conflict,
+            _ if ours == theirs => Choice::Keep(Side::Ours),
+            Method::Plain => Choice::Conflict,
+            Method::Prefer(side) => Choice::Preferred(side),
+            Method::Extreme(winning) => match order(n) {
+                Some(order) if order == winning => Choice::Keep(Side::Ours),
+                Some(_) => Choice::Keep(Side::Theirs),
+                None => Choice::Conflict,
+            },
+            Method::NewestBy(time) => match order(time) {
+                Some(Ordering::Greater) => Choice::Newer(Side::Ours),
+                Some(_) => Choice::Newer(Side::Theirs),
+                None => Choice::Conflict,
+            },
+        }
+    }
 }
 
 /// The rules for the fields of a merged table.
@@ -251,41 +303,24 @@ impl<'t> ValueRules<'t> {
             let start = base
                 .and_then(|base| base[n].value())
                 .unwrap_or(Value::Integer(0));
-            let winner = |order: Ordering, winning: Ordering| {
-                let field = if order == winning { here } else { there };
-                field.value()
+            let fields = Pair {
+                ours: here,
+                theirs: there,
             };
-            let decided = match method {
-                Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
-                Method::Sum => sum(&start, here, there),
-                // Two values agree only if neither side has changed the count.
-                Method::Counted => here
-                    .value()
-                    .filter(|value| here == there && *value == start),
-                _ if here == there => here.value(),
-                Method::Plain => None,
-                Method::Prefer(side) => {
+            let decided = match method.choose(n, fields, &start, order) {
+                Choice::Keep(side) => fields[side].value(),
+                Choice::Sum(sum) => Some(sum),
+                Choice::Preferred(side) => {
                     merged.supersede(n, side);
                     // In a swapped merge, `there` is our value.
-                    if (side == Side::Ours) == shape.is_swapped {
-                        there.value()
-                    } else {
-                        here.value()
-                    }
+                    let holder = if shape.is_swapped { side.other() } else { side };
+                    fields[holder].value()
                 }
-                Method::Extreme(winning) => order(n).and_then(|order| winner(order, winning)),
-                Method::NewestBy(time) => match order(time) {
-                    Some(order) => {
-                        let newer = if order.is_gt() {
-                            Side::Ours
-                        } else {
-                            Side::Theirs
-                        };
-                        merged.supersede(n, newer);
-                        winner(order, Ordering::Greater)
-                    }
-                    None => None,
-                },
+                Choice::Newer(side) => {
+                    merged.supersede(n, side);
+                    fields[side].value()
+                }
+                Choice::Conflict => None,
             };
 
             if let Some(result) = decided {
@@ -371,4 +406,46 @@ fn compare(ours: Value<'_>, theirs: Value<'_>, collation: &Collation) -> Option<
             .partial_cmp(&0.0)?,
     };
     order.is_ne().then_some(order)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cmp::Ordering::{Greater, Less};
+
+    use super::Choice::{Conflict, Keep, Newer, Preferred};
+    use super::Side::{Ours, Theirs};
+    use super::{Choice, Method, Record, Value, push_value};
+    use crate::three_way::Pair;
+
+    #[test]
+    fn each_method_decides_a_value_that_both_sides_have_written() {
+        // The value is field 0, and was 5. Field 1 has the later time on their side, and field 2
+        // has a tie.
+        for (method, ours, theirs, expected) in [
+            (Method::Plain, 6, 6, Keep(Ours)),
+            (Method::Plain, 6, 7, Conflict),
+            (Method::Counted, 5, 5, Keep(Ours)),
+            (Method::Counted, 6, 6, Conflict),
+            (Method::Sum, 6, 6, Choice::Sum(Value::Integer(7))),
+            (Method::Sum, i64::MAX, 6, Conflict),
+            (Method::Prefer(Theirs), 6, 7, Preferred(Theirs)),
+            (Method::Prefer(Theirs), 6, 6, Keep(Ours)),
+            (Method::Extreme(Greater), 6, 7, Keep(Theirs)),
+            (Method::Extreme(Less), 6, 7, Keep(Ours)),
+            (Method::NewestBy(1), 7, 6, Newer(Theirs)),
+            (Method::NewestBy(2), 7, 6, Conflict),
+        ] {
+            let mut bytes = Vec::new();
+            push_value(&mut bytes, &Value::Integer(ours));
+            push_value(&mut bytes, &Value::Integer(theirs));
+            let fields = Vec::from_iter(Record::parse(&bytes, 2).unwrap().fields());
+            let fields = Pair {
+                ours: &fields[0],
+                theirs: &fields[1],
+            };
+            let order = |field: usize| [Some(ours.cmp(&theirs)), Some(Less), None][field];
+            let choice = method.choose(0, fields, &Value::Integer(5), order);
+            assert_eq!(choice, expected, "{method:?} {ours} {theirs}");
+        }
+    }
 }
