@@ -97,7 +97,7 @@ impl<'h> StagedHistory<'h> {
         // A row that one transaction has inserted and updated keeps its temporary rowid, which other
         // rows may have too (findings/ducklake-update-keeps-a-temporary-rowid.sh). It must therefore
         // be changed by its key.
-        if session.count(&sql!("{DRAFT} WHERE {ROWID} > {MAX_COMMITTED_ROWID}"))? > 0 {
+        if session.count(&sql!("{STAGED} WHERE {ROWID} > {MAX_COMMITTED_ROWID}"))? > 0 {
             return Ok(None);
         }
         session.run(&sql!(

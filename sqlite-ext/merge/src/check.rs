@@ -1,9 +1,4 @@
 //! Runs the last stage of a merge: applies its plan in a savepoint, and resolves constraints.
-//!
-//! "Ours" is the branch that is merged into, and "theirs" is the source. A plan's *refusals* are
-//! conflicts that no policy resolves. `rolled_back` in a result means that the merge must not
-//! commit. The *ledger* is the table `maniac_changed_ids`, which records the rows that have got
-//! other ids.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -14,10 +9,9 @@ use maniac_store::Snapshot;
 
 use crate::apply::guard::SettingsGuard;
 use crate::apply::key_collisions::{BranchKeys, misplaced_rows};
-use crate::apply::plan::execute_plan;
+use crate::apply::plan::{Execution, execute_plan};
 use crate::apply::savepoint::Savepoint;
 use crate::apply::virtual_tables;
-use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
 use crate::identity::ledger::{self, REPLACED, RESTORED, RecordKey, commit_event, undo_event};
@@ -28,6 +22,7 @@ use crate::outcome::{Applied, Merged};
 use crate::planner::MergePlan;
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
+use crate::three_way::Pair;
 
 /// Returns the conflicts of a plan, and whether they prevent it.
 pub(crate) fn planned(plan: &MergePlan, policy: Policy) -> Applied {
@@ -73,7 +68,7 @@ fn refuse_omitted_changes(plan: &MergePlan, applied: &mut Applied) {
     }
 }
 
-/// A merge whose transaction is open.
+/// Applies the plan of a merge in a transaction that is already open.
 pub(crate) struct Check<'m> {
     pub db: &'m Connection,
     pub guard: &'m SettingsGuard<'m>,
@@ -139,7 +134,7 @@ impl Check<'_> {
             };
             // `refused` lists the virtual tables whose modules this connection lacks.
             let missing_modules = virtual_tables::refused(db, &plan);
-            let misplaced = misplaced(db, [ours, theirs], &plan, policy)?;
+            let misplaced = misplaced(db, Pair { ours, theirs }, &plan, policy)?;
             plan.refusals.extend(missing_modules);
             plan.refusals.extend(misplaced);
             // `planned` starts the result with the conflicts that are known before any write.
@@ -155,13 +150,12 @@ impl Check<'_> {
                 // `relocate` moves rows to other ids, together with the references to them.
                 // `ours` may be a draft in which the rows have moved, but `db` has the stored
                 // version.
-                let stored = &matching.sides[OURS].snapshot;
+                let stored = &matching.sides.ours.snapshot;
                 let rules = matching.identities.rules_in(stored)?;
-                relocate(db, stored, &matching.alignment.sides[OURS], &rules)?;
+                relocate(db, stored, &matching.alignment.sides.ours, &rules)?;
             }
-            // A returned table has rejected our rows. Roll back, and plan to fill it with theirs
-            // first.
-            if let Some(table) = execute_plan(db, &plan, policy, guard, [ours, theirs], applied)? {
+            let execution = execute_plan(db, &plan, policy, guard, Pair { ours, theirs }, applied)?;
+            if let Execution::Replan { table } = execution {
                 theirs_first.insert(table);
                 continue;
             }
@@ -198,8 +192,9 @@ impl Check<'_> {
                 && !applied.rolled_back
                 && !matches!(self.sides.source, Incoming::Base)
             {
-                [applied.renumbered, applied.renumbered_source] =
-                    alignment.record(db, [ours, theirs], &plan)?;
+                let moved = alignment.record(db, Pair { ours, theirs }, &plan)?;
+                applied.renumbered = moved.ours;
+                applied.renumbered_source = moved.theirs;
             }
             trial.keep()?;
             return Ok(plan.source_changed);
@@ -344,7 +339,7 @@ impl Check<'_> {
 /// Returns the rows that a policy would leave referring to another row than before.
 pub(crate) fn misplaced(
     db: &Connection,
-    [ours, theirs]: [&Snapshot; 2],
+    Pair { ours, theirs }: Pair<&Snapshot>,
     plan: &MergePlan,
     policy: Policy,
 ) -> Result<Vec<Conflict>> {

@@ -1,7 +1,4 @@
 //! Describes the conflicts that `maniac_conflicts` lists.
-//!
-//! "Ours" is the database or branch that is changed. "Theirs" is the source of the incoming
-//! changes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +6,9 @@ use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::{JsonObject, TableRow};
 
-/// The `on_conflict` policy.
+use crate::three_way::Side;
+
+/// The `on_conflict` policy, which chooses the side that wins conflicts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
     /// Roll back all changes.
@@ -22,12 +21,12 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// Returns the index of the side that loses a conflict.
-    pub(crate) fn loser(self) -> Option<usize> {
+    /// Returns the side that loses a conflict.
+    pub(crate) fn loser(self) -> Option<Side> {
         match self {
             Policy::Abort => None,
-            Policy::Theirs => Some(OURS),
-            Policy::Ours => Some(THEIRS),
+            Policy::Theirs => Some(Side::Ours),
+            Policy::Ours => Some(Side::Theirs),
         }
     }
 
@@ -117,8 +116,8 @@ pub struct Conflict {
     pub rules: Vec<String>,
     /// The branch to migrate first, and how, if the conflict comes from different schemas.
     pub remedy: Option<String>,
-    /// The index of the side whose schema change the policy leaves out.
-    pub omits_change_of: Option<usize>,
+    /// The side whose schema change the policy leaves out.
+    pub(crate) omits_change_of: Option<Side>,
 }
 
 impl Conflict {
@@ -304,8 +303,3 @@ pub(crate) fn object_key(kind: &str, name: &str) -> String {
 
 /// The name of the table in which a pull records the conflicts that it has resolved.
 pub(crate) const RESOLVED_CONFLICTS_TABLE: &str = "maniac_resolved_conflicts";
-
-/// The index of our side in a pair.
-pub(crate) const OURS: usize = 0;
-/// The index of their side in a pair.
-pub(crate) const THEIRS: usize = 1;

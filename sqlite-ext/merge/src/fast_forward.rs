@@ -1,8 +1,6 @@
 //! Merges into a branch that has no changes of its own, by taking the source's pages.
 //!
-//! "Ours" is the branch that is merged into, "theirs" is the source, and the base is their common
-//! ancestor. *Local* tables have the rule 'local', and a merge must leave their rows alone. The
-//! `Ledger` is the table that records the rows to which merges have given other ids.
+//! The rows of local tables must stay as they are.
 
 use maniac_base::{PageNo, PageSource};
 use maniac_connection::has_same_pages;
@@ -19,6 +17,7 @@ use crate::options::Options;
 use crate::outcome::Merged;
 use crate::rules::{Rule, Rules};
 use crate::schema_cache::schema_of;
+use crate::three_way::Pair;
 
 /// A difference of at most this many pages is merged row by row. That takes no longer, and logs a
 /// changeset, which readers need not derive.
@@ -36,7 +35,7 @@ pub(crate) fn fast_forward(
     options: &Options,
 ) -> Result<Option<Merged>> {
     let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
-    if !can_fast_forward(bases, [ours, theirs], options, checks_keys)? {
+    if !can_fast_forward(bases, Pair { ours, theirs }, options, checks_keys)? {
         return Ok(None);
     }
     if !options.is_dry_run {
@@ -59,7 +58,7 @@ pub(crate) fn fast_forward(
 /// `checks_keys` is true if the connection enforces foreign keys.
 pub(crate) fn can_fast_forward(
     bases: &MergeBases,
-    [ours, theirs]: [&Snapshot; 2],
+    Pair { ours, theirs }: Pair<&Snapshot>,
     options: &Options,
     checks_keys: bool,
 ) -> Result<bool> {

@@ -1,7 +1,4 @@
 //! Applies a changeset to one database of a connection, for `maniac_apply`.
-//!
-//! `SettingsGuard` turns off triggers and foreign key actions, whose effects a changeset already
-//! has. `Atomic` makes all writes one unit, which is rolled back unless it is committed.
 
 use maniac_changeset::Reader;
 use maniac_sqlite_host::{Atomic, Connection, Vfs};
@@ -57,12 +54,10 @@ pub fn apply(
     drop(engine);
 
     // Bring the indexes of virtual tables in line with the rows that were applied.
-    // An index is torn if a change of one of its shadow tables had a conflict.
     let torn = indexes.torn(&mut conflicts);
     let mut rolled_back = policy == Policy::Abort && !conflicts.is_empty();
     if !rolled_back {
-        // The last argument asks for the rebuilds that are needed only after a conflict.
-        virtual_tables::finish(db, schema, &translated.indexes, !conflicts.is_empty())?;
+        virtual_tables::finish(db, schema, &translated.indexes, &conflicts)?;
     }
     // `repair` rebuilds the inconsistent indexes, and returns a conflict for each that it cannot.
     let refused = indexes.repair(&torn, rolled_back)?;

@@ -3,10 +3,7 @@
 //! An object that compiled on its own branch but not after the merge is a conflict. If the policy
 //! prefers one side, that side's definition is tried, then the other's, and the check is repeated.
 //!
-//! "Ours" is the branch that is merged into, and "theirs" is the source. An `ObjectKey` is the type
-//! of an object and its lower-case name. A `Scratch` is an empty in-memory copy of a schema. A
-//! compile error is `plain` under the connection's settings, and `strict` if double-quoted string
-//! literals are disabled.
+//! The trials run in a [`Scratch`] copy of the schema.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +13,10 @@ use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Cause, Connection, is_refusal};
 
 use super::compile_check::{CompileError, CompileErrors, Scratch, compile_errors, create_index};
-use crate::conflict::{Conflict, OURS, Policy, THEIRS};
+use crate::conflict::{Conflict, Policy};
 use crate::error::Result;
 use crate::planner::{MergePlan, ObjectKey, SchemaObject, in_main};
+use crate::three_way::Side;
 
 /// Tracks which definition of each schema object the merge uses.
 pub(crate) struct Objects<'m> {
@@ -111,12 +109,12 @@ impl<'m> Objects<'m> {
     }
 
     /// Returns the side whose definition of an object has given way to the other side's.
-    fn side_without_its_definition(&self, object: &ObjectKey) -> usize {
+    fn side_without_its_definition(&self, object: &ObjectKey) -> Side {
         let chosen = self.chosen.get(object).copied();
         if chosen == find(&self.plan.ours, object) {
-            THEIRS
+            Side::Theirs
         } else {
-            OURS
+            Side::Ours
         }
     }
 

@@ -1,9 +1,8 @@
 //! Keeps virtual tables consistent with their shadow tables when changes are applied.
 //!
-//! Shadow tables are the ordinary tables in which a module such as FTS5 stores its data. An index
-//! is *raw* if a changeset's rows are written directly to those tables, and *torn* if one of these
-//! changes had a conflict. An external-content index stores no text, and can be rebuilt from its
-//! content table.
+//! An index is *raw* if a changeset's rows are written directly to its shadow tables, and *torn* if
+//! one of these changes had a conflict. An external-content index stores no text, and can be
+//! rebuilt from its content table.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +51,7 @@ pub(crate) fn finish(
     db: &Connection,
     schema: &str,
     indexes: &[Index],
-    has_conflicts: bool,
+    conflicts: &[Conflict],
 ) -> Result<()> {
     for step in [
         IndexStep::Configure,
@@ -65,7 +64,7 @@ pub(crate) fn finish(
                 IndexStep::Configure => configure(db, schema, &index.table),
                 IndexStep::Rebuild => rebuild(db, schema, &index.table),
                 IndexStep::Reread => reread(db, schema, &index.table),
-                IndexStep::RebuildAfterConflicts if has_conflicts => {
+                IndexStep::RebuildAfterConflicts if !conflicts.is_empty() => {
                     rebuild(db, schema, &index.table)
                 }
                 // `Write` only notes that rows are written through the module, so it needs no step.

@@ -1,7 +1,6 @@
 //! Moves rows to other ids, together with their references and their entries in indexes.
 //!
-//! A merge does this so that a row has one id in all three versions. A *draft* is a private, edited
-//! copy of a snapshot. `SettingsGuard` turns off triggers and foreign key actions.
+//! A merge does this so that a row has one id in all three versions.
 
 use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
@@ -72,8 +71,8 @@ pub(crate) fn relocate(
         }
     }
 
-    // Rebuild the other indexes. `false` says that no conflict has been resolved.
-    virtual_tables::finish(db, "main", &plan.indexes, false)?;
+    // Rebuild the other indexes.
+    virtual_tables::finish(db, "main", &plan.indexes, &[])?;
     plan.refusals
         .extend(search::update::finish(db, &plan.searches, Policy::Abort)?);
     // An index that cannot follow the rows makes the whole move fail.

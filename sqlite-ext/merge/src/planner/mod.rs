@@ -16,11 +16,6 @@
 //! | 5. `crate::check` | the plan, applied in a savepoint |
 //!
 //! The steps that only an undo has are in `undo`.
-//!
-//! The *ancestor* or *base* is the version from which both sides descend. For an undo, it is the
-//! version after the mistake, and "theirs" is the version before it. A *lineage* is one table in
-//! all three versions. A *followed file* is an application's SQLite file whose commits a store
-//! records.
 
 mod bases;
 mod diff;
@@ -42,7 +37,6 @@ pub(crate) use self::diff::scan::{changes, count_rows};
 use self::diff::{Diff, scan};
 pub(crate) use self::key::integer_key;
 pub(crate) use self::matching::descent::{SchemaAt, descent, snapshot_at};
-use self::matching::lineages::Lineage;
 pub(crate) use self::matching::renames::Rename;
 pub(crate) use self::options::MergeOptions;
 use self::plan::Omitted;
@@ -64,7 +58,9 @@ pub(crate) use self::undo::scope::Scope;
 use crate::conflict::Policy;
 use crate::counters::Counters;
 use crate::error::MergeError;
+use crate::rules::Rules;
 use crate::schema_cache::schema_of;
+use crate::three_way::{Pair, ThreeWay};
 use crate::trigger::TEMP_TRIGGERS_VERSION;
 
 /// Plans how to apply to `ours` the changes that `theirs` has made since their merge bases.
@@ -80,8 +76,8 @@ pub(crate) fn merge_plan(
 ) -> Result<MergePlan, MergeError> {
     // Only an undo has a scope.
     let plan_from = |base: &Snapshot, options: MergeOptions<'_>| match options.scope {
-        Some(scope) => plan_undo([base, ours, theirs], scope, options),
-        None => plan_merge([base, ours, theirs], options),
+        Some(scope) => plan_undo(ThreeWay { base, ours, theirs }, scope, options),
+        None => plan_merge(ThreeWay { base, ours, theirs }, options),
     };
     bases::plan(bases, options.policy, |base| {
         match plan_from(base, options) {
@@ -105,7 +101,7 @@ pub(crate) fn merge_plan(
 /// # Errors
 /// Fails as [`merge_plan`] does.
 pub(crate) fn renumbered_rows(
-    snapshots: [&Snapshot; 3],
+    snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<Vec<Renumbered>, MergeError> {
     Ok(plan_stages(snapshots, options)?.renumbered)
@@ -113,26 +109,24 @@ pub(crate) fn renumbered_rows(
 
 /// Plans a merge or a pull from one ancestor.
 fn plan_merge(
-    snapshots @ [_, ours, _]: [&Snapshot; 3],
+    snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
     let mut plan = plan_stages(snapshots, options)?;
-    ruled_tables::check_rules(&mut plan, ours, options.policy)?;
+    ruled_tables::check_rules(&mut plan, snapshots.ours, options.policy)?;
     Ok(plan)
 }
 
 /// Runs the first four stages for a merge or a pull.
 fn plan_stages(
-    snapshots @ [_, ours, theirs]: [&Snapshot; 3],
+    snapshots: ThreeWay<&Snapshot>,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    // `None` means that their side has no changes, so there is nothing to do.
     let Some(diff) = Diff::read(snapshots, scan::changes)? else {
         return Ok(MergePlan::default());
     };
     let MergeOptions { policy, rules, .. } = options;
-    // `false` says that this is no undo.
-    let mut plan = diff.empty_plan(options.rules, false);
+    let mut plan = diff.empty_plan(rules);
 
     let mut matched = Matched::new(diff, options.renames)?;
     let Matched { diff, lineages } = &mut matched;
@@ -141,25 +135,25 @@ fn plan_stages(
         rules,
         lineages,
         snapshots,
-        [&mut diff.ours, &mut diff.theirs],
+        Pair {
+            ours: &mut diff.ours,
+            theirs: &mut diff.theirs,
+        },
     )?;
     // Find the updated rows that the other side uses too. They may really be new rows under reused
     // ids.
-    plan.shared_updates = shared_updates::find(
-        rules,
-        [
-            (&diff.ours, ours, &diff.schemas.ours),
-            (&diff.theirs, theirs, &diff.schemas.theirs),
-        ],
-    )?;
+    plan.shared_updates = shared_updates::find(rules, diff)?;
 
     let mut decided = Decided::new(matched, &local, options, &mut plan)?;
     let schemas = &decided.diff.schemas;
     let edited = &decided.edited;
     // Find the columns in which triggers count, since a merge runs no triggers.
     plan.counted = Counters::find(
-        [&schemas.base, &schemas.ours, &schemas.theirs],
-        [&edited.here, &edited.there],
+        schemas.as_ref().map(|schema| &**schema),
+        Pair {
+            ours: &edited.here,
+            theirs: &edited.there,
+        },
     );
 
     // Only an undo omits changes.
@@ -177,26 +171,18 @@ fn plan_stages(
 
 /// Plans an undo, or a merge into a followed file.
 fn plan_undo(
-    snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+    snapshots @ ThreeWay { base, theirs, .. }: ThreeWay<&Snapshot>,
     scope: &Scope,
     options: MergeOptions<'_>,
 ) -> Result<MergePlan, MergeError> {
-    // `None` means that there is nothing to undo.
     let Some(mut diff) = Diff::read(snapshots, scan::recent_changes)? else {
         return Ok(MergePlan::default());
     };
     let MergeOptions { policy, rules, .. } = options;
-    // `true` says that this is an undo.
-    let mut plan = diff.empty_plan(options.rules, true);
+    let mut plan = diff.empty_plan(rules);
+    plan.is_undo = true;
 
-    // Leave out the changes outside the selected table or row.
-    let mut omitted = Omitted::default();
-    if let Some(table) = &scope.table {
-        let all = diff.theirs.tables();
-        diff.has_schema_changes = scope.select(table, &mut diff.schemas, &mut diff.theirs)?;
-        omitted.is_selection = true;
-        omitted.unselected = &all - &diff.theirs.tables();
-    }
+    let mut omitted = select_changes(&mut diff, scope)?;
     // REPLACE deletes rows without triggers. Before 3.35, SQLite disables TEMP triggers too. In
     // both cases they would miss changes, so the plan must not rely on them.
     plan.allows_temp_triggers = !diff.has_schema_changes
@@ -207,43 +193,12 @@ fn plan_undo(
     let diff = &mut matched.diff;
     // Later steps remove changes from `diff.theirs`, but their tables still count as changed.
     diff.also_changed = diff.theirs.tables();
-    // Refuse to undo the changes of a row whose id has passed to another row.
     if !scope.is_forced {
-        let sides = [
-            (&diff.ours, ours, &*diff.schemas.ours),
-            (&diff.theirs, theirs, &*diff.schemas.theirs),
-        ];
-        plan.shared_updates = shared_updates::find(rules, sides)?;
-        plan.refusals = shared_updates::exchanged_ids(snapshots, &plan.shared_updates)?;
-        for conflict in &mut plan.refusals {
-            if let Some(reason) = &mut conflict.reason {
-                *reason += ". To match rows by their ids, add --force or 'force'";
-            }
-        }
+        refuse_reused_ids(diff, rules, &mut plan)?;
     }
     // Columns with the rule 'sum' are undone by their differences, which keeps later increments.
     plan.increments = scope::take_increments(diff, rules)?;
-
-    // Decide the rows that later versions have written too.
-    if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
-        let schemas = &diff.schemas;
-        let counters = Counters::of(&diff.schemas.ours);
-        let has_inserts = diff
-            .theirs
-            .sections()
-            .iter()
-            .any(|section| section.updates < section.rows);
-        let overlap = Overlap {
-            later,
-            has_inserts,
-            schemas,
-            policy,
-            counters,
-            omitted: &mut omitted,
-            plan: &mut plan,
-        };
-        overlap.resolve(&mut diff.theirs)?;
-    }
+    resolve_later_writes(diff, scope, options, &mut omitted, &mut plan)?;
     // Set these conflicts aside, so that the merge of rows does not list their rows a second time.
     let overlapping = std::mem::take(&mut plan.conflicts);
 
@@ -261,10 +216,7 @@ fn plan_undo(
     )?;
     overlap::add_conflicts(&mut plan.conflicts, overlapping);
     // Each inserted row gets back the rowid that it had on its side.
-    plan.rowids = [
-        Some(decided.rowids(theirs, Lineage::theirs)),
-        Some(decided.rowids(ours, Lineage::ours)),
-    ];
+    plan.rowids = Pair::from_fn(|side| Some(decided.rowids(side)));
     // Violated constraints are resolved only under a policy, on a live connection, and not if a
     // selection leaves out a change of the schema.
     plan.resolves_constraints &= policy != Policy::Abort
@@ -281,4 +233,62 @@ fn plan_undo(
         });
     }
     Ok(plan)
+}
+
+/// Leaves out the changes outside the selected table or row.
+fn select_changes(diff: &mut Diff<'_>, scope: &Scope) -> Result<Omitted, MergeError> {
+    let mut omitted = Omitted::default();
+    if let Some(table) = &scope.table {
+        let all = diff.theirs.tables();
+        diff.has_schema_changes = scope.select(table, &mut diff.schemas, &mut diff.theirs)?;
+        omitted.is_selection = true;
+        omitted.unselected = &all - &diff.theirs.tables();
+    }
+    Ok(omitted)
+}
+
+/// Refuses to undo the changes of a row whose id has passed to another row.
+fn refuse_reused_ids(
+    diff: &Diff<'_>,
+    rules: &Rules,
+    plan: &mut MergePlan,
+) -> Result<(), MergeError> {
+    plan.shared_updates = shared_updates::find(rules, diff)?;
+    plan.refusals = shared_updates::exchanged_ids(diff.snapshots, &plan.shared_updates)?;
+    for conflict in &mut plan.refusals {
+        if let Some(reason) = &mut conflict.reason {
+            *reason += ". To match rows by their ids, add --force or 'force'";
+        }
+    }
+    Ok(())
+}
+
+/// Decides the rows that later versions have written too.
+fn resolve_later_writes(
+    diff: &mut Diff<'_>,
+    scope: &Scope,
+    MergeOptions { policy, rules, .. }: MergeOptions<'_>,
+    omitted: &mut Omitted,
+    plan: &mut MergePlan,
+) -> Result<(), MergeError> {
+    if let Some(later) = &LaterWrites::read(diff, &plan.increments, scope, rules)? {
+        let schemas = &diff.schemas;
+        let counters = Counters::of(&diff.schemas.ours);
+        let has_inserts = diff
+            .theirs
+            .sections()
+            .iter()
+            .any(|section| section.updates < section.rows);
+        let overlap = Overlap {
+            later,
+            has_inserts,
+            schemas,
+            policy,
+            counters,
+            omitted,
+            plan,
+        };
+        overlap.resolve(&mut diff.theirs)?;
+    }
+    Ok(())
 }

@@ -1,9 +1,4 @@
 //! The result of planning a merge: statements, changesets and conflicts.
-//!
-//! The *ancestor* is the version from which both branches descend. A table is *refilled* if it is
-//! created again with their rows, after which our changes are *replayed* on it. A `Spool` is a
-//! changeset that may be kept in a temporary file. A *followed file* is an application's SQLite
-//! file whose commits a store records.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -16,11 +11,14 @@ use crate::conflict::Conflict;
 use crate::counters::Counters;
 use crate::rules::Rules;
 use crate::spool::Spool;
+use crate::three_way::Pair;
 use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::search::index::SearchIndex;
 
-/// The steps and the conflicts of a merge. "Ours" is the branch that is merged into, and "theirs"
-/// is the source branch.
+/// The steps and the conflicts of a merge.
+///
+/// Most tables keep our rows, and get their changes. A table is *refilled* if it is created again
+/// with their rows, after which our changes are *replayed* on it.
 #[derive(Default)]
 pub(crate) struct MergePlan {
     /// True if the source branch differs from the ancestor.
@@ -33,16 +31,16 @@ pub(crate) struct MergePlan {
     pub renumbering: Spool,
     /// The rows that `renumbering` moves.
     pub renumbered: Vec<Renumbered>,
-    /// The ids that our side and that theirs has updated, and that the other side uses, by table.
-    pub shared_updates: [BTreeMap<String, BTreeSet<i64>>; 2],
+    /// The ids that each side has updated, and that the other side uses, by table.
+    pub shared_updates: Pair<BTreeMap<String, BTreeSet<i64>>>,
     /// The statements that drop, rebuild and create tables, and drop other objects.
     pub statements: Vec<Statement>,
     /// The old and the new name of each table that the merge renames.
     pub renamed: Vec<(String, String)>,
     /// The name on their side and the merged name of each table that only our side has renamed.
     pub renamed_source: Vec<(String, String)>,
-    /// For our side and for theirs, true if the result has rows that this side has changed.
-    pub has_rows_of: [bool; 2],
+    /// True if the result has rows that the side has changed.
+    pub has_rows_of: Pair<bool>,
     /// The indexes, views and triggers that must exist after the merge.
     pub objects: Vec<SchemaObject>,
     /// The unique indexes that only our side has. A violation counts as a conflict with the index,
@@ -101,10 +99,11 @@ pub(crate) struct MergePlan {
     pub rules: Rules,
     /// The tables that are dropped or refilled, or lose a column.
     pub overwritten: Vec<String>,
-    /// Updates whose new values are added to the current ones.
+    /// An undo's changes of columns with the rule 'sum', as updates whose new values are added to
+    /// the current ones.
     pub increments: Spool,
-    /// For an undo, the rowids of the rows that `changes` and that `replayed` insert.
-    pub rowids: [Option<Rowids>; 2],
+    /// For an undo, the rowids that each side's inserted rows had there.
+    pub rowids: Pair<Option<Rowids>>,
     /// True for a merge of sides with the same constraints, whose violations a policy resolves.
     pub resolves_constraints: bool,
     /// The tables without a key in which a side has given rows other rowids.

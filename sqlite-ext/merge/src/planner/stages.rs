@@ -1,15 +1,8 @@
 //! Runs the stages 2 to 4 of a merge. Each takes the result of the one before.
-//!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is their common ancestor. A `Lineage` is one table in all three, and a `Decision` is the
-//! outcome for it. A table is *refilled* if it is created again with their rows. A merge
-//! `is_upgraded` if its base has been brought to the schema version of both sides. Only an undo has
-//! a `scope`, and only a pull `has_their_order` of columns.
 
 use std::collections::{HashMap, HashSet};
 
 use maniac_sqlite_format::{Database, has_keyword};
-use maniac_store::Snapshot;
 
 use super::diff::Diff;
 use super::diff::scan;
@@ -23,7 +16,7 @@ use super::rows;
 use super::rows::moves::{self, Moves};
 use super::rows::renumbering::{self, Renumbering};
 use super::rows::ruled_tables::LocalTables;
-use super::rows::searches::SearchInputs;
+use super::rows::searches::{SearchInputs, Searches};
 use super::rows::virtual_tables;
 use super::schema::columns::MergedTable;
 use super::schema::equal_constraints::has_equal_constraints;
@@ -32,11 +25,12 @@ use super::schema::required_columns::incomplete_rows;
 use super::schema::statements as schema;
 use super::schema::tables::{self, Decision, Edited, edited};
 use super::schema::written_columns::WrittenColumns;
-use crate::conflict::{Conflict, OURS, Policy, THEIRS};
+use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side, ThreeWay};
 use crate::trigger::Trigger;
 use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 use crate::virtual_tables::replaced::Replacements;
@@ -50,7 +44,7 @@ pub(crate) struct Matched<'s> {
 impl<'s> Matched<'s> {
     /// Fails with `BadRename` or `AmbiguousRename` if the renames are wrong or incomplete.
     pub(crate) fn new(mut diff: Diff<'s>, renames: &[Rename]) -> Result<Matched<'s>> {
-        let [base, ours, theirs] = diff.snapshots;
+        let ThreeWay { base, ours, theirs } = diff.snapshots;
         let schemas = &diff.schemas;
         let base = SchemaAt::new(base, &schemas.base);
         let ours = SchemaAt::new(ours, &schemas.ours);
@@ -119,9 +113,8 @@ impl<'s> Decided<'s> {
             options.theirs_first.contains(&table.name)
                 || added.any(|(column, _)| rules.default_of(&table.name, &column.name).is_some())
         };
-        let [_, ours, _] = diff.snapshots;
         // An empty database has no header yet, and gets the default encoding.
-        let encoding = Database::open(ours)?
+        let encoding = Database::open(diff.snapshots.ours)?
             .map(|database| database.header().encoding)
             .unwrap_or_default();
         let mut decisions = tables::decide(
@@ -171,18 +164,21 @@ impl<'s> Decided<'s> {
             );
         }
         decided.find_unknown_triggers(policy, plan);
-        plan.has_rows_of = [OURS, THEIRS].map(|side| decided.has_rows_of(side, rules));
+        plan.has_rows_of = Pair::from_fn(|side| decided.has_rows_of(side, rules));
         Ok(decided)
     }
 
     /// Returns true if the result has rows that a side has changed. `user_version` counts as a
     /// row, because applications record their migrations in it.
-    fn has_rows_of(&self, side: usize, rules: &Rules) -> bool {
+    fn has_rows_of(&self, side: Side, rules: &Rules) -> bool {
         let settings = &self.diff.settings;
-        if [&settings.ours, &settings.theirs][side].header != settings.base.header {
+        let (header, edited) = match side {
+            Side::Ours => (&settings.ours.header, &self.edited.here),
+            Side::Theirs => (&settings.theirs.header, &self.edited.there),
+        };
+        if *header != settings.base.header {
             return true;
         }
-        let edited = [&self.edited.here, &self.edited.there][side];
         self.lineages
             .iter()
             .zip(&self.decisions)
@@ -227,7 +223,7 @@ impl<'s> Decided<'s> {
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
     ) -> Result<()> {
-        let [base, ours, theirs] = self.diff.snapshots;
+        let ThreeWay { base, ours, theirs } = self.diff.snapshots;
         let schemas = &self.diff.schemas;
         let edited = &self.edited;
         for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
@@ -279,56 +275,17 @@ impl<'s> Decided<'s> {
         plan: &mut MergePlan,
     ) -> Result<()> {
         let MergeOptions {
-            policy,
             rules,
             renumber,
             may_repeat,
-            is_upgraded,
             scope,
             ..
         } = options;
         let is_revert = scope.is_some_and(|scope| scope.is_revert);
-        let is_script = scope.is_some_and(|scope| scope.is_script);
-        let snapshots @ [base, ours, theirs] = self.diff.snapshots;
-        let changes = [&self.diff.ours, &self.diff.theirs];
-        let schemas = &mut self.diff.schemas;
-        let lineages = &mut self.lineages;
-        let decisions = &mut self.decisions;
 
         // Decide on the virtual tables first, because their rows replace those of shadow tables.
-        let searches = SearchInputs {
-            is_upgraded,
-            schemas,
-            snapshots,
-            changes,
-            lineages,
-            decisions,
-            rules,
-        };
-        // A script cannot compute the documents of a full-text index, so it has no such updates.
-        let searches = if is_script {
-            Default::default()
-        } else {
-            searches.find()?
-        };
-        let virtual_tables = virtual_tables::Merge {
-            schemas,
-            base,
-            ours,
-            theirs,
-            changed_here: &self.edited.here,
-            changed_there: &self.edited.there,
-            lineages,
-            decisions,
-            plan,
-            omitted,
-            may_resolve: policy != Policy::Abort,
-            searches: &searches,
-            is_pull: options.has_their_order,
-            is_script,
-            is_revert,
-        };
-        let replaced = &virtual_tables.run()?;
+        let (searches, replaced) = self.merge_virtual_tables(omitted, options, plan)?;
+        let replaced = &replaced;
 
         // `rewritten` replaces the changes of shadow tables by those of their virtual tables.
         let whole = &replaced.rewritten(self.refilled_rows()?, &replaced.whole)?;
@@ -366,6 +323,67 @@ impl<'s> Decided<'s> {
         Ok(())
     }
 
+    /// Returns the full-text indexes that follow rows, and what replaces the other shadow tables.
+    fn merge_virtual_tables(
+        &mut self,
+        omitted: &Omitted,
+        options: MergeOptions<'_>,
+        plan: &mut MergePlan,
+    ) -> Result<(Searches, Replacements)> {
+        let MergeOptions {
+            policy,
+            rules,
+            is_upgraded,
+            scope,
+            ..
+        } = options;
+        let is_revert = scope.is_some_and(|scope| scope.is_revert);
+        let is_script = scope.is_some_and(|scope| scope.is_script);
+        let snapshots @ ThreeWay { base, ours, theirs } = self.diff.snapshots;
+        let changes = Pair {
+            ours: &self.diff.ours,
+            theirs: &self.diff.theirs,
+        };
+        let schemas = &mut self.diff.schemas;
+        let lineages = &mut self.lineages;
+        let decisions = &mut self.decisions;
+
+        let searches = SearchInputs {
+            is_upgraded,
+            schemas,
+            snapshots,
+            changes,
+            lineages,
+            decisions,
+            rules,
+        };
+        // A script cannot compute the documents of a full-text index, so it has no such updates.
+        let searches = if is_script {
+            Default::default()
+        } else {
+            searches.find()?
+        };
+        let virtual_tables = virtual_tables::Merge {
+            schemas,
+            base,
+            ours,
+            theirs,
+            changed_here: &self.edited.here,
+            changed_there: &self.edited.there,
+            lineages,
+            decisions,
+            plan,
+            omitted,
+            may_resolve: policy != Policy::Abort,
+            searches: &searches,
+            is_pull: options.has_their_order,
+            is_script,
+            is_revert,
+        };
+        let replaced = virtual_tables.run()?;
+        Ok((searches, replaced))
+    }
+
     /// Adds the merged tables to the plan, and lists those that are overwritten or renamed.
     fn describe_tables(&self, plan: &mut MergePlan) {
         for (lineage, decision) in self.lineages.iter().zip(&self.decisions) {
@@ -396,7 +414,7 @@ impl<'s> Decided<'s> {
         let names = Vec::from_iter(
             refilled.filter_map(|(lineage, _)| Some(&lineage.theirs.as_ref()?.table.name)),
         );
-        let [_, _, theirs] = self.diff.snapshots;
+        let theirs = self.diff.snapshots.theirs;
         let mut rows = self.diff.theirs.sibling();
         for table in schema_of(theirs)?
             .tables
@@ -425,7 +443,7 @@ impl<'s> Decided<'s> {
             schemas, settings, ..
         } = &self.diff;
         let lineages = &self.lineages;
-        let snapshots @ [base, ours, theirs] = self.diff.snapshots;
+        let snapshots = self.diff.snapshots;
 
         // Choose new ids for our rows that collide with theirs.
         let mut renumbering = Renumbering::default();
@@ -444,45 +462,63 @@ impl<'s> Decided<'s> {
         }
 
         // Take the moves out of the changes of keyless tables and of full-text documents.
-        let documents = [(ours, &schemas.ours), (theirs, &schemas.theirs)].map(|(side, schema)| {
-            let mut content = HashMap::new();
-            for (n, lineage) in lineages.iter().enumerate() {
-                // A document whose rowid is the key of another table's row cannot have moved.
-                if replaced.is_document(n)
-                    && !replaced.keyed.contains(&n)
-                    && let Some(index) = &lineage.ours
-                    && let Some(table) = schema.table(&format!("{}_content", index.table.name))
-                {
-                    content.insert(n, table.clone());
-                }
-            }
-            // Documents can have moved only if the base is a draft, or has reached this side by a
-            // merge, since that renumbers them.
-            let may_have_moved =
-                !content.is_empty() && (base.is_draft() || side.merge_of(base).is_some());
-            moves::Documents {
-                may_have_moved,
-                content,
-            }
-        });
+        let documents = Pair::from_fn(|side| self.documents(side, replaced));
         let here = moves::MergeSide {
-            snapshot: ours,
+            snapshot: snapshots.ours,
             changeset: here,
             present: Lineage::ours,
-            documents: &documents[0],
+            documents: &documents.ours,
         };
         let there = moves::MergeSide {
-            snapshot: theirs,
+            snapshot: snapshots.theirs,
             changeset: there,
             present: Lineage::theirs,
-            documents: &documents[1],
+            documents: &documents.theirs,
         };
         let mut moves = moves::extract(lineages, here, there)?;
         if !plan.renumbered.is_empty() {
             moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
         }
 
-        for (n, lineage) in lineages.iter().enumerate() {
+        self.report_moves(&moves, replaced, options.policy, plan);
+        Ok(moves)
+    }
+
+    /// Returns the full-text tables of a side whose documents only their rowids identify.
+    fn documents(&self, side: Side, replaced: &Replacements) -> moves::Documents {
+        let base = self.diff.snapshots.base;
+        let snapshot = self.diff.snapshots[side];
+        let schema = &self.diff.schemas[side];
+        let mut content = HashMap::new();
+        for (n, lineage) in self.lineages.iter().enumerate() {
+            // A document whose rowid is the key of another table's row cannot have moved.
+            if replaced.is_document(n)
+                && !replaced.keyed.contains(&n)
+                && let Some(index) = &lineage.ours
+                && let Some(table) = schema.table(&format!("{}_content", index.table.name))
+            {
+                content.insert(n, table.clone());
+            }
+        }
+        // Documents can have moved only if the base is a draft, or has reached this side by a
+        // merge, since that renumbers them.
+        let may_have_moved =
+            !content.is_empty() && (base.is_draft() || snapshot.merge_of(base).is_some());
+        moves::Documents {
+            may_have_moved,
+            content,
+        }
+    }
+
+    /// Lists the tables with moved rows in the plan, and adds their conflicts.
+    fn report_moves(
+        &self,
+        moves: &Moves,
+        replaced: &Replacements,
+        policy: Policy,
+        plan: &mut MergePlan,
+    ) {
+        for (n, lineage) in self.lineages.iter().enumerate() {
             if !moves.has(n) {
                 continue;
             }
@@ -497,9 +533,8 @@ impl<'s> Decided<'s> {
                 continue;
             };
             plan.schema_conflicts
-                .push(tables::conflict(lineage, reason.into(), options.policy));
+                .push(tables::conflict(lineage, reason.into(), policy));
         }
-        Ok(moves)
     }
 
     /// Adds a conflict for each index without triggers or a rule that may no longer fit its rows.
@@ -532,16 +567,15 @@ impl<'s> Decided<'s> {
     }
 
     /// Returns the rowids that the rows of the merged tables have on one side.
-    pub(crate) fn rowids(
-        &self,
-        snapshot: &Snapshot,
-        side: fn(&Lineage) -> Option<&SideTable>,
-    ) -> Rowids {
+    pub(crate) fn rowids(&self, side: Side) -> Rowids {
         let pairs = self.lineages.iter().zip(&self.decisions);
         Rowids::new(
-            snapshot,
+            self.diff.snapshots[side],
             pairs.filter_map(|(lineage, decision)| {
-                Some([&*side(lineage)?.table, &*decision.merged.as_ref()?.table])
+                Some([
+                    &*lineage.side(side)?.table,
+                    &*decision.merged.as_ref()?.table,
+                ])
             }),
         )
     }

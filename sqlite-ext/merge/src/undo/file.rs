@@ -2,9 +2,7 @@
 //!
 //! Only SQLite opens the file here. Closing another descriptor would release SQLite's locks.
 //!
-//! A *followed file* is an application's ordinary SQLite file, whose commits a store records on its
-//! branch `main`. The undo is planned from that store. `SettingsGuard` turns off triggers and
-//! foreign key actions, and a `Check` applies the plan in the open transaction.
+//! The undo is planned from the store that follows the file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +27,7 @@ use crate::outcome::Merged;
 use crate::planner::MergePlan;
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
+use crate::three_way::Pair;
 
 /// The offset in the database header of the number of reserved bytes in each page.
 const RESERVED_BYTES_OFFSET: usize = 20;
@@ -268,7 +267,7 @@ impl Undo {
             return Ok(());
         }
         // A connection with functions or collations of its own is the application's.
-        if !can_use_draft(db, [ours, theirs])? {
+        if !can_use_draft(db, Pair { ours, theirs })? {
             return Ok(());
         }
         let (merged, draft) = self.draft(main, ours)?;

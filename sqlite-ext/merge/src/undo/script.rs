@@ -2,10 +2,6 @@
 //!
 //! After an error, the `sqlite3` shell skips its input up to a line that ends with a semicolon, and
 //! would then commit half of the undo. Therefore only the last line ends with one.
-//!
-//! The undo is planned as a merge into `ours`, the current version. Its *increments* are the
-//! changes of columns with the rule 'sum', and its *appended* rows are inserts that need new
-//! rowids.
 
 use maniac_base::Value;
 use maniac_changeset::Op;
@@ -17,7 +13,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, StoreError};
 
 use super::request::Undo;
-use crate::apply::combine::combined;
+use crate::apply::combine::changes_of;
 use crate::apply::row_sql::{NewValues, row_sql};
 use crate::check::{misplaced, planned};
 use crate::conflict::Policy;
@@ -27,6 +23,7 @@ use crate::planner::{MergePlan, in_main};
 use crate::schema_cache::schema_of;
 use crate::sides::Sides;
 use crate::spool::{Spool, each};
+use crate::three_way::{Pair, Side};
 use crate::virtual_tables::index_step::IndexStep;
 
 /// A script checks a condition by writing it to this table, whose constraint then ends the
@@ -59,7 +56,10 @@ impl Undo {
         // Refuse if the policy would leave a row referring to another parent than before.
         plan.refusals.extend(misplaced(
             &to_snapshot(ours)?,
-            [ours, &sides.theirs],
+            Pair {
+                ours,
+                theirs: &sides.theirs,
+            },
             &plan,
             policy,
         )?);
@@ -74,8 +74,7 @@ impl Undo {
             plan.numbers.append(&mut plan.conflicting_numbers);
         }
 
-        // The conflicting changes are included if the policy lets the undo win.
-        let changes = combined(&plan.changes, &plan.conflicting, policy == Policy::Theirs)?;
+        let changes = changes_of(Side::Theirs, &plan, policy)?;
         let is_empty = changes.rows() == 0
             && plan.touched_tables().is_empty()
             && plan.numbers.is_empty()
@@ -114,7 +113,7 @@ fn row_lines(
         appended,
         increments,
         tables,
-        rowids: [rowids, _],
+        rowids: Pair { theirs: rowids, .. },
         ..
     } = plan;
     let spools = [
@@ -164,22 +163,26 @@ fn literal(text: &str) -> Sql {
     sql_literal(&Value::text(text))
 }
 
-/// Builds the frame. Fails if the plan overwrites data that a script could not compare first.
-/// `ours` is the current schema.
-fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
+/// Fails if the plan overwrites data that a script could not compare first.
+fn refuse_overwrites(plan: &MergePlan) -> Result<()> {
     // This step means that the shadow tables of a virtual table are copied as they are.
     let raw = plan
         .indexes
         .iter()
         .find(|index| index.step == IndexStep::Reread)
         .map(|index| &index.table);
-    // `overwritten` lists the tables that are dropped or refilled, or lose a column.
     if let Some(table) = plan.overwritten.first().or(raw) {
         return Err(MergeError::BadArgument(format!(
             "this undo drops or replaces data of {table} as a whole, so a script could lose the application's next \
              writes. Apply it instead"
         )));
     }
+    Ok(())
+}
+
+/// Builds the frame. `ours` is the current schema.
+fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<Frame> {
+    refuse_overwrites(plan)?;
 
     // Begin the transaction, and check by its length that the schema is unchanged.
     let mut touched = plan.touched_tables();

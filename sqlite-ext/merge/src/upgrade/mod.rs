@@ -11,10 +11,8 @@
 //! the two upgraded states (●) and the edits before them. See
 //! docs/design/merges.md#schema-versions.
 //!
-//! An *upgrade* is the application's migration to a new schema version, and an *edit* is any other
-//! change. "Here" is our side, which is merged into, and "there" is the source. A *stamp* is the
-//! application's record of its schema version: `user_version` and the applied migrations. The
-//! *origin* is the shared history from which a clone pulls.
+//! An *edit* is any change of a row that is not part of an upgrade. The *upgraded base* is the base
+//! as the upgrade would have left it, and a *head* is a side's current state.
 
 mod attribution;
 mod base;
@@ -31,7 +29,7 @@ use maniac_base::Version;
 use maniac_store::Snapshot;
 
 use self::edits::UpgradedSide;
-use self::timeline::{Phase, Timeline};
+use self::timeline::{BranchKind, Phase, Timeline};
 use crate::conflict::{Conflict, Policy};
 use crate::error::{MergeError, Result};
 use crate::identity::ids::NewIds;
@@ -40,6 +38,7 @@ use crate::planner::{Rename, changes, count_rows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::schema_version::SchemaVersion;
+use crate::three_way::{Pair, Side, ThreeWay};
 
 /// The choices of the merge.
 #[derive(Clone, Copy)]
@@ -48,8 +47,7 @@ pub(crate) struct UpgradeOptions<'o> {
     pub rules: &'o Rules,
     pub renames: &'o [Rename],
     pub is_pull: bool,
-    /// The side whose rows keep their ids.
-    pub keeper: usize,
+    pub keeper: Side,
 }
 
 /// What the schema versions of two sides mean for their merge.
@@ -68,7 +66,7 @@ pub(crate) struct UpgradeOutcome {
 impl UpgradeOutcome {
     /// Aligns a clone with its origin, or fails with `UpgradeFirst`.
     pub(crate) fn of_pull(
-        snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+        snapshots @ ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
         let old = SchemaVersion::read(base)?;
@@ -100,7 +98,7 @@ impl UpgradeOutcome {
 
     /// Aligns two branches. Their schemas may differ, but a migration must not miss rows unnoticed.
     pub(crate) fn of_branches(
-        snapshots @ [base, ours, theirs]: [&Snapshot; 3],
+        snapshots @ ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
         let old = SchemaVersion::read(base)?;
@@ -157,7 +155,7 @@ impl UpgradeOutcome {
 
     /// Derives the base for two sides that have made the same upgrade.
     fn upgraded(
-        [base, ours, theirs]: [&Snapshot; 3],
+        ThreeWay { base, ours, theirs }: ThreeWay<&Snapshot>,
         options: UpgradeOptions<'_>,
     ) -> Result<UpgradeOutcome> {
         let UpgradeOptions {
@@ -167,22 +165,28 @@ impl UpgradeOutcome {
             is_pull,
             keeper,
         } = options;
-        // In the origin's history, each commit says whether it is an upgrade.
-        let side = |head, is_origin| {
-            UpgradedSide::read(&Timeline::read(base, head, is_origin)?, head, renames)
+        let their_kind = if is_pull {
+            BranchKind::Tracking
+        } else {
+            BranchKind::Ordinary
         };
-        let mut sides = [side(ours, false)?, side(theirs, is_pull)?];
+        let side =
+            |head, kind| UpgradedSide::read(&Timeline::read(base, head, kind)?, head, renames);
+        let mut sides = Pair {
+            ours: side(ours, BranchKind::Ordinary)?,
+            theirs: side(theirs, their_kind)?,
+        };
 
         // Each upgrade may have numbered the rows of a new table differently, so give them common
         // ids.
         let (lookup_ids, mut conflicts) =
-            lookups::align([&sides[keeper], &sides[1 - keeper]], rules, policy)?;
+            lookups::align([&sides[keeper], &sides[keeper.other()]], rules, policy)?;
         if !is_pull {
             // Report the rows that the migration may have inserted on both branches under different
             // ids.
             conflicts.extend(seeds::duplicates(&sides, policy)?);
         }
-        let mover = &mut sides[1 - keeper];
+        let mover = &mut sides[keeper.other()];
         mover.snapshot = relocated(&mover.snapshot, &lookup_ids, rules)?;
         mover.head = relocated(&mover.head, &lookup_ids, rules)?;
 
@@ -212,8 +216,7 @@ fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Resul
 
 /// Returns true if an upgrade between `base` and `head` may have changed such rows.
 fn has_migrated_rows(base: &Snapshot, head: &Snapshot, version: &SchemaVersion) -> Result<bool> {
-    // `false` says that this is not the origin's history.
-    let Timeline(periods) = Timeline::read(base, head, false)?;
+    let Timeline(periods) = Timeline::read(base, head, BranchKind::Ordinary)?;
     for period in periods {
         if period.phase != Phase::Edits && has_changes(&period.from, &period.to, version)? {
             return Ok(true);
@@ -274,8 +277,7 @@ pub(crate) fn milestones(tracking: &Snapshot, main: &Snapshot) -> Result<Vec<(Sn
     if SchemaVersion::read(&base)? == SchemaVersion::read(main)? {
         return Ok(Vec::new());
     }
-    // `false` says that this is not the origin's history.
-    let Timeline(periods) = Timeline::read(&base, main, false)?;
+    let Timeline(periods) = Timeline::read(&base, main, BranchKind::Ordinary)?;
     let rules = Rules::read(main)?;
     for state in periods.iter().map(|period| &period.to) {
         // An earlier state must not publish the rows of a table that is local now. If one would,

@@ -3,9 +3,6 @@
 //! That happens if one branch had inserted rows of its own before. If the tool records the
 //! migration in a later transaction, its inserts count as edits, and both copies would be kept.
 //! Without a unique key, nothing proves that they are one row.
-//!
-//! An *edit* is a change that is not part of an upgrade of the schema. Of each side, `snapshot` is
-//! the state just after the upgrade, and `head` the current one.
 
 use std::collections::HashMap;
 
@@ -16,10 +13,11 @@ use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::identity::ids::RowsById;
 use crate::schema_cache::schema_of;
+use crate::three_way::Pair;
 
 /// Returns a conflict for each table that has such rows, unless the migration has created it.
 pub(crate) fn duplicates(
-    [ours, theirs]: &[UpgradedSide; 2],
+    Pair { ours, theirs }: &Pair<UpgradedSide>,
     policy: Policy,
 ) -> Result<Vec<Conflict>> {
     let schema = schema_of(&ours.head)?;

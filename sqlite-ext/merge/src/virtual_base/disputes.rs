@@ -1,9 +1,5 @@
 //! Handles the values about which merge bases conflict. Each side has resolved those conflicts on
 //! its own, so such a value is a conflict again unless both sides have it alike.
-//!
-//! The bases are merged twice, once under each policy. The first result serves as the `base`, and
-//! the second is its *rival*. A value is *disputed* if the two differ in it. A *draft* is a
-//! private, edited copy of a snapshot.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -20,6 +16,7 @@ use crate::error::Result;
 use crate::planner::changes;
 use crate::schema_cache::schema_of;
 use crate::spool::defined;
+use crate::three_way::Pair;
 
 const REASON: &str = "the merge bases conflict about this row, and the branches disagree about it";
 
@@ -27,6 +24,9 @@ const REASON: &str = "the merge bases conflict about this row, and the branches 
 pub(crate) type Collisions = HashSet<(String, String)>;
 
 /// The disputed columns by table and key. `None` stands for the existence of the row.
+///
+/// Conflicting bases are merged twice, once under each policy. The first result serves as the base,
+/// and the second is its *rival*. A value is *disputed* if the two differ in it.
 pub(crate) struct Disputes(HashMap<(String, Vec<u8>), Option<Vec<String>>>);
 
 /// Returns the columns that a change writes, each with its value as an SQL literal.
@@ -150,7 +150,7 @@ impl Disputes {
         &self,
         base: &Snapshot,
         collisions: &Collisions,
-        [ours, theirs]: [&Snapshot; 2],
+        Pair { ours, theirs }: Pair<&Snapshot>,
         policy: Policy,
     ) -> Result<(Snapshot, Vec<Conflict>)> {
         let schema = schema_of(theirs)?;

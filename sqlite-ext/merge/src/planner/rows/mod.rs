@@ -1,14 +1,7 @@
 //! The three-way merge of rows, in the column layout of the merged tables.
 //!
-//! "Ours" is the branch that is merged into, "theirs" is the source, and the *ancestor* or base is
-//! the version from which both descend. A `Lineage` is one table in all three. A `Part` is the rows
-//! of a lineage that are keyed alike: by the table's key, or by rowid because their key has a NULL.
-//! A `Shape` is the record layout of a part in the merged table, and `take` writes a side's change
-//! in it. In an update, an unchanged field is *undefined*.
-//!
-//! The output `changes` is always applied, `conflicting` only if their side wins, and `appended`
-//! under new rowids. A table that is *refilled* gets all their rows, and our changes are then
-//! *replayed* on it.
+//! Each [`Part`] of a table is merged on its own, in its [`Shape`]. The results are the changesets
+//! of the [`MergePlan`].
 
 pub(crate) mod moves;
 pub(crate) mod renumbering;
@@ -26,7 +19,7 @@ use std::collections::{HashMap, HashSet};
 use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
 
-use self::moves::{AppliedTo, Moves, Part};
+use self::moves::{InsertedRowids, Moves, Part};
 use self::shape::{ChangeWriter, Shape, bytes, take};
 use self::values::{MergedValues, RuleContext, ValueRules};
 use super::diff::Schemas;
@@ -42,6 +35,7 @@ use crate::error::Result;
 use crate::key_filter::KeyFilter;
 use crate::rules::Rules;
 use crate::spool::{Spool, each};
+use crate::three_way::{Pair, Side};
 use crate::virtual_tables::replaced::Replacements;
 
 /// The inputs of the merge of rows.
@@ -375,24 +369,21 @@ impl<'m> Rows<'m> {
             changes.push((header, change));
         })?;
 
-        // Note the keys that both sides have inserted, for `MergedRows::same_row`.
-        for row in &order {
-            let (part, key) = row;
-            let is_inserted = |side: &Keyed<'_>| {
-                side.get(row).is_some_and(|changes| {
-                    changes.iter().all(|(_, change)| change.op == Op::Insert)
-                })
-            };
-            // `is_document` is true for a full-text table that is merged by its documents.
-            if !self.sides.replaced.is_document(part.lineage)
-                && is_inserted(&theirs)
-                && is_inserted(&ours)
-            {
-                output.added_twice.insert(key.clone());
-            }
-        }
-
-        self.values = self.value_rules([&ours, &theirs], &mut plan.counted);
+        self.note_double_inserts(
+            &order,
+            Pair {
+                ours: &ours,
+                theirs: &theirs,
+            },
+            &mut output,
+        );
+        self.values = self.value_rules(
+            Pair {
+                ours: &ours,
+                theirs: &theirs,
+            },
+            &mut plan.counted,
+        );
         self.take_whole_tables(&mut output)?;
         for key in &order {
             let &(part, _) = key;
@@ -415,21 +406,49 @@ impl<'m> Rows<'m> {
         }
         self.replay_unshared_changes(&theirs, &mut replayed)?;
 
-        // Translate the changesets to the rowids of the side that they are applied to.
+        self.finish(output, replayed, plan)
+    }
+
+    /// Notes those of the `rows` that both sides have inserted, for [`MergedRows::same_row`].
+    fn note_double_inserts(
+        &self,
+        rows: &[(Part, Vec<u8>)],
+        changes: Pair<&Keyed<'_>>,
+        output: &mut MergedRows,
+    ) {
+        for row in rows {
+            let (part, key) = row;
+            let is_inserted = |side: &Keyed<'_>| {
+                side.get(row).is_some_and(|changes| {
+                    changes.iter().all(|(_, change)| change.op == Op::Insert)
+                })
+            };
+            if !self.sides.replaced.is_document(part.lineage)
+                && is_inserted(changes.theirs)
+                && is_inserted(changes.ours)
+            {
+                output.added_twice.insert(key.clone());
+            }
+        }
+    }
+
+    /// Adds the results to the plan, in the rowids of the side that each is applied to.
+    fn finish(&self, output: MergedRows, replayed: MergedRows, plan: &mut MergePlan) -> Result<()> {
         let names: HashMap<&str, Part> = self
             .shapes
             .iter()
             .map(|(part, shape)| (&shape.name[..], *part))
             .collect();
-        // With `reinserts`, an insert gets an unused rowid. A conflicting insert restores a deleted
-        // row, whose old rowid a moved row may have taken.
-        let renumbered = |output: ChangeWriter, of, reinserts| {
-            self.sides.moves.renumbered(output.0, of, &names, reinserts)
+        // A conflicting insert gets an unused rowid, because it restores a deleted row, whose old
+        // rowid a moved row may have taken.
+        let renumbered = |output: ChangeWriter, of, inserted| {
+            self.sides.moves.renumbered(output.0, of, &names, inserted)
         };
-        plan.changes = renumbered(output.changes, AppliedTo::Ours, false)?;
-        plan.conflicting = renumbered(output.conflicting, AppliedTo::Ours, true)?;
-        plan.replayed = renumbered(replayed.changes, AppliedTo::Theirs, false)?;
-        plan.conflicting_replayed = renumbered(replayed.conflicting, AppliedTo::Theirs, true)?;
+        plan.changes = renumbered(output.changes, Side::Ours, InsertedRowids::AsGiven)?;
+        plan.conflicting = renumbered(output.conflicting, Side::Ours, InsertedRowids::Unused)?;
+        plan.replayed = renumbered(replayed.changes, Side::Theirs, InsertedRowids::AsGiven)?;
+        plan.conflicting_replayed =
+            renumbered(replayed.conflicting, Side::Theirs, InsertedRowids::Unused)?;
         plan.appended = output.appended.0;
         plan.appended_replayed = replayed.appended.0;
         plan.conflicts.extend(output.conflicts);
@@ -439,10 +458,10 @@ impl<'m> Rows<'m> {
     }
 
     /// Reports to the counters which rows both sides have changed, and returns the rules for those
-    /// rows. `changes` are ours and theirs.
+    /// rows.
     fn value_rules(
         &self,
-        changes: [&Keyed<'_>; 2],
+        changes: Pair<&Keyed<'_>>,
         counters: &mut Counters,
     ) -> HashMap<Part, ValueRules<'m>> {
         let Sides {
@@ -453,7 +472,7 @@ impl<'m> Rows<'m> {
             ..
         } = *self.sides;
         let mut tables = HashMap::new();
-        for key @ (part, _) in changes[1].keys() {
+        for key @ (part, _) in changes.theirs.keys() {
             let shape = &self.shapes[part];
             let Some(merged) = &decisions[part.lineage].merged else {
                 continue;
@@ -462,8 +481,10 @@ impl<'m> Rows<'m> {
                 tables.insert(*part, merged);
             }
             if !counters.is_empty() {
-                let updated = [(0, &shape.ours), (1, &shape.theirs)]
-                    .map(|(n, side)| shape.updated(side, &changes[n][key]));
+                let updated = Pair {
+                    ours: shape.updated(&shape.ours, &changes.ours[key]),
+                    theirs: shape.updated(&shape.theirs, &changes.theirs[key]),
+                };
                 counters.note_shared_row(&merged.table.name, &updated);
             }
         }
@@ -500,8 +521,10 @@ impl<'m> Rows<'m> {
             theirs,
             ..
         } = row;
-        // `kept` is the row if our side wins the conflicting columns, and `taken` if theirs does.
-        let [kept, taken] = merged.rows();
+        let Pair {
+            ours: kept,
+            theirs: taken,
+        } = merged.rows();
         output.changes.update(shape, current, &kept);
         output.conflicting.update(shape, &kept, &taken);
 

@@ -1,14 +1,7 @@
 //! Finds the full-text indexes that follow the rows of ordinary tables. `search` updates those, so
 //! their own changes are not merged.
 //!
-//! A *document* is a row of such an index. A `Link` says which key of a table's row its document
-//! has, in the rowid or in a column. Its *formulas* are the expressions by which a trigger computes
-//! the document's columns. An index stores its documents (`Storage::Own`), reads them from an
-//! external table, or is contentless.
-//!
-//! A `Lineage` is one table in the base (the common ancestor), on our side and on their side. Its
-//! `Decision` has `make` set if the merge recreates the table, and `resolved` if a policy has
-//! decided its conflict.
+//! The result is a [`SearchIndex`] for each index and table, with the [`Link`] between them.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -19,7 +12,7 @@ use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Connection, is_refusal};
 use maniac_store::{Draft, Snapshot};
 
-use crate::conflict::{Conflict, THEIRS};
+use crate::conflict::Conflict;
 use crate::error::Result;
 use crate::planner::diff::Schemas;
 use crate::planner::matching::lineages::Lineage;
@@ -28,22 +21,19 @@ use crate::planner::rowids::has_hidden_rowid;
 use crate::planner::schema::tables::Decision;
 use crate::rules::Rules;
 use crate::spool::Spool;
+use crate::three_way::{Pair, Side, ThreeWay};
 use crate::trigger::{TEMP_TRIGGERS_VERSION, Trigger};
 use crate::virtual_tables::content::{Content, VirtualTable, virtual_tables};
 use crate::virtual_tables::index_step::IndexStep;
-use crate::virtual_tables::search::index::{
-    BASE_VERSION, Link, OUR_VERSION, ROWID, SearchIndex, Storage, THEIR_VERSION, Version,
-};
+use crate::virtual_tables::search::index::{IndexedTable, Link, ROWID, SearchIndex, Storage};
 use crate::virtual_tables::search::reader::{Reader, shadow_table};
 use crate::virtual_tables::search::triggers::{Insert, canonical, inserts};
 
 /// What is needed to find the indexes.
 pub(crate) struct SearchInputs<'i> {
     pub schemas: &'i Schemas,
-    /// The base, our side and their side.
-    pub snapshots: [&'i Snapshot; 3],
-    /// Our changes and theirs.
-    pub changes: [&'i Spool; 2],
+    pub snapshots: ThreeWay<&'i Snapshot>,
+    pub changes: Pair<&'i Spool>,
     pub lineages: &'i [Lineage],
     pub decisions: &'i [Decision],
     pub rules: &'i Rules,
@@ -64,19 +54,16 @@ struct Definition<'d> {
     index: &'d VirtualTable,
     columns: Vec<String>,
     storage: Storage,
-    /// That side: [`OUR_VERSION`] or [`THEIR_VERSION`].
-    side: usize,
+    side: Side,
     schema: &'d Schema,
     db: &'d Connection,
     /// The connections to the versions that have the index.
-    versions: [Option<&'d Rc<Connection>>; 3],
+    versions: ThreeWay<Option<&'d Rc<Connection>>>,
 }
 
 /// Returns the table in the base, on our side and on their side.
-fn tables(lineage: &Lineage) -> [Option<&Table>; 3] {
-    let [ours, theirs] =
-        [&lineage.ours, &lineage.theirs].map(|side| side.as_ref().map(|side| &*side.table));
-    [lineage.base.as_deref(), ours, theirs]
+fn tables(lineage: &Lineage) -> ThreeWay<Option<&Table>> {
+    Pair::from_fn(|side| Some(&*lineage.side(side)?.table)).with_base(lineage.base.as_deref())
 }
 
 /// Returns the columns and the storage of a full-text index whose documents can be listed.
@@ -133,11 +120,7 @@ fn key_name(table: &Table, column: &str) -> String {
 impl SearchInputs<'_> {
     /// Finds each index whose documents can be tied to the rows of tables.
     pub(crate) fn find(&self) -> Result<Searches> {
-        let schemas = [
-            &*self.schemas.base,
-            &*self.schemas.ours,
-            &*self.schemas.theirs,
-        ];
+        let schemas = self.schemas.as_ref().map(|schema| &**schema);
         let all = schemas.map(virtual_tables);
         let mut result = Searches::default();
         if all
@@ -148,26 +131,18 @@ impl SearchInputs<'_> {
             return Ok(result);
         }
 
-        // Open each version as a draft, which can be read even if it is older than the retention.
-        let [base, ours, theirs] = self
-            .snapshots
-            .map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()));
-        let connections = [base?, ours?, theirs?].map(Rc::new);
-        // One read transaction for each version serves all later queries.
-        for db in &connections {
-            db.execute_batch("BEGIN")?;
-        }
+        let connections = self.connect()?;
 
         for decision in self.decisions.iter().filter(|decision| !decision.resolved) {
             let Some(merged) = &decision.merged else {
                 continue;
             };
             let name = merged.table.name.to_ascii_lowercase();
-            let indexes = all.each_ref().map(|indexes| indexes.get(&name));
+            let indexes = all.as_ref().map(|indexes| indexes.get(&name));
             let defining_side = if decision.make {
-                THEIR_VERSION
+                Side::Theirs
             } else {
-                OUR_VERSION
+                Side::Ours
             };
             let Some(index) = indexes[defining_side] else {
                 continue;
@@ -179,8 +154,11 @@ impl SearchInputs<'_> {
                 other.content == index.content && layout(other) == layout(index)
             };
             // A version takes part only if it has the index with the same content and layout.
-            let versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION]
-                .map(|n| indexes[n].is_some_and(is_same).then_some(&connections[n]));
+            let versions = ThreeWay::from_fn(|role| {
+                indexes[role]
+                    .is_some_and(is_same)
+                    .then_some(&connections[role])
+            });
 
             // Read the triggers from their side, if the index is theirs or we have not changed
             // ours.
@@ -191,11 +169,11 @@ impl SearchInputs<'_> {
                         .map(|(row, _)| &row.sql),
                 )
             });
-            let has_old_triggers = triggers[BASE_VERSION] == triggers[OUR_VERSION];
-            let side = if decision.make || (has_old_triggers && versions[THEIR_VERSION].is_some()) {
-                THEIR_VERSION
+            let has_old_triggers = triggers.base == triggers.ours;
+            let side = if decision.make || (has_old_triggers && versions.theirs.is_some()) {
+                Side::Theirs
             } else {
-                OUR_VERSION
+                Side::Ours
             };
             let Some(db) = versions[side] else { continue };
             let definition = Definition {
@@ -212,35 +190,24 @@ impl SearchInputs<'_> {
                 Storage::Own => definition.links_of_documents(self.rules)?,
                 // Without stored documents, a removal needs the very values that were indexed. They
                 // are unknown if the index is new, or the two sides' triggers differ.
-                _ if decision.make || triggers[OUR_VERSION] != triggers[THEIR_VERSION] => continue,
+                _ if decision.make || triggers.ours != triggers.theirs => continue,
                 _ => (Vec::from_iter(definition.link_of_words()?), Vec::new()),
             };
             let searches = links
                 .into_iter()
-                .map(|link| self.search_index(&definition, link, decision.make));
-            let searches = searches
-                .collect::<Result<Option<Vec<_>>>>()?
-                .unwrap_or_default();
-            // The index cannot be updated by key. Remember its tables, in case their rows get new
-            // ids.
-            if searches.is_empty() || !definition.is_covered_by(&searches)? {
-                for table in related {
-                    result.unlinked.push((index.table.name.clone(), table));
-                }
-            } else {
-                result.indexes.extend(searches);
-            }
+                .map(|link| self.search_index(&definition, link, decision));
+            let searches = searches.collect::<Result<Option<Vec<_>>>>()?;
+            result.add(&definition, searches.unwrap_or_default(), related)?;
         }
         Ok(result)
     }
 
     /// Returns `None` if the link does not hold in all versions.
-    /// `is_new` is true if the merge creates the index.
     fn search_index(
         &self,
         definition: &Definition<'_>,
         link: Link,
-        is_new: bool,
+        index_decision: &Decision,
     ) -> Result<Option<SearchIndex>> {
         let is_linked = |table: &Table| table.name.eq_ignore_ascii_case(&link.table);
         let mut all = self.lineages.iter().map(tables).zip(self.decisions);
@@ -262,42 +229,21 @@ impl SearchInputs<'_> {
                 .map(|column| column.name.to_ascii_lowercase()),
         );
 
-        // Collect their changed documents. If a formula reads another table, collect ours too: the
-        // two sides' changes of that table add up, even in a document that only we changed.
-        let reads_tables = link
-            .formulas
-            .iter()
-            .flatten()
-            .any(|formula| has_keyword(formula, "from"));
-        let shadow = format!("{name}_{}", storage.shadow());
-        let mut changed_documents = self.changes[THEIRS].sibling();
-        let examined = if reads_tables {
-            &self.changes[..]
-        } else {
-            &self.changes[THEIRS..]
-        };
-        for changes in examined {
-            changes.for_each(&mut |header, change| {
-                if header.name.eq_ignore_ascii_case(&shadow) {
-                    changed_documents.push(&header, &change);
-                }
-            })?;
-        }
+        let changed_documents = self.changed_documents(definition, &link)?;
 
-        let mut versions = [BASE_VERSION, OUR_VERSION, THEIR_VERSION].map(|n| {
-            Some(Version {
-                db: definition.versions[n]?.clone(),
-                table: tables[n]?.name.clone(),
+        let mut versions = ThreeWay::from_fn(|role| {
+            Some(IndexedTable {
+                db: definition.versions[role]?.clone(),
+                table: tables[role]?.name.clone(),
             })
         });
         // A rowid that is not the table's key may differ between the versions, so the primary key
         // must then identify the row.
         let has_local_keys = link.key == ROWID && has_hidden_rowid(merged);
         if self.is_upgraded && has_local_keys {
-            versions[BASE_VERSION] = None;
+            versions.base = None;
         }
-        let is_altered =
-            decision.make || tables[OUR_VERSION].is_none_or(|ours| ours.sql != merged.sql);
+        let is_altered = decision.make || tables.ours.is_none_or(|ours| ours.sql != merged.sql);
         let index = SearchIndex {
             identity: if has_local_keys {
                 merged
@@ -309,9 +255,9 @@ impl SearchInputs<'_> {
                 vec![link.key.clone()]
             },
             // Otherwise TEMP triggers collect the changed keys, and only those are examined.
-            examines_all: is_new
+            examines_all: index_decision.make
                 || is_altered
-                || versions[BASE_VERSION].is_none()
+                || versions.base.is_none()
                 || rusqlite::version_number() < TEMP_TRIGGERS_VERSION,
             link: Link {
                 table: merged.name.clone(),
@@ -326,13 +272,8 @@ impl SearchInputs<'_> {
             changed_documents,
         };
 
-        // Check that each version can be read through the link.
-        for version in index.versions.iter().flatten() {
-            match Reader::new(&version.db, &version.table, &index) {
-                Ok(reader) if storage == Storage::Own || reader.knows_formulas() => {}
-                Err(error) if !is_refusal(&error) => return Err(error.into()),
-                _ => return Ok(None),
-            }
+        if !is_readable(&index)? {
+            return Ok(None);
         }
         let has_key = if index.link.key == ROWID {
             !merged.without_rowid
@@ -341,6 +282,56 @@ impl SearchInputs<'_> {
         };
         Ok(has_key.then_some(index))
     }
+
+    /// Collects their changed documents. If a formula reads another table, collects ours too: the
+    /// two sides' changes of that table add up, even in a document that only we changed.
+    fn changed_documents(&self, definition: &Definition<'_>, link: &Link) -> Result<Spool> {
+        let reads_tables = link
+            .formulas
+            .iter()
+            .flatten()
+            .any(|formula| has_keyword(formula, "from"));
+        let shadow = format!("{}_{}", definition.name(), definition.storage.shadow());
+        let mut changed_documents = self.changes.theirs.sibling();
+        let examined: &[Side] = if reads_tables {
+            &Side::BOTH
+        } else {
+            &[Side::Theirs]
+        };
+        for &side in examined {
+            self.changes[side].for_each(&mut |header, change| {
+                if header.name.eq_ignore_ascii_case(&shadow) {
+                    changed_documents.push(&header, &change);
+                }
+            })?;
+        }
+        Ok(changed_documents)
+    }
+
+    /// Opens each version as a draft, which can be read even if it is older than the retention.
+    fn connect(&self) -> Result<ThreeWay<Rc<Connection>>> {
+        let connections = self
+            .snapshots
+            .try_map(|snapshot| to_snapshot(&Draft::new(snapshot).finish()))?
+            .map(Rc::new);
+        // One read transaction for each version serves all later queries.
+        for db in connections.iter() {
+            db.execute_batch("BEGIN")?;
+        }
+        Ok(connections)
+    }
+}
+
+/// Returns true if each version can be read through the link of an index.
+fn is_readable(index: &SearchIndex) -> Result<bool> {
+    for version in index.versions.iter().flatten() {
+        match Reader::new(&version.db, &version.table, index) {
+            Ok(reader) if index.storage == Storage::Own || reader.knows_formulas() => {}
+            Err(error) if !is_refusal(&error) => return Err(error.into()),
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 impl Definition<'_> {
@@ -507,7 +498,7 @@ impl Definition<'_> {
         if searches.len() <= 1 {
             return Ok(true);
         }
-        let Some(db) = self.versions[THEIR_VERSION] else {
+        let Some(db) = self.versions.theirs else {
             return Ok(true);
         };
         // Compare the number of all documents with the sum of the numbers of each kind.
@@ -516,7 +507,7 @@ impl Definition<'_> {
             shadow_table(self.name(), "content")
         );
         for search in searches {
-            let Some(theirs) = &search.versions[THEIR_VERSION] else {
+            let Some(theirs) = &search.versions.theirs else {
                 continue;
             };
             sql.push(sql!(
@@ -529,6 +520,24 @@ impl Definition<'_> {
 }
 
 impl Searches {
+    /// Adds the `searches` of one index if they cover all its documents. Otherwise the index cannot
+    /// be updated by key, so this remembers its `related` tables, in case their rows get new ids.
+    fn add(
+        &mut self,
+        definition: &Definition<'_>,
+        searches: Vec<SearchIndex>,
+        related: Vec<String>,
+    ) -> Result<()> {
+        if searches.is_empty() || !definition.is_covered_by(&searches)? {
+            for table in related {
+                self.unlinked.push((definition.name().to_owned(), table));
+            }
+        } else {
+            self.indexes.extend(searches);
+        }
+        Ok(())
+    }
+
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.indexes
             .iter()
@@ -553,7 +562,7 @@ impl Searches {
             .iter_mut()
             .filter(|index| index.link.key == ROWID)
         {
-            let Some(ours) = &index.versions[OUR_VERSION] else {
+            let Some(ours) = &index.versions.ours else {
                 continue;
             };
             let rows = plan.renumbered.iter().filter(|row| row.table == ours.table);

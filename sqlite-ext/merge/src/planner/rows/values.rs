@@ -1,9 +1,6 @@
 //! Merges a row that both sides have written, column by column, and follows the declared rules.
 //!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is the row before both changes. A *policy* chooses the winner of the conflicts that no rule
-//! decides. A merge is *swapped* if our changes are applied on top of their rows, so that the two
-//! sides have exchanged their roles.
+//! The policy decides only the conflicts that no rule does.
 
 use std::cmp::Ordering;
 
@@ -12,16 +9,17 @@ use maniac_changeset::{Field, Record, push_value};
 use maniac_sqlite_format::{Collation, Column, Table};
 
 use super::shape::Shape;
-use crate::conflict::{OURS, Policy, Resolution, THEIRS};
+use crate::conflict::{Policy, Resolution};
 use crate::counters::Counters;
 use crate::number::Number;
 use crate::planner::key::normalize;
 use crate::planner::matching::lineages::Lineage;
 use crate::planner::schema::columns::MergedTable;
 use crate::rules::{Rule, Rules};
+use crate::three_way::{Pair, Side};
 
 /// The treatment of a column that both sides have changed.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Method {
     /// Different values conflict.
     Plain,
@@ -32,8 +30,59 @@ enum Method {
     Extreme(Ordering),
     /// The side with the larger value in this field wins.
     NewestBy(usize),
-    PreferOurs,
-    PreferTheirs,
+    Prefer(Side),
+}
+
+/// What a [`Method`] makes of a field that both sides have written.
+#[derive(Debug, PartialEq)]
+enum Choice {
+    /// This side's value is the result, and no loss is reported.
+    Keep(Side),
+    Sum(Value<'static>),
+    /// The value of the side that the rule names supersedes the other.
+    Preferred(Side),
+    /// The value of the side with the later time supersedes the other.
+    Newer(Side),
+    Conflict,
+}
+
+impl Method {
+    /// Decides field `n`, whose value was `start`. `order` compares our value of any field with
+    /// theirs, as [`compare`] does.
+    fn choose(
+        self,
+        n: usize,
+        Pair { ours, theirs }: Pair<&Field<'_>>,
+        start: &Value<'_>,
+        order: impl Fn(usize) -> Option<Ordering>,
+    ) -> Choice {
+        match self {
+            Method::Sum | Method::Counted if ours.is_null() && theirs.is_null() => {
+                Choice::Keep(Side::Ours)
+            }
+            Method::Sum => sum(start, ours, theirs).map_or(Choice::Conflict, Choice::Sum),
+            // Two counts agree only if neither side has changed its own.
+            Method::Counted
+                if ours == theirs && ours.value().is_some_and(|value| value == *start) =>
+            {
+                Choice::Keep(Side::Ours)
+            }
+            Method::Counted => Choice::Conflict,
+            _ if ours == theirs => Choice::Keep(Side::Ours),
+            Method::Plain => Choice::Conflict,
+            Method::Prefer(side) => Choice::Preferred(side),
+            Method::Extreme(winning) => match order(n) {
+                Some(order) if order == winning => Choice::Keep(Side::Ours),
+                Some(_) => Choice::Keep(Side::Theirs),
+                None => Choice::Conflict,
+            },
+            Method::NewestBy(time) => match order(time) {
+                Some(Ordering::Greater) => Choice::Newer(Side::Ours),
+                Some(_) => Choice::Newer(Side::Theirs),
+                None => Choice::Conflict,
+            },
+        }
+    }
 }
 
 /// The rules for the fields of a merged table.
@@ -62,9 +111,13 @@ pub(crate) struct MergedValues {
 }
 
 impl MergedValues {
-    /// Returns the row under the policies 'ours' and 'theirs'.
-    pub(crate) fn rows(&self) -> [Vec<Field<'_>>; 2] {
-        [&self.ours, &self.theirs].map(|row| {
+    /// Returns the row that results if each side wins the conflicting columns.
+    pub(crate) fn rows(&self) -> Pair<Vec<Field<'_>>> {
+        let records = Pair {
+            ours: &self.ours,
+            theirs: &self.theirs,
+        };
+        records.map(|row| {
             Record::parse(row, self.width)
                 .expect("a field for each column")
                 .fields()
@@ -99,11 +152,10 @@ impl MergedValues {
     }
 
     /// Notes that a rule has chosen one side's value of field `n`.
-    fn supersede(&mut self, n: usize, ours_wins: bool) {
-        let resolution = if ours_wins {
-            Resolution::Omitted
-        } else {
-            Resolution::Replaced
+    fn supersede(&mut self, n: usize, winner: Side) {
+        let resolution = match winner {
+            Side::Ours => Resolution::Omitted,
+            Side::Theirs => Resolution::Replaced,
         };
         self.superseded.push((n, resolution));
     }
@@ -165,9 +217,9 @@ impl<'t> ValueRules<'t> {
                 Some(Rule::Min) => Method::Extreme(Ordering::Less),
                 _ if let Some(Rule::Prefer(side)) = rules.of_column(table, &column.name) => {
                     if *side == Policy::Ours {
-                        Method::PreferOurs
+                        Method::Prefer(Side::Ours)
                     } else {
-                        Method::PreferTheirs
+                        Method::Prefer(Side::Theirs)
                     }
                 }
                 // A column that has the time for others takes the later time itself.
@@ -251,41 +303,27 @@ impl<'t> ValueRules<'t> {
             let start = base
                 .and_then(|base| base[n].value())
                 .unwrap_or(Value::Integer(0));
-            let winner = |order: Ordering, winning: Ordering| {
-                let field = if order == winning { here } else { there };
-                field.value()
+            let fields = Pair {
+                ours: here,
+                theirs: there,
             };
-            // The result is `None` if the method cannot decide.
-            let result = match method {
-                Method::Sum | Method::Counted if here.is_null() && there.is_null() => here.value(),
-                Method::Sum => sum(&start, here, there),
-                // Two values agree only if neither side has changed the count.
-                Method::Counted => here
-                    .value()
-                    .filter(|value| here == there && *value == start),
-                _ if here == there => here.value(),
-                Method::Plain => None,
-                Method::PreferOurs | Method::PreferTheirs => {
-                    let ours_wins = method == Method::PreferOurs;
-                    merged.supersede(n, ours_wins);
+            let decided = match method.choose(n, fields, &start, order) {
+                Choice::Keep(side) => fields[side].value(),
+                Choice::Sum(sum) => Some(sum),
+                Choice::Preferred(side) => {
+                    merged.supersede(n, side);
                     // In a swapped merge, `there` is our value.
-                    if ours_wins == shape.is_swapped {
-                        there.value()
-                    } else {
-                        here.value()
-                    }
+                    let holder = if shape.is_swapped { side.other() } else { side };
+                    fields[holder].value()
                 }
-                Method::Extreme(winning) => order(n).and_then(|order| winner(order, winning)),
-                Method::NewestBy(time) => match order(time) {
-                    Some(order) => {
-                        merged.supersede(n, order.is_gt());
-                        winner(order, Ordering::Greater)
-                    }
-                    None => None,
-                },
+                Choice::Newer(side) => {
+                    merged.supersede(n, side);
+                    fields[side].value()
+                }
+                Choice::Conflict => None,
             };
 
-            if let Some(result) = result {
+            if let Some(result) = decided {
                 push_value(&mut merged.ours, &result);
                 push_value(&mut merged.theirs, &result);
             } else {
@@ -309,7 +347,7 @@ impl<'t> ValueRules<'t> {
     fn reason(&self, column: &str, method: Method) -> Option<String> {
         let name = format!("{}.{column}", self.table.name);
         Some(match method {
-            Method::Plain | Method::PreferOurs | Method::PreferTheirs => return None,
+            Method::Plain | Method::Prefer(_) => return None,
             Method::Counted => {
                 format!(
                     "{name} is a counter; maniac_merge_rule('{name}', 'sum') adds independent changes"
@@ -329,13 +367,13 @@ fn sum(base: &Value<'_>, ours: &Field<'_>, theirs: &Field<'_>) -> Option<Value<'
     (ours + theirs - Number::or_zero(base)?).value()
 }
 
-/// Returns the index of the value, ours or theirs, that a rule chooses without any other input.
+/// Returns the side whose value a rule chooses without any other input.
 /// Returns `None` if the rule needs more than the two values, or cannot order them.
 pub(crate) fn winner(
     rule: &Rule,
-    [ours, theirs]: [&Value<'_>; 2],
+    Pair { ours, theirs }: Pair<&Value<'_>>,
     collation: &Collation,
-) -> Option<usize> {
+) -> Option<Side> {
     let order = || {
         compare(ours.clone(), theirs.clone(), collation)
             .or((ours == theirs).then_some(Ordering::Equal))
@@ -346,7 +384,11 @@ pub(crate) fn winner(
         Rule::Min => order()?.is_gt(),
         _ => return None,
     };
-    Some(if theirs_wins { THEIRS } else { OURS })
+    Some(if theirs_wins {
+        Side::Theirs
+    } else {
+        Side::Ours
+    })
 }
 
 /// Orders two values of one kind. Returns `None` for a tie, for NULL, and for an unknown collation.
@@ -364,4 +406,46 @@ fn compare(ours: Value<'_>, theirs: Value<'_>, collation: &Collation) -> Option<
             .partial_cmp(&0.0)?,
     };
     order.is_ne().then_some(order)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cmp::Ordering::{Greater, Less};
+
+    use super::Choice::{Conflict, Keep, Newer, Preferred};
+    use super::Side::{Ours, Theirs};
+    use super::{Choice, Method, Record, Value, push_value};
+    use crate::three_way::Pair;
+
+    #[test]
+    fn each_method_decides_a_value_that_both_sides_have_written() {
+        // The value is field 0, and was 5. Field 1 has the later time on their side, and field 2
+        // has a tie.
+        for (method, ours, theirs, expected) in [
+            (Method::Plain, 6, 6, Keep(Ours)),
+            (Method::Plain, 6, 7, Conflict),
+            (Method::Counted, 5, 5, Keep(Ours)),
+            (Method::Counted, 6, 6, Conflict),
+            (Method::Sum, 6, 6, Choice::Sum(Value::Integer(7))),
+            (Method::Sum, i64::MAX, 6, Conflict),
+            (Method::Prefer(Theirs), 6, 7, Preferred(Theirs)),
+            (Method::Prefer(Theirs), 6, 6, Keep(Ours)),
+            (Method::Extreme(Greater), 6, 7, Keep(Theirs)),
+            (Method::Extreme(Less), 6, 7, Keep(Ours)),
+            (Method::NewestBy(1), 7, 6, Newer(Theirs)),
+            (Method::NewestBy(2), 7, 6, Conflict),
+        ] {
+            let mut bytes = Vec::new();
+            push_value(&mut bytes, &Value::Integer(ours));
+            push_value(&mut bytes, &Value::Integer(theirs));
+            let fields = Vec::from_iter(Record::parse(&bytes, 2).unwrap().fields());
+            let fields = Pair {
+                ours: &fields[0],
+                theirs: &fields[1],
+            };
+            let order = |field: usize| [Some(ours.cmp(&theirs)), Some(Less), None][field];
+            let choice = method.choose(0, fields, &Value::Integer(5), order);
+            assert_eq!(choice, expected, "{method:?} {ours} {theirs}");
+        }
+    }
 }

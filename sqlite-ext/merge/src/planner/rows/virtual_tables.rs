@@ -9,11 +9,8 @@
 //! the rest                   whatever the module does ── copied if only one side changed it
 //! ```
 //!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base is their common ancestor. A `Lineage` is one table in all three. Its `Decision` says
-//! whether the merge drops our table, and whether it creates (`make`) theirs. A module is `known`
-//! if its shadow tables are understood. `Replacements` tells the merge of rows which changes of
-//! shadow tables to leave out, and which rows to use instead.
+//! [`Replacements`] tells the merge of rows which changes of shadow tables to leave out, and which
+//! rows to use instead.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,6 +32,7 @@ use crate::planner::plan::{MergePlan, Omitted, SchemaObject};
 use crate::planner::rowids::has_hidden_rowid;
 use crate::planner::schema::columns::MergedTable;
 use crate::planner::schema::tables::{Decision, RowsFrom, identity};
+use crate::three_way::Pair;
 use crate::trigger::Trigger;
 use crate::virtual_tables::content::VirtualTable;
 use crate::virtual_tables::content::{Content, unmaintained_indexes, virtual_tables};
@@ -48,6 +46,20 @@ const INCOMPLETE: &str =
     "it does not index exactly the rows of its table (either policy rebuilds it from all rows)";
 const RENUMBERED: &str =
     "it indexes some of the rows of a table whose rowids are not its key, and change in a merge";
+
+/// What identifies the rows of a virtual table.
+#[derive(Clone, Copy, PartialEq)]
+enum RowKey {
+    Rowid,
+    FirstColumn,
+}
+
+/// Whether their side has changed the shadow tables of an index.
+#[derive(Clone, Copy, PartialEq)]
+enum TheirIndex {
+    Unchanged,
+    Changed,
+}
 
 /// The inputs and outputs of merging virtual tables. If a virtual table is merged by row, its
 /// lineage and decision are rewritten to have the columns of those rows.
@@ -203,7 +215,9 @@ impl Merge<'_> {
             }
             // The index stays ours, and `false` says that no change of theirs to it is merged. Its
             // content table may still change.
-            (Some(ours), theirs) if !drop => self.index_of_other_table(ours, theirs, false),
+            (Some(ours), theirs) if !drop => {
+                self.index_of_other_table(ours, theirs, TheirIndex::Unchanged)
+            }
             _ => Ok(()),
         }
     }
@@ -284,7 +298,7 @@ impl Merge<'_> {
         match &theirs.content {
             Content::Documents { columns } => {
                 // Documents are identified by their rowids, so they have no key column.
-                self.set_columns(n, columns, false);
+                self.set_columns(n, columns, RowKey::Rowid);
                 if let Some(stored) = theirs.shadow("content") {
                     read::inserts(self.theirs, stored, name, &mut out)?;
                 }
@@ -292,7 +306,7 @@ impl Merge<'_> {
             }
             Content::Entries { columns, .. } => {
                 // The first column of an R-Tree is its key.
-                self.set_columns(n, columns, true);
+                self.set_columns(n, columns, RowKey::FirstColumn);
                 let entries = read::entries(self.theirs, theirs)?;
                 // The changes from an empty tree insert all entries.
                 read::changes(name, columns.len(), &Default::default(), &entries, &mut out);
@@ -361,9 +375,9 @@ impl Merge<'_> {
         }
     }
 
-    /// Makes the row merge treat a virtual table as a table with these columns. With `has_key`, the
-    /// first column is the primary key.
-    fn set_columns(&mut self, n: usize, columns: &[String], has_key: bool) {
+    /// Makes the row merge treat a virtual table as a table with these columns.
+    fn set_columns(&mut self, n: usize, columns: &[String], row_key: RowKey) {
+        let has_key = row_key == RowKey::FirstColumn;
         let with_rows = |table: &Arc<Table>| {
             let column = |name: &String| Column {
                 name: name.clone(),
@@ -434,91 +448,29 @@ impl Merge<'_> {
         theirs: &VirtualTable,
         replaced: &mut Replacements,
     ) -> Result<()> {
-        let name = &ours.table.name;
         let changed_here = versions.touched(self.changed_here);
         let changed_there = versions.touched(self.changed_there);
         if !changed_there {
             // They have not changed the index, but perhaps its content table.
-            return self.index_of_other_table(ours, Some(theirs), false);
+            return self.index_of_other_table(ours, Some(theirs), TheirIndex::Unchanged);
         }
         if ours.content != Content::Opaque {
             self.take_settings(ours, replaced);
         }
         match &ours.content {
             Content::Documents { columns } => {
-                self.set_columns(n, columns, false);
-                for table in versions.each() {
-                    if let Some(content) = table.shadow("content") {
-                        replaced.rules.insert(
-                            content.name.to_ascii_lowercase(),
-                            ShadowRule::Documents(name.clone()),
-                        );
-                    }
-                }
-                // If a trigger writes to the table, assume that its rowids are another table's
-                // keys.
-                let keyed = [&self.schemas.ours, &self.schemas.theirs]
-                    .into_iter()
-                    .any(|schema| !Trigger::writers(schema, name).is_empty());
-                replaced.documents.insert(n);
-                if keyed {
-                    replaced.keyed.insert(n);
-                }
-                self.add_step(ours, IndexStep::Write);
+                self.set_columns(n, columns, RowKey::Rowid);
+                self.merge_documents(n, versions, ours, replaced);
             }
             Content::Entries { columns, .. } => {
-                self.set_columns(n, columns, true);
-                // If both sides recreated the table differently from the ancestor, it starts empty.
-                let before = match versions.base {
-                    Some(base) if base.content == ours.content => read::entries(self.base, base)?,
-                    _ => Default::default(),
-                };
-                let our_entries = read::entries(self.ours, ours)?;
-                let mut their_entries = read::entries(self.theirs, theirs)?;
-
-                // The entry of a row that an undo leaves out stays as it is in the base.
-                let sources = self
-                    .schemas
-                    .ours
-                    .tables
-                    .iter()
-                    .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
-                for id in sources
-                    .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
-                    .flatten()
-                {
-                    their_entries.remove(id);
-                    if let Some(entry) = before.get(id) {
-                        their_entries.insert(*id, entry.clone());
-                    }
-                }
-
-                for (added, after) in [
-                    (&mut replaced.base_to_ours, &our_entries),
-                    (&mut replaced.base_to_theirs, &their_entries),
-                ] {
-                    let mut out = Writer::new();
-                    read::changes(name, columns.len(), &before, after, &mut out);
-                    added.append(&mut out.take());
-                }
-                self.add_step(ours, IndexStep::Write);
+                self.set_columns(n, columns, RowKey::FirstColumn);
+                self.merge_entries(versions, Pair { ours, theirs }, columns, replaced)?;
             }
             Content::External { table, .. } => {
-                let content_changed = self.changed_here.contains(&table.to_ascii_lowercase());
-                // An index is not copied if an undo leaves out changes of its table, or if the plan
-                // becomes a script, which may run much later.
-                let may_copy = !self.omitted.has(table) && !self.is_script;
-                // Their index fits the merged table only if that gets exactly their rows and
-                // rowids. Otherwise the index is rebuilt.
-                if may_copy
-                    && !changed_here
-                    && !content_changed
-                    && !self.is_view(table)
-                    && !self.is_renumbered(theirs)
-                {
+                if !changed_here && self.their_index_fits(theirs, table) {
                     self.take_rows(ours, theirs, replaced);
                 } else {
-                    self.index_of_other_table(ours, Some(theirs), true)?;
+                    self.index_of_other_table(ours, Some(theirs), TheirIndex::Changed)?;
                 }
             }
             Content::Opaque if !changed_here => {
@@ -538,6 +490,92 @@ impl Merge<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Has the rows of a full-text index's content table merged as rows of the index.
+    fn merge_documents(
+        &mut self,
+        n: usize,
+        versions: &Versions<'_>,
+        ours: &VirtualTable,
+        replaced: &mut Replacements,
+    ) {
+        let name = &ours.table.name;
+        for table in versions.each() {
+            if let Some(content) = table.shadow("content") {
+                replaced.rules.insert(
+                    content.name.to_ascii_lowercase(),
+                    ShadowRule::Documents(name.clone()),
+                );
+            }
+        }
+        // If a trigger writes to the table, assume that its rowids are another table's keys.
+        let keyed = [&self.schemas.ours, &self.schemas.theirs]
+            .into_iter()
+            .any(|schema| !Trigger::writers(schema, name).is_empty());
+        replaced.documents.insert(n);
+        if keyed {
+            replaced.keyed.insert(n);
+        }
+        self.add_step(ours, IndexStep::Write);
+    }
+
+    /// Has each side's changes of an R-Tree's entries merged as rows of the R-Tree.
+    fn merge_entries(
+        &mut self,
+        versions: &Versions<'_>,
+        Pair { ours, theirs }: Pair<&VirtualTable>,
+        columns: &[String],
+        replaced: &mut Replacements,
+    ) -> Result<()> {
+        let name = &ours.table.name;
+        // If both sides recreated the table differently from the ancestor, it starts empty.
+        let before = match versions.base {
+            Some(base) if base.content == ours.content => read::entries(self.base, base)?,
+            _ => Default::default(),
+        };
+        let our_entries = read::entries(self.ours, ours)?;
+        let mut their_entries = read::entries(self.theirs, theirs)?;
+
+        // The entry of a row that an undo leaves out stays as it is in the base.
+        let sources = self
+            .schemas
+            .ours
+            .tables
+            .iter()
+            .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
+        for id in sources
+            .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
+            .flatten()
+        {
+            their_entries.remove(id);
+            if let Some(entry) = before.get(id) {
+                their_entries.insert(*id, entry.clone());
+            }
+        }
+
+        for (added, after) in [
+            (&mut replaced.base_to_ours, &our_entries),
+            (&mut replaced.base_to_theirs, &their_entries),
+        ] {
+            let mut out = Writer::new();
+            read::changes(name, columns.len(), &before, after, &mut out);
+            added.append(&mut out.take());
+        }
+        self.add_step(ours, IndexStep::Write);
+        Ok(())
+    }
+
+    /// Returns true if their index of the table `content` can be copied. It fits the merged table
+    /// only if that gets exactly their rows and rowids.
+    fn their_index_fits(&self, theirs: &VirtualTable, content: &str) -> bool {
+        // An index is not copied if an undo leaves out changes of its table, or if the plan becomes
+        // a script, which may run much later.
+        let may_copy = !self.omitted.has(content) && !self.is_script;
+        may_copy
+            && !self.changed_here.contains(&content.to_ascii_lowercase())
+            && !self.is_view(content)
+            && !self.is_renumbered(theirs)
     }
 
     /// Takes their changes of an index's settings, if they have made any.
@@ -611,14 +649,14 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Plans to rebuild our external-content index if the merge makes it stale. `changed_there` is
-    /// true if their side has changed the index.
+    /// Plans to rebuild our external-content index if the merge makes it stale.
     fn index_of_other_table(
         &mut self,
         ours: &VirtualTable,
         theirs: Option<&VirtualTable>,
-        changed_there: bool,
+        their_index: TheirIndex,
     ) -> Result<()> {
+        let changed_there = their_index == TheirIndex::Changed;
         let Content::External { table, .. } = &ours.content else {
             return Ok(());
         };

@@ -7,11 +7,6 @@
 //! | changed, still the same table | changed, still the same table | definitions and rows merged |
 //! | recreated | recreated with the same text | the rows of both |
 //! | any other change | any other change | a conflict |
-//!
-//! "Ours" or "here" is the branch that is merged into, "theirs" or "there" is the source, and the
-//! base or ancestor is the version from which both descend. A `Lineage` is one table in all three.
-//! A side's `columns` has the ancestor's index of each of its columns, and is `None` if that side
-//! has created or replaced the table. The *policy* names the side that wins a conflict.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,9 +15,10 @@ use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 use super::columns::{self, MergedTable};
 use super::written_columns::WrittenColumns;
 use crate::bookkeeping::is_bookkeeping;
-use crate::conflict::{Conflict, OURS, Policy, RESOLVED_CONFLICTS_TABLE, THEIRS};
+use crate::conflict::{Conflict, Policy, RESOLVED_CONFLICTS_TABLE};
 use crate::planner::matching::lineages::{Lineage, SideTable};
 use crate::spool::Spool;
+use crate::three_way::Side;
 
 /// The source of a merged table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +41,12 @@ impl RowsFrom {
         matches!(self, RowsFrom::Theirs | RowsFrom::TheirsAndOurs)
     }
 
-    /// Returns true if the table gets the changes of our side, for index 0, or of theirs, for 1.
-    pub(crate) fn includes(self, side: usize) -> bool {
+    /// Returns true if the table gets the changes of a side.
+    pub(crate) fn includes(self, side: Side) -> bool {
         match self {
             RowsFrom::Both | RowsFrom::TheirsAndOurs => true,
-            RowsFrom::Ours => side == OURS,
-            RowsFrom::Changes | RowsFrom::Theirs => side == THEIRS,
+            RowsFrom::Ours => side == Side::Ours,
+            RowsFrom::Changes | RowsFrom::Theirs => side == Side::Theirs,
         }
     }
 }
@@ -60,7 +56,8 @@ impl RowsFrom {
 pub(crate) struct Decision {
     /// True if our table is dropped, possibly to be replaced by theirs.
     pub drop: bool,
-    /// True if the table is created from `merged`. Unless `drop` is set, our rows are copied to it.
+    /// True if the table is created from `merged`. Unless `drop` is set, the table is *rebuilt*:
+    /// our rows are copied to it.
     pub make: bool,
     /// The merged definition, or `None` if the table does not exist after the merge.
     pub merged: Option<MergedTable>,
@@ -295,14 +292,14 @@ fn is_own_log(lineage: &Lineage) -> bool {
 
 /// Returns true if a side has created, dropped or altered the table, and the other one has not done
 /// the same.
-fn is_redefined(lineage: &Lineage, side: usize) -> bool {
+fn is_redefined(lineage: &Lineage, side: Side) -> bool {
     let definition = |side| lineage.side(side).map(|present| &*present.table);
     let is_equal = |one: Option<&Table>, other: Option<&Table>| match (one, other) {
         (Some(one), Some(other)) => same_statement(&one.sql, &other.sql),
         (one, other) => one.is_none() && other.is_none(),
     };
     !is_equal(definition(side), lineage.base.as_deref())
-        && !is_equal(definition(side), definition(1 - side))
+        && !is_equal(definition(side), definition(side.other()))
 }
 
 /// Fails if one side wrote to a column that the other side dropped.
@@ -524,7 +521,13 @@ fn across(one: &SideTable, other: &SideTable) -> Vec<Option<usize>> {
         return vec![None; one.table.columns.len()];
     };
     one.iter()
-        .map(|base| base.and_then(|base| other.iter().position(|origin| *origin == Some(base))))
+        .map(|base| {
+            base.and_then(|base| {
+                other
+                    .iter()
+                    .position(|base_column| *base_column == Some(base))
+            })
+        })
         .collect()
 }
 

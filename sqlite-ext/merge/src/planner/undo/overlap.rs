@@ -1,9 +1,7 @@
 //! Decides, column by column, between the changes of an undo and the later writes to their rows.
 //!
-//! An undo is planned as a merge, in which "theirs" is the version before the mistake, and "ours"
-//! has the later writes. So the policy `Theirs` lets the undo win, and `Ours` the later writes. The
-//! *increments* are the undo's changes of columns with the rule 'sum'. A *refusal* is a conflict
-//! that no policy resolves.
+//! "Ours" has the later writes. So the policy `Theirs` lets the undo win, and `Ours` the later
+//! writes.
 
 use std::collections::HashMap;
 
@@ -14,7 +12,6 @@ use maniac_sqlite_format::{Collation, TableKind};
 
 use super::later_writes::{ColumnWrite, LaterWrites, Writes};
 use crate::column_names::is_named_as_counter;
-use crate::conflict::OURS;
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::counters::Counters;
 use crate::error::Result;
@@ -27,6 +24,7 @@ use crate::planner::rows::shape::bytes;
 use crate::planner::rows::values::winner;
 use crate::spool::Spool;
 use crate::spool::defined;
+use crate::three_way::{Pair, Side};
 
 /// Compares an undo with the later writes.
 pub(crate) struct Overlap<'o> {
@@ -259,11 +257,14 @@ impl Overlap<'_> {
                 continue;
             };
             let rule = self.plan.rules.of_column(table, column);
-            // `winner` returns `None` if the rule cannot decide from the two values alone.
-            match rule.and_then(|rule| winner(rule, [value, &restored], &Collation::Binary)) {
-                Some(OURS) => superseded.push(RewrittenField { index, write }),
+            let values = Pair {
+                ours: value,
+                theirs: &restored,
+            };
+            match rule.and_then(|rule| winner(rule, values, &Collation::Binary)) {
+                Some(Side::Ours) => superseded.push(RewrittenField { index, write }),
                 // The rule prefers the restored value, so the undo writes it.
-                Some(_) => {}
+                Some(Side::Theirs) => {}
                 None => {
                     undecided.push(RewrittenField { index, write });
                     // A mistake that has only cleared values was probably corrected by an
@@ -293,11 +294,23 @@ impl Overlap<'_> {
             });
         }
 
-        // Write the update without the fields that have lost.
         let mut lost = superseded;
         if self.policy == Policy::Ours {
             lost.extend(undecided);
         }
+        self.write_without(&lost, [old, new], header, change, out);
+        true
+    }
+
+    /// Writes an update without the fields that have lost, unless it then changes nothing.
+    fn write_without(
+        &mut self,
+        lost: &[RewrittenField<'_>],
+        [old, new]: [Record<'_>; 2],
+        header: &TableHeader<'_>,
+        change: &Change<'_>,
+        out: &mut Spool,
+    ) {
         let rest = [old, new].map(|record| {
             let kept = |(n, field)| {
                 if lost.iter().any(|lost| lost.index == n) {
@@ -326,7 +339,6 @@ impl Overlap<'_> {
         } else {
             self.omit(header, integer_key(header, change));
         }
-        true
     }
 
     /// Describes fields that were written again, or returns `None` if there are none.

@@ -1,8 +1,4 @@
 //! Restricts the changes of an undo to a table or a row, and separates those of counters.
-//!
-//! An undo is planned as a merge. Its base is the version after the mistake, "theirs" is the
-//! version before it, and "ours" is the current one. So "their changes" are those that the undo
-//! makes.
 
 use std::sync::Arc;
 
@@ -19,6 +15,7 @@ use crate::planner::diff::Schemas;
 use crate::planner::matching::renames::schema_cookie;
 use crate::rules::{Rule, Rules};
 use crate::spool::Spool;
+use crate::three_way::ThreeWay;
 use crate::virtual_tables::content::{Content, virtual_tables};
 
 /// The choices that distinguish an undo from a merge of two branches.
@@ -88,26 +85,7 @@ impl Scope {
             return refuse("these versions rename it, so it cannot be selected alone");
         }
 
-        // Their schema becomes the base's, with their definitions of only the selected tables.
-        let mut selected = Schema::default();
-        for (schema, takes_owned) in [(&base, false), (&theirs, true)] {
-            selected.rows.extend(
-                schema
-                    .rows
-                    .iter()
-                    .filter(|row| is_owned(&row.table_name) == takes_owned)
-                    .cloned(),
-            );
-            selected.tables.extend(
-                schema
-                    .tables
-                    .iter()
-                    .filter(|table| is_owned(&table.name) == takes_owned)
-                    .cloned(),
-            );
-        }
-        selected.rows.sort_by_key(|row| row.rowid);
-        selected.tables.sort_by_key(|table| table.schema_rowid);
+        let selected = with_selected_tables(&base, &theirs, is_owned);
         let is_redefined = selected
             .rows
             .iter()
@@ -136,10 +114,34 @@ impl Scope {
     }
 }
 
+/// Returns the base's schema, with their definitions of only the tables that `is_owned` selects.
+fn with_selected_tables(base: &Schema, theirs: &Schema, is_owned: impl Fn(&str) -> bool) -> Schema {
+    let mut selected = Schema::default();
+    for (schema, takes_owned) in [(base, false), (theirs, true)] {
+        selected.rows.extend(
+            schema
+                .rows
+                .iter()
+                .filter(|row| is_owned(&row.table_name) == takes_owned)
+                .cloned(),
+        );
+        selected.tables.extend(
+            schema
+                .tables
+                .iter()
+                .filter(|table| is_owned(&table.name) == takes_owned)
+                .cloned(),
+        );
+    }
+    selected.rows.sort_by_key(|row| row.rowid);
+    selected.tables.sort_by_key(|table| table.schema_rowid);
+    selected
+}
+
 /// Takes the updates of columns with the rule 'sum' out of their changes. In the result, each new
 /// record has the amounts to add.
 pub(crate) fn take_increments(diff: &mut Diff<'_>, rules: &Rules) -> Result<Spool> {
-    let [base, ours, _] = diff.snapshots;
+    let ThreeWay { base, ours, .. } = diff.snapshots;
     let schemas = &diff.schemas;
     let changes = &mut diff.theirs;
     let mut increments = changes.sibling();

@@ -1,7 +1,7 @@
 //! Describes a full-text index whose documents belong to the rows of ordinary tables.
 //!
-//! A *document* is a row of the index. A merge uses this description to give each merged row the
-//! documents that it needs, instead of merging the index's shadow tables.
+//! A merge uses this description to give each merged row the documents that it needs, instead of
+//! merging the index's shadow tables.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -11,16 +11,12 @@ use maniac_sql::Sql;
 use maniac_sqlite_host::Connection;
 
 use crate::spool::Spool;
+use crate::three_way::ThreeWay;
 
 /// The name that stands for a rowid, and for its alias.
 pub(crate) const ROWID: &str = "_rowid_";
 
-/// The indexes of the base, of our side and of theirs, in arrays such as [`SearchIndex::versions`].
-pub(crate) const BASE_VERSION: usize = 0;
-pub(crate) const OUR_VERSION: usize = 1;
-pub(crate) const THEIR_VERSION: usize = 2;
-
-/// The values of an index's columns.
+/// A row of a full-text index, as the values of its columns. It describes a row of a table.
 pub(crate) type Document = Vec<Value<'static>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,14 +50,15 @@ pub(crate) struct Link {
     pub column: Option<usize>,
     /// If tables share the index: the column that distinguishes them, and this table's literal.
     pub kind: Option<(usize, Sql)>,
-    /// For each column of the index, an SQL expression over the row `new`, if one is known.
+    /// For each column of the index, the SQL expression over the row `new` by which a trigger
+    /// computes it, if one is known.
     pub formulas: Vec<Option<Sql>>,
     /// An expression that is true if the row `new` has a document.
     pub condition: Option<Sql>,
 }
 
-/// The database as it is in the merge base, or on one side.
-pub(crate) struct Version {
+/// The indexed table as it is in the merge base, or on one side.
+pub(crate) struct IndexedTable {
     pub db: Rc<Connection>,
     /// The name of the table there.
     pub table: String,
@@ -77,8 +74,8 @@ pub(crate) struct SearchIndex {
     pub row_columns: Vec<String>,
     /// The columns that identify a row in all versions. A hidden rowid does not.
     pub identity: Vec<String>,
-    /// The base, our side and their side, if they have both the index and the table.
-    pub versions: [Option<Version>; 3],
+    /// The versions that have both the index and the table.
+    pub versions: ThreeWay<Option<IndexedTable>>,
     /// Changes of the shadow table, whose documents are examined even if their rows are unchanged.
     pub changed_documents: Spool,
     /// The old keys of our renumbered rows, by their new ones.
