@@ -11,6 +11,11 @@
 //! Start from [`MaterializedViews`], which holds the views of one mirror. A [`ViewRequest`]
 //! defines a view, and a [`MaterializedView`] reports its status.
 //!
+//! A *delta* is a set of changed rows, each with a *weight* `w`: the number of copies that are
+//! added, or removed if it is negative. The delta of a table has the old rows of the changed keys
+//! with the weight -1, and the new rows with the weight 1. The *delta rules* compute the change of
+//! a query's result from the deltas of its inputs.
+//!
 //! The crate runs its statements on a connection that the caller provides. The caller also applies
 //! the changes of the mirror's tables, and decides when a transaction begins and commits.
 //!

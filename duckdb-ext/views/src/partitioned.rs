@@ -1,7 +1,8 @@
 //! Makes the result of a view a real, partitioned table of a lake.
 //!
-//! A *step* is one stored stage of a view. Users normally read a SQL view that *projects* the last
-//! *hidden* step, which is called `_t0` in that projection. Partitions need a table instead.
+//! Users normally read a SQL view that projects the last step of a
+//! [`Graph`](crate::plan::graph::Graph), which is called `_t0` there. Partitions need a table
+//! instead.
 
 use std::sync::Arc;
 

@@ -1,8 +1,4 @@
 //! The plan of a whole view: one step, a graph of hidden steps, or a periodic refresh.
-//!
-//! A *step* stores one stage of the query, and is maintained from the *delta*, the changed rows, of
-//! its inputs. A *composed* view has several hidden ones, and a *projection* of the last to the
-//! user's columns. A *refresh* recomputes the whole view instead.
 
 use std::sync::Arc;
 
@@ -37,7 +33,8 @@ pub struct ViewPlan {
     pub graph: Option<Graph>,
     /// In a partitioned view, the step that stores the projection of `graph` under the view's name.
     pub table: Option<Arc<StepPlan>>,
-    /// True if the result may change although no table of the mirror does.
+    /// True if the result may change although no table of the mirror does, for example because the
+    /// view reads another table.
     pub is_volatile: bool,
     /// True if each read evaluates the current time. Such a view has no delta for other views.
     pub reads_clock: bool,
@@ -50,11 +47,12 @@ pub struct ViewPlan {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Mode {
     Incremental,
-    /// Incremental if possible, and otherwise a periodic refresh.
+    /// Incremental if possible. Otherwise the view is *refreshed*: recomputed at an interval.
     MayRefresh,
-    /// A refresh in the background, whatever the query is.
+    /// A *deferred* view is refreshed whatever its query is, and even its first computation runs in
+    /// the background.
     Deferred,
-    /// A plain view.
+    /// A *plain* view stores no rows.
     Query,
 }
 

@@ -1,8 +1,4 @@
 //! Takes apart the calls of aggregates that have at most one argument and no ORDER BY.
-//!
-//! A bound call keeps its SQL text as a *template*, with a numbered placeholder such as `$0` for
-//! each argument. An aggregate is *additive* if its stored value can be updated from the changed
-//! rows.
 
 use super::query::{Expr, Operator};
 use crate::parse::select::PLACEHOLDER;

@@ -1,12 +1,10 @@
 //! The lowered form of a subquery that reads columns of an outer query.
-//!
-//! Such a subquery is *correlated*. To *lower* it is to turn it into one join that computes its
-//! rows for all outer rows at once. Its *links* then say which of them belong to an outer row.
 
 use super::join::Rows;
 use super::query::{Expr, Operator};
 
-/// The rows of a subquery for all outer rows.
+/// The rows of a *correlated* subquery, which reads columns of an outer query, for all outer rows
+/// at once. Its *correlation keys* are the values by which its rows belong to outer rows.
 #[derive(Clone)]
 pub(crate) struct Correlated {
     pub rows: Rows,

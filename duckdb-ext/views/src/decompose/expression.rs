@@ -1,7 +1,4 @@
 //! Builds, searches and rewrites bound expressions.
-//!
-//! A *bound* expression refers to columns of numbered relations. Anything else is a call, whose
-//! *template* is its SQL text with a numbered placeholder for each argument.
 
 use super::query::{ColumnId, Expr, Operator};
 use crate::parse::select::PLACEHOLDER;

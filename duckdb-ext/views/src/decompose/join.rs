@@ -1,8 +1,4 @@
 //! Filtered joins of stored relations, which are what a single step can read.
-//!
-//! A *step* is one stored stage of a view, which is maintained from the changes of its inputs. A
-//! join's *sources* are the items of its FROM clause. A call's *template* is its SQL text with a
-//! numbered placeholder for each argument.
 
 use super::query::{ColumnId, Expr, Operator, SortKey};
 use crate::parse::error::{PlanResult, refuse};

@@ -1,10 +1,8 @@
 //! Lowers a bound query to a join. Projections, filters and joins are merged into the join that
 //! reads them. Every other operator ends a step, which the later clauses read like a table.
 //!
-//! A *step* is one stored stage of a view, which the *delta rules* maintain from the changes of its
-//! inputs. To *lower* a query is to rewrite it as such steps and a final join. A *correlated*
-//! subquery is computed for all outer rows at once. Its *links* match its rows with theirs, and
-//! their inner sides are its *partition* keys, to each of which the later clauses apply separately.
+//! In a [`Correlated`] subquery, the inner sides of the links partition the rows, and the later
+//! clauses apply to each partition separately.
 //!
 //! `define` maps the columns of a relation to expressions, and `expanding` substitutes those.
 
@@ -30,7 +28,7 @@ const ORDER_INDEPENDENT: [&str; 8] = [
     "count", "sum(", "min(", "max(", "avg(", "median(", "stddev", "bool_",
 ];
 
-/// Lowers queries, and collects the steps that they need.
+/// *Lowers* queries: rewrites each as steps and a final join. It collects those steps.
 pub(crate) struct Lowering<'p> {
     pub steps: Steps<'p>,
 }

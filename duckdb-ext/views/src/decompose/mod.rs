@@ -8,9 +8,6 @@
 //! ```
 //!
 //! See docs/design/views.md#steps.
-//!
-//! A *step* is one stored stage of a view: a join with at most one grouping. The *delta rules*
-//! update it from the changed rows of its inputs.
 
 mod aggregate_call;
 mod binder;

@@ -5,8 +5,6 @@
 //!   SELECT v FROM (SELECT *, row_number() OVER w AS n FROM t) WHERE n = 1
 //!   SELECT v FROM (SELECT v FROM t QUALIFY row_number() OVER w = 1)
 //! ```
-//!
-//! A *step* is one stored stage of a view.
 
 use super::query::{ColumnId, Expr, Input, JoinKind, Limit, Operator, Select, define, expanding};
 

@@ -1,9 +1,5 @@
 //! Bound queries and expressions, in which every name is a column of a numbered relation.
 //! Every query is a `Select`; a set operation is one of its inputs.
-//!
-//! A relation is one occurrence of a table, a subquery, or a *step*, which is a stored stage of a
-//! view. The *correlation keys* of a subquery are the values by which its rows belong to outer
-//! rows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -109,17 +105,20 @@ pub(crate) struct Limit {
     pub offset: u64,
 }
 
-/// A column of one occurrence of a table, a subquery or a step.
+/// A column of a numbered *relation*, which is one occurrence of a table, a subquery, a table
+/// function or a step, or the keys of a GROUP BY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ColumnId {
     pub relation: usize,
     pub index: usize,
 }
 
+/// A bound expression.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Expr {
     Column(ColumnId),
-    /// Any other expression. `template` has a numbered `PLACEHOLDER` for each argument.
+    /// Any other expression. Its *template* is its SQL text, with a numbered `PLACEHOLDER` for each
+    /// argument.
     Call {
         operator: Operator,
         template: Sql,

@@ -1,9 +1,7 @@
 //! Plans the steps of one view. A step that occurs twice is planned and stored once.
 //!
-//! A *step* is one stored stage of a view, which is maintained from the *delta*, the changed rows,
-//! of its inputs. Each method prints a join as SQL, has the `Planner` plan it, and returns the
-//! step's columns for later clauses to read. `Planner::whole` plans a full recomputation. A step of
-//! `Class::Query` stores nothing, and runs when the view is read.
+//! Each method prints a join as SQL, has the [`Planner`] plan it, and returns the step's columns
+//! for later clauses to read.
 
 use std::sync::Arc;
 

@@ -6,9 +6,8 @@
 //! Kemper, "Unnesting Arbitrary Queries", 2015). A step then reduces it to one row for each key,
 //! and the outer query reads that step through a LEFT JOIN.
 //!
-//! A *step* is one stored stage of a view. A *link* is the equality between one of those keys and
-//! an expression of the outer query. A *single group* is an aggregation without GROUP BY, which has
-//! a row even without input. In a call's text, `$0`, `$1`, ... stand for its arguments.
+//! An aggregation without GROUP BY needs care, because its single group has a row even without
+//! input. In a call's text, `$0`, `$1`, ... stand for its arguments.
 
 use std::mem::take;
 

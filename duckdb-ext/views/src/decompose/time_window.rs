@@ -9,9 +9,8 @@
 //! All timestamps of another day are on the same side of each bound, so its midnight stands for
 //! them. See docs/design/views.md#the-current-time.
 //!
-//! A *step* is one stage of a view, which is either stored or computed *on read*. A *window* is a
-//! condition that compares a timestamp with *bounds* that depend on the current time. A *partial*
-//! aggregate covers one day, and a *total* combines those.
+//! A time window is a condition that compares a timestamp with bounds that depend on the current
+//! time.
 
 use super::aggregate_call::{AggregateCall, aggregate};
 use super::join::{Join, Rows};

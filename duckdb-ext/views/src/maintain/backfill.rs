@@ -1,10 +1,6 @@
-//! Backfills a shadow view in slices, which are key ranges of its first table.
+//! Runs the [`Backfill`] of the steps of a shadow view, between the batches of the mirror.
 //!
 //! Between slices, the view is maintained as if its query selected only the completed ranges.
-//!
-//! A *shadow* view is the replacement of another view, and is filled in the background of the
-//! mirror's batches. To *backfill* it is to compute its rows from the existing data, one slice in
-//! each transaction. Each *step*, or stored stage of the view, is backfilled on its own.
 
 use super::table::count;
 use crate::plan::affected_keys::round_trips;
@@ -19,7 +15,8 @@ const SLICE_ROWS: u64 = 100_000;
 /// Small tables are sliced too, so that all sizes use the same code.
 const MIN_SLICES: u64 = 3;
 
-/// The slices of one step, and how many of them are complete.
+/// The progress of a *backfill*, which computes the first rows of one step from the existing data.
+/// Each transaction computes one *slice*, which is a key range of the step's first table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backfill {
     /// The ranges of each part of a union. Empty before the first slice.

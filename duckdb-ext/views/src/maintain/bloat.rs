@@ -2,9 +2,6 @@
 //!
 //! DuckDB frees deleted rows only at a checkpoint, and 1.5 does not free them in a table with an
 //! index. A lake's maintenance compacts its own tables.
-//!
-//! A *step* is one stored stage of a view, and its *backing table* has its rows. A *dead* row is a
-//! deleted one that still takes space.
 
 use super::table::single_row;
 use maniac_duckdb_host::Session;
@@ -14,6 +11,7 @@ use maniac_model::sql::{Sql, sql};
 /// This many dead rows fit into the first segment of a table, so they take no memory of their own.
 const TOLERATED_DEAD_ROWS: u64 = 256;
 
+/// Tracks the *dead* rows of a backing table: deleted rows that still take space.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bloat {
     /// The rows that were deleted or overwritten, and that still occupy space.

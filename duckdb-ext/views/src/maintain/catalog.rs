@@ -1,9 +1,6 @@
 //! Stores view definitions in a table that is created with the mirror's first view.
 //!
 //! Plans are not stored, because they depend on the version of DuckDB.
-//!
-//! A view's *backing table* stores its rows, and its *hidden steps* store intermediate results. A
-//! *stopped* view is one that has failed and is no longer maintained.
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Row, Session};

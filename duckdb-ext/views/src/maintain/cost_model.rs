@@ -1,8 +1,5 @@
 //! Decides whether a step applies a delta or is recomputed. The decision depends on row counts
 //! alone, so the same batches always take the same path.
-//!
-//! A *step* is one stored stage of a view. A *delta* has the old rows of a change with the weight
-//! -1, and the new rows with the weight 1. An *optional* input is the right side of a LEFT JOIN.
 
 use std::collections::BTreeMap;
 

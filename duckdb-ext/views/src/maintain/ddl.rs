@@ -1,10 +1,4 @@
 //! Creates, drops, describes and replaces materialized views.
-//!
-//! The terms of this file:
-//! - A view consists of *steps*, each of which stores one stage of its query.
-//! - A *shadow* is a view that is built to replace another. Its *backfill* computes its rows in
-//!   *slices*, one in each transaction. The replaced view may be *retained* under another name.
-//! - A *deferred* view is computed only in the background, and a *stopped* one has failed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! The definitions of a mirror's materialized views, from which another mirror can create them.
 //!
-//! A *shadow* is a view that is being built to replace another, and a *retained old version* is the
-//! view that one has replaced. Both are internal.
+//! The views that are named with [`SHADOW`](super::view::SHADOW) or [`OLD`](super::view::OLD) are
+//! internal.
 
 use serde::{Deserialize, Serialize};
 

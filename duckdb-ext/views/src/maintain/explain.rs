@@ -1,7 +1,6 @@
 //! Explains how a query would be maintained, for `maniac_view_plan`.
 //!
-//! A *step* is one stored stage of a view, and a *delta* is a set of changed rows. Nothing is
-//! created here: the statements are only printed, for a view that is called `NAME`.
+//! Nothing is created here: the statements are only printed, for a view that is called `NAME`.
 
 use std::sync::Arc;
 

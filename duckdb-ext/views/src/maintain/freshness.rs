@@ -1,13 +1,11 @@
 //! The age and the schedule of a refreshed view.
-//!
-//! A *refreshed* view is recomputed at an interval instead of being updated in each batch. A
-//! *deferred* view is a refreshed one whose first computation runs in the background too.
 
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
 
-/// How current the rows of a refreshed view are.
+/// How current the rows of a refreshed view are. The view is *stale* if an input has changed since
+/// it was computed. A volatile view is always stale.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Freshness {
     /// The version at which the rows were computed. `None` for an incremental view, and for a

@@ -1,7 +1,5 @@
 //! Describes history tables so that views can read them. A history table uses the key of its mapped
 //! table, because all versions of a row change together.
-//!
-//! A *history table* keeps the earlier versions of the rows of a table whose mapping asks for that.
 
 use std::sync::Arc;
 

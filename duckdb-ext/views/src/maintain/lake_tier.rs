@@ -1,7 +1,7 @@
 //! The partitioned views of a tiered mirror, which its lake tier maintains as tables of the lake.
 //!
-//! A tiered mirror has two sets of views. The hot tier, in native tables, has the definitions, and
-//! the lake tier *adopts* those with partition keys.
+//! Each tier has its own set of views. The hot tier has the definitions, and the lake tier adopts
+//! those with partition keys.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl ViewDefinitions {
     }
 
     /// Returns true if a lake tier may go on maintaining a view that it had before it got its hot
-    /// tier, so that the lake's readers keep it. One that reads a history has stopped.
+    /// tier, so that the lake's readers keep it. One that reads a history table has stopped.
     fn keeps_unpartitioned(&self, existing: &View) -> bool {
         let mut defined = self.views.iter().cloned().map(View::from_stored);
         existing.partition_by.is_empty()

@@ -2,11 +2,6 @@
 //!
 //! A failing view must not stop the mirror. Its error aborts the transaction, and the retry
 //! rebuilds the view. If that fails too, the view stops and records the reason.
-//!
-//! A view consists of *steps*, each of which stores one stage of its query in a *backing table*. A
-//! *delta* is a set of changed rows. To *rebuild* a view is to compute it again within the mirror's
-//! transaction. A *refreshed* view is instead recomputed at an interval, and is *stale* if an input
-//! has changed since. A *plain* view stores no rows.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,7 @@
 //! Carries the changes of a batch from the mirror's tables through the steps of its views.
 //!
-//! A *step* is one stored stage of a view. A *delta* has the old rows of a change with the weight
-//! -1, and the new rows with the weight 1. The temporary table `DELTA` holds that of the table or
-//! step that was just written. It is joined into the *pending delta* of each step that reads it,
-//! which is applied at the end of the batch. A *stale* step is recomputed instead.
+//! The temporary table `DELTA` holds the delta of the table or step that was just written. It is
+//! joined into the pending delta of each [step](super::step::StepState) that reads it.
 
 use super::histories::history_of;
 use super::materialized_views::{MaterializedViews, pending_delta};
@@ -104,7 +102,8 @@ impl MaterializedViews {
         self.propagate(connection, table, &remaining, Some(changes))
     }
 
-    /// Runs `change`, which writes `keys` in the history of `table`, and propagates its delta.
+    /// Runs `change`, which writes `keys` in the history table of `table`, and propagates its
+    /// delta.
     ///
     /// # Errors
     /// Fails if `change` or a statement fails.
@@ -121,7 +120,7 @@ impl MaterializedViews {
         if dependents.is_empty() {
             return change();
         }
-        // Without its table or its key columns, the history has no rows to capture.
+        // Without its table or its key columns, the history table has no rows to capture.
         let Some(history) = history_of(connection, table) else {
             return change();
         };

@@ -3,10 +3,6 @@
 //! The query runs on another connection, in a snapshot taken between two batches. It leaves its
 //! difference from the stored rows in an in-memory database, and the mirror's thread applies that
 //! in a short transaction of its own.
-//!
-//! A *refreshed* view is recomputed at an interval, once it is *stale*: an input has changed. A
-//! *deferred* view is also computed that way for the first time. A *volatile* view can change
-//! without the mirror, for example because it reads another table, and so is always stale.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

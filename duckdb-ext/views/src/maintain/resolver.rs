@@ -1,7 +1,6 @@
 //! Plans views against the current tables, views and renames of a mirror.
 //!
-//! A *step* is one stored stage of a view. A *tiered* mirror maintains most views in its *hot tier*
-//! of native tables, and the partitioned ones in its lake.
+//! A tiered mirror maintains most views in its hot tier, and the partitioned ones in its lake tier.
 
 use std::sync::Arc;
 

@@ -2,9 +2,8 @@
 //!
 //! The general path needs two temporary tables and a MERGE, which take longer just to plan.
 //!
-//! A *delta* consists of *joined rows* with the weight `w`, which is 1 for a new row and -1 for an
-//! old one. The view's table has a row for each group, with the keys `k0`, `k1`, ..., the row count
-//! `n`, and other *accumulators*. A *term* is what one joined row adds to an accumulator.
+//! The tables have the columns that [`aggregation`](crate::plan::aggregation) describes. A term is
+//! what one joined row adds to an accumulator.
 
 use std::collections::BTreeMap;
 

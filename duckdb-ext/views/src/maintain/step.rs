@@ -1,8 +1,4 @@
 //! The state of one step of a view.
-//!
-//! A *step* is one stored stage of a view, and its *backing table* has its rows. Its *pending
-//! delta* collects the changes of its inputs during a batch. A *backfill* computes the first rows
-//! in *slices*, over several transactions. *Dead* rows are deleted ones that still take space.
 
 use std::sync::Arc;
 
@@ -28,7 +24,8 @@ const REPLACE_ABOVE_PERCENT: u64 = 60;
 /// deleted, and cause compactions.
 const REPLACE_DIFFERING_ABOVE_PERCENT: u64 = 20;
 
-/// A stored relation that is maintained by one plan. A simple view is its own only step.
+/// The state of the step that a [`StepPlan`] describes. Its *pending delta* is a table that
+/// collects the changes of its joined rows during a batch, and is applied at the end.
 #[derive(Clone, Debug)]
 pub(crate) struct StepState {
     pub name: String,

@@ -1,10 +1,7 @@
 //! Runs the statements that change the backing table of a view.
 //!
-//! The *backing table* stores the rows of one *step*, or stage, of a view. A *delta* has rows with
-//! a weight `w`, which is positive for added rows and negative for removed ones. `NET` is a
-//! temporary table with a delta in which equal rows have been summed. `DELTA` is the one through
-//! which the step's *readers*, later steps and other views, learn of its change. An *extreme* is a
-//! minimum or maximum.
+//! `NET` is a temporary table with a delta in which equal rows have been summed. Through `DELTA`,
+//! the later steps and other views that read a step learn of its change.
 
 use std::cell::Cell;
 

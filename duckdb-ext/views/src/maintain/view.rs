@@ -1,11 +1,4 @@
 //! The state of one materialized view: its query, its plan and its steps.
-//!
-//! The terms of this file:
-//! - A *step* stores one stage of the query. A complex view has *hidden* steps, and a SQL view that
-//!   *projects* the last one to the user's columns.
-//! - A *shadow* is built to replace another view, and is *backfilled* in slices.
-//! - A *refreshed* view is recomputed at an interval. A *deferred* one is computed only in the
-//!   background, and a *plain* one stores no rows.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,9 +17,11 @@ use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
 
 /// The refresh interval of a plain view, which stores no rows.
 pub const ALWAYS: Duration = Duration::ZERO;
-/// The name prefix of the replacement that is built while a table or view evolves.
+/// The name prefix of a *shadow*: the replacement that is built in the background while a table or
+/// view evolves.
 pub const SHADOW: &str = "_maniac_shadow_";
-/// The name prefix of the old version that is retained after an evolution.
+/// The name prefix of the old version that a shadow has replaced, if that is retained after the
+/// evolution.
 pub const OLD: &str = "_maniac_old_";
 
 /// A request to create or replace a materialized view.
@@ -59,7 +54,7 @@ impl ViewRequest<'_> {
 pub(crate) enum ViewState {
     /// The view is being maintained.
     Live,
-    /// The view must be recomputed from its query.
+    /// The view must be *rebuilt*: computed again from its query, in the mirror's transaction.
     NeedsRebuild,
     /// The view has failed for this reason, and its table must still be dropped.
     Failed(String),

@@ -1,7 +1,4 @@
 //! The error of parsing and planning.
-//!
-//! A *step* is one stored stage of a view. A query that is too complex for one is *decomposed* into
-//! several.
 
 use serde_json::Value as Json;
 

@@ -1,6 +1,4 @@
 //! The tables in a view's FROM clause.
-//!
-//! Each is a *source* of the join. In a plan's SQL, a numbered *placeholder* stands for its table.
 
 use serde_json::Value as Json;
 
@@ -29,7 +27,8 @@ pub enum Size {
     Table,
 }
 
-/// One occurrence of a table in a FROM clause.
+/// A *source* of a join: one occurrence of a table in a FROM clause. In the SQL of a plan, a
+/// numbered [`PLACEHOLDER`](super::select::PLACEHOLDER) stands for its table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FromItem {
     /// Empty for a table function over the sources before it, which has no placeholder.

@@ -1,8 +1,4 @@
-//! Resolves the column names and aliases in a SELECT.
-//!
-//! It works on DuckDB's JSON syntax tree, for a query that may be a single *step*: one join with
-//! one grouping. The *sources* are the items of its FROM clause. The error `needs_steps` hands the
-//! query to the *decomposition*, which splits it into several steps.
+//! Resolves the column names and aliases in a SELECT that may be a single step.
 
 use std::collections::HashMap;
 

@@ -3,10 +3,6 @@
 //!
 //! Inner joins and LEFT JOINs are incremental. A LEFT JOIN needs an equality condition, by which
 //! maintenance finds the left rows that gain their first match or lose their last.
-//!
-//! A *step* is one stored stage of a view: a join with at most one grouping. The error
-//! `needs_steps` hands the query to that decomposition. The *sources* are the items of the FROM
-//! clause, and the trees are the JSON of DuckDB's parser.
 
 use serde_json::Value as Json;
 

@@ -1,8 +1,7 @@
 //! Turns the keys that a delta affects into conditions with literals. DuckDB skips row groups for
 //! such a condition, but not for a join.
 //!
-//! A *delta* is a set of changed rows. Its columns are `r0`, `r1`, ..., of which the first are the
-//! keys, and its *weight* `w` is positive for an added row and negative for a removed one.
+//! The keys are the first of the columns `r0`, `r1`, ... of the delta.
 
 use std::collections::HashMap;
 

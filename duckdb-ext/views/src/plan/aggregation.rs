@@ -10,10 +10,9 @@
 //!   m2          a minimum or maximum, recomputed when its row is removed
 //! ```
 //!
-//! These are the columns of the view's *backing table*, and the numbers are indexes of aggregates.
-//! A *delta* consists of *joined rows*, whose columns `r0`, `r1`, ... are the keys and then the
-//! arguments. Their weight `w` is 1 for an added row and -1 for a removed one. An *outlier* is a
-//! floating-point value that the integer parts cannot hold exactly.
+//! These are the columns of the backing table, and the numbers are indexes of aggregates. The
+//! columns `r0`, `r1`, ... of the joined rows are the keys and then the arguments. See
+//! [`float_sum`] for outliers.
 
 use super::affected_keys::{AffectedKeys, same};
 use super::average::average_expression;
@@ -45,7 +44,9 @@ pub struct Aggregate {
     pub data_type: Sql,
 }
 
-/// The plan of a grouped query whose aggregates are all additive.
+/// The plan of a grouped query whose aggregates are all *additive*: their stored state can be
+/// updated from a delta. A minimum or maximum, an *extreme*, counts as additive, although its group
+/// is recomputed if it is removed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Aggregation {
     /// The types of the keys.

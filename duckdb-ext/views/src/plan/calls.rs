@@ -1,8 +1,4 @@
 //! Extracts the aggregate calls from a view's select list and HAVING clause.
-//!
-//! An aggregate is *additive* if its stored value can be updated from the changed rows. A *joined
-//! row* is a row of the view's input, reduced to the group keys and the aggregates' arguments. A
-//! *normalized* tree has no alias or source offsets, so that equal expressions compare equal.
 
 use serde_json::{Value as Json, json};
 

@@ -3,13 +3,10 @@
 //! Tables are written one at a time, and each delta is propagated right after its write. The other
 //! tables therefore match the joined rows, and the deltas of a batch add up.
 //!
-//! A delta has the old rows of the changed keys with weight -1, and the new rows with weight 1. An
-//! inner join reads the delta instead of the table. For the right side of a LEFT JOIN, the result
-//! is the new join minus the old join, restricted to the join keys in the delta.
+//! An inner join reads the delta instead of the table. For the right side of a LEFT JOIN, the
+//! result is the new join minus the old join, restricted to the join keys in the delta.
 //!
-//! The *joined rows* are the result of the view's FROM and WHERE clauses, and the *sources* are the
-//! items of that FROM. The *neighbors* of a change are the rows of its table with the same LEFT
-//! JOIN keys.
+//! The neighbors of a change are the rows of its table with the same LEFT JOIN keys.
 
 use super::affected_keys::all;
 use super::step_plan::{JoinedRows, StepPlan};

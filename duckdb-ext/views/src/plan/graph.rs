@@ -1,7 +1,4 @@
 //! The steps of a composed view, and the projection that users read.
-//!
-//! A *composed* view is split into *steps*, each of which computes one stage of its query. They are
-//! *hidden* from users, who read a SQL view over the last one.
 
 use std::sync::Arc;
 
@@ -10,7 +7,9 @@ use crate::parse::from_item::Size;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
-/// The steps of a composed view. Each reads only tables, views and earlier steps.
+/// The steps of a *composed* view, whose query is too complex for one step. Each reads only tables,
+/// views and earlier steps. They are *hidden* from users, who read a SQL view with the
+/// [`Projection`] of the last one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Graph {
     pub steps: Vec<HiddenStep>,

@@ -1,9 +1,4 @@
-//! Plans a query as a single step.
-//!
-//! A *step* is one stored stage of a view. Its *joined rows* are the result of FROM and WHERE, and
-//! its `Shape` says how they become its rows: as they are, added to the state of *additive*
-//! aggregates, or by recomputing their groups. The *delta rules* maintain it from the changed rows
-//! of its inputs. The error `needs_steps` means that the query must be split into several steps.
+//! Plans a query as a single step: finds its [`JoinedRows`], and chooses their [`Shape`].
 
 use serde_json::Value as Json;
 

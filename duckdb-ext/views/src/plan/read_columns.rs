@@ -1,10 +1,8 @@
-//! Finds the columns of a table that a step reads, in the text of its expressions.
+//! Finds the columns of a table that a step reads, in the text of its expressions. The step can
+//! ignore an update of the other columns.
 //!
 //! The planner has expanded every star and refused references to whole rows, so each column that is
 //! read appears by name. A literal or a function of the same name only causes needless work.
-//!
-//! A *step* is one stored stage of a view. It can ignore an update of columns that it does not
-//! read.
 
 use super::step_plan::{JoinedRows, Shape, StepPlan};
 

@@ -6,9 +6,6 @@
 //! ```
 //!
 //! A changed item then needs no lookup of the other items of its order, which have no index.
-//!
-//! The *joined row* has the group keys and then the aggregates' arguments, and the *sources* are
-//! the items of the FROM clause.
 
 use serde_json::Value as Json;
 

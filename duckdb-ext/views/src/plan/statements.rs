@@ -1,9 +1,7 @@
 //! Builds the statements that create and update the backing table of one view.
 //!
-//! The *backing table* stores the rows of one *step*, or stage, of a view. Changes arrive as
-//! *joined rows* with the columns `r0`, `r1`, ... and a *weight* `w`: the number of copies that are
-//! added, or removed if it is negative. A *pending delta* is a table of such rows. `DELTA` passes
-//! the step's own change on to its readers.
+//! Changes arrive as a delta of [`JoinedRows`](super::step_plan::JoinedRows). `DELTA` passes the
+//! step's own change on to its readers.
 
 use super::affected_keys::{AffectedKeys, same};
 use super::column::{Column, stored_type};

@@ -1,6 +1,6 @@
 //! The maintenance plan of one step, which is a simple view or a part of a composed one.
 //!
-//! A query is decomposed into *joined rows* and an operator over them:
+//! A query is decomposed into [`JoinedRows`] and an operator over them:
 //!
 //! ```text
 //!   SELECT c.region, count(*), sum(o.amount) FROM orders o JOIN customers c ON .. GROUP BY 1
@@ -9,10 +9,6 @@
 //!   aggregation   k0 = r0, n, c1, s1                the backing table
 //!   output        k0, n, CASE WHEN c1 > 0 THEN s1   the DuckDB view that users read
 //! ```
-//!
-//! A *delta* is a set of changed rows with a *weight* `w`, which is 1 for an added row and -1 for a
-//! removed one. The *backing table* stores the step. An aggregate is *additive* if a delta can be
-//! added to its stored state.
 
 use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
@@ -81,7 +77,8 @@ impl Cost {
     }
 }
 
-/// A filtered join, and the expressions that are read from each of its rows.
+/// The *joined rows* of a step: the result of its FROM and WHERE clauses, reduced to the
+/// expressions that the step reads. Those are the columns `r0`, `r1`, ...
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinedRows {
     pub sources: Vec<FromItem>,
@@ -111,6 +108,10 @@ pub enum Shape {
 }
 
 /// Describes how the rows of one step are computed and maintained.
+///
+/// A *step* is one stage of a view: a join with at most one grouping, or a union of joins. Its
+/// *backing table* stores its rows, unless it has [`Class::Query`]. A simple view is its own only
+/// step, and any other is a [`Graph`](super::graph::Graph) of them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StepPlan {
     pub class: Class,

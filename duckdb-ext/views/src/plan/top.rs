@@ -1,8 +1,5 @@
 //! Maintains `ORDER BY ... LIMIT n`. The order is total, so the stored rows decide whether a
 //! changed row belongs to the result.
-//!
-//! The changes are rows with the columns `r0`, `r1`, ... and a *weight* `w`: the number of copies
-//! that are added, or removed if it is negative.
 
 use super::step_plan::StepPlan;
 use maniac_model::sql::{Sql, sql};

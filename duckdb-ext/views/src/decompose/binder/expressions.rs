@@ -1,9 +1,5 @@
 //! Binds expressions. A call keeps its own SQL text as a template, so that only names, subqueries
 //! and a few operators have to be understood.
-//!
-//! To *bind* is to turn DuckDB's JSON syntax tree into an `Expr`, in which each name is a column of
-//! a numbered relation. A template has a numbered placeholder for each argument. After an error
-//! `not_incremental`, the view can still be recomputed at an interval; after `invalid`, it cannot.
 
 use serde_json::Value as Json;
 

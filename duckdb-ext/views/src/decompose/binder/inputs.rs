@@ -1,7 +1,5 @@
-//! Binds FROM clauses.
-//!
-//! To *bind* is to turn DuckDB's JSON syntax tree into an `Input`. Each table, subquery or function
-//! becomes a numbered relation `id`, and a `Namespace` has the names that it makes visible.
+//! Binds FROM clauses. Each becomes an [`Input`], and a [`Namespace`] of the names that it makes
+//! visible.
 
 use serde_json::{Value as Json, json};
 

@@ -1,9 +1,5 @@
 //! Binds the syntax tree of a query. DuckDB has already accepted the query, so a name that is not
 //! resolved here makes the query non-incremental, and not invalid.
-//!
-//! To *bind* is to turn DuckDB's JSON tree into a `Select`, in which each name is a column of a
-//! numbered *relation*: a table, a subquery, or the keys of a GROUP BY. A non-incremental query can
-//! still be a view that is recomputed at an interval.
 
 mod expressions;
 mod inputs;
@@ -40,7 +36,8 @@ pub(crate) struct GroupKeys<'c> {
     pub by_all: bool,
 }
 
-/// Resolves the names of one query, and numbers its relations in the order of their appearance.
+/// *Binds* one query: turns its syntax tree into a [`Select`], in which each name is a column of a
+/// numbered relation. The relations are numbered in the order of their appearance.
 pub(crate) struct Binder<'p> {
     planner: &'p Planner<'p>,
     /// True if a name such as `current_date` may stand for the current time.
