@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use serde_json::Value as Json;
-
 use crate::decompose::{Freedom, decompose};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
-use crate::parse::functions::{FunctionKind, calls, check_functions};
+use crate::parse::functions::{FunctionKind, check_functions};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::tree::{
-    aliases, has_collation, has_table_function, items, rewrite_method_calls, text,
-};
+use crate::parse::syntax::{FunctionCall, Modifier, Statement};
+use crate::parse::tree::{aliases, calls, has_collation, has_table_function, rewrite_method_calls};
 use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::column::Column;
 use crate::plan::delta::{DELTA, WEIGHT};
@@ -345,15 +342,17 @@ impl ViewPlan {
 /// a table function or a macro.
 fn replaces_all(
     planner: &Planner<'_>,
-    statement: &Json,
+    statement: &Statement,
     columns: &[Column],
     reads_foreign_table: bool,
 ) -> bool {
-    let is_ordered = items(&statement["node"], "modifiers")
+    let modifiers = &statement.node.modifiers;
+    let is_ordered = modifiers
         .iter()
-        .any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
-    let is_macro =
-        |call| planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro);
+        .any(|modifier| matches!(modifier, Modifier::Order(_)));
+    let is_macro = |call: &FunctionCall| {
+        planner.functions.kind(&call.function_name, 0) == Some(FunctionKind::Macro)
+    };
     let may_collate = reads_foreign_table
         || has_table_function(statement)
         || has_collation(statement)

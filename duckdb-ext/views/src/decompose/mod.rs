@@ -22,9 +22,8 @@ mod steps;
 mod subquery;
 mod time_window;
 
-use serde_json::Value as Json;
-
 use crate::parse::error::{PlanResult, refuse};
+use crate::parse::syntax::Statement;
 use crate::plan::column::Column;
 use crate::plan::graph::Graph;
 use crate::plan::planner::Planner;
@@ -37,13 +36,13 @@ use steps::Steps;
 /// `freedom` says which steps are allowed besides incremental ones.
 pub(crate) fn decompose(
     planner: &Planner<'_>,
-    statement: &Json,
+    statement: &Statement,
     columns: &[Column],
     prefix: &str,
     freedom: Freedom,
 ) -> PlanResult<Graph> {
     let mut binder = Binder::new(planner, freedom == Freedom::ReadClock);
-    let (select, _) = binder.query(&statement["node"])?;
+    let (select, _) = binder.query(&statement.node)?;
     // DuckDB has expanded some expression, such as the `unnest` of a struct, into several columns.
     if select.columns.len() != columns.len() {
         return refuse("an expression that makes columns of its own is not incremental: name each");

@@ -9,10 +9,10 @@ use super::join::{Join, JoinInput, Rows};
 use super::query::{Expr, Operator, SortKey};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
-use crate::parse::functions::{calls, is_clock};
+use crate::parse::functions::is_clock;
 use crate::parse::references::tables_in;
 use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
-use crate::parse::tree::columns;
+use crate::parse::walk::Tree;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Cost, RUNS_ON_READ, Shape, StepPlan, substitute_tables};
@@ -133,7 +133,7 @@ impl<'p> Steps<'p> {
                     .iter()
                     .any(|step| step.name == name && step.plan.class == Class::Query)
         };
-        Ok(calls(&tree).chain(columns(&tree)).any(is_clock)
+        Ok(tree.expressions().any(is_clock)
             || tables_in(&tree)
                 .iter()
                 .any(|input| runs_on_read(&input.table)))

@@ -1,7 +1,6 @@
 //! The error of parsing and planning.
 
-use serde_json::Value as Json;
-
+use super::syntax::Location;
 use maniac_model::error::Error;
 
 pub(crate) type PlanResult<T> = std::result::Result<T, PlanError>;
@@ -25,35 +24,36 @@ pub(crate) fn refuse<T>(reason: impl Into<String>) -> PlanResult<T> {
 }
 
 impl PlanError {
-    /// The query cannot be maintained incrementally because of `node`, but may be refreshed.
-    pub(crate) fn not_incremental(reason: impl Into<String>, node: &Json) -> PlanError {
-        let offset = node
-            .get("query_location")
-            .and_then(Json::as_u64)
-            .and_then(|offset| usize::try_from(offset).ok());
+    /// The query cannot be maintained incrementally because of the node at `location`, but may be
+    /// refreshed.
+    pub(crate) fn not_incremental(reason: impl Into<String>, location: Location) -> PlanError {
         PlanError {
             reason: reason.into(),
-            offset,
+            offset: location.offset(),
             is_final: false,
         }
     }
 
-    /// The query is not a single step. The decomposition reports the reason if it fails too.
+    /// The query is not a single step, and is handed to the decomposition. That reports the reason
+    /// if it fails too.
     pub(crate) fn needs_steps() -> PlanError {
-        PlanError::not_incremental("a part of the query is not incremental", &Json::Null)
+        PlanError::not_incremental(
+            "a part of the query is not incremental",
+            Location::default(),
+        )
     }
 
-    /// The query cannot be a view at all, because of `node`.
-    pub fn invalid(reason: impl Into<String>, node: &Json) -> PlanError {
+    /// The query cannot be a view at all, because of the node at `location`.
+    pub(crate) fn invalid(reason: impl Into<String>, location: Location) -> PlanError {
         PlanError {
             is_final: true,
-            ..PlanError::not_incremental(reason, node)
+            ..PlanError::not_incremental(reason, location)
         }
     }
 
     /// The query cannot be a view at all, for a reason that has no position in its text.
     pub fn fatal(reason: impl Into<String>) -> PlanError {
-        PlanError::invalid(reason, &Json::Null)
+        PlanError::invalid(reason, Location::default())
     }
 
     /// Returns the reason with an excerpt of the query.
@@ -90,25 +90,26 @@ impl From<Error> for PlanError {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn message_quotes_the_query() {
         let sql = "SELECT 'é', row_number() OVER () FROM orders";
-        let node = json!({"query_location": 13});
-        let error = PlanError::not_incremental("a window function looks at other rows", &node);
+        let at = |offset| Location {
+            offset: Some(offset),
+            length: None,
+        };
+        let error = PlanError::not_incremental("a window function looks at other rows", at(13));
         assert_eq!(
             error.message(sql),
             "a window function looks at other rows (at character 13: row_number() OVER () FROM orde...)"
         );
         assert_eq!(
-            PlanError::not_incremental("why", &json!({"query_location": u64::MAX})).message(sql),
+            PlanError::not_incremental("why", at(u64::MAX)).message(sql),
             "why"
         );
         assert_eq!(
-            PlanError::not_incremental("why", &json!({"query_location": 9})).message(sql),
+            PlanError::not_incremental("why", at(9)).message(sql),
             "why",
             "within a letter"
         );

@@ -1,9 +1,8 @@
 //! The tables in a view's FROM clause.
 
-use serde_json::Value as Json;
-
 use super::error::{PlanError, PlanResult};
 use super::parser::Parser;
+use super::syntax::{Expression, Location};
 use maniac_model::sql::Sql;
 
 /// A table or an earlier view that a view can read.
@@ -50,11 +49,12 @@ pub struct OuterJoin {
 }
 
 /// An equality in the condition of a LEFT JOIN.
-pub struct Equality {
-    /// The index of the source that the left side reads.
+pub(crate) struct Equality {
+    /// The index of the source that `outer` reads.
     pub source: usize,
-    /// The expression over `source`, and then the one over the joined table.
-    pub sides: [Json; 2],
+    pub outer: Expression,
+    /// The expression over the joined table.
+    pub inner: Expression,
     pub is_null_safe: bool,
 }
 
@@ -75,11 +75,11 @@ impl FromItem {
 impl OuterJoin {
     /// Keeps the equalities with one left source, preferably one that is not itself outer-joined.
     /// Maintenance uses them to find the left rows that a changed right row affects.
-    pub fn new(
+    pub(crate) fn new(
         parser: &Parser<'_>,
         mut keys: Vec<Equality>,
         sources: &[FromItem],
-        node: &Json,
+        location: Location,
     ) -> PlanResult<OuterJoin> {
         keys.retain(|key| !sources[key.source].is_function());
         // All keys share one operator. If both kinds occur, keep those with `=`.
@@ -92,14 +92,16 @@ impl OuterJoin {
         let outer = outer.ok_or_else(|| {
             PlanError::not_incremental(
                 "a LEFT JOIN is incremental only if one of its conditions is an equality with a table before it",
-                node,
+                location,
             )
         })?;
 
         let mut printed = Vec::new();
         for key in keys.iter().filter(|key| key.source == outer) {
-            let [left, right] = &key.sides;
-            printed.push((parser.expression(left)?, parser.expression(right)?));
+            printed.push((
+                parser.expression(&key.outer)?,
+                parser.expression(&key.inner)?,
+            ));
         }
         let operator = if is_null_safe {
             "IS NOT DISTINCT FROM"

@@ -5,10 +5,12 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value as Json;
-
 use super::error::{PlanError, PlanResult};
-use super::tree::{arguments, children, columns, items, text};
+use super::syntax::{
+    Expression, ExpressionKind, FunctionCall, Ordinality, Statement, TableKind, TableRef,
+};
+use super::tree::columns;
+use super::walk::Tree;
 use maniac_duckdb_host::{Executor, Row, Session};
 use maniac_model::error::Result;
 use maniac_model::sql::Sql;
@@ -112,12 +114,16 @@ impl Functions {
         self.0.get(&name).copied()
     }
 
-    pub(crate) fn lambda_index(&self, name: &str) -> Option<usize> {
+    /// Returns the argument of a call that is a lambda. JSON's `->` is also parsed as one, so an
+    /// argument counts only if the function takes a lambda in that position.
+    pub(crate) fn lambda_argument<'t>(&self, call: &'t Expression) -> Option<&'t Expression> {
+        let call = call.as_call()?;
         // The number of arguments matters only for `age`.
-        match self.kind(name, 0)? {
-            FunctionKind::WithLambda(index) => Some(index),
-            _ => None,
-        }
+        let FunctionKind::WithLambda(index) = self.kind(&call.function_name, 0)? else {
+            return None;
+        };
+        let argument = *call.arguments().get(index)?;
+        matches!(argument.kind, ExpressionKind::Lambda(_)).then_some(argument)
     }
 
     pub(crate) fn is_aggregate(&self, name: &str) -> bool {
@@ -143,31 +149,34 @@ pub(crate) fn check_functions(
     functions: &Functions,
     is_column: &dyn Fn(&str) -> bool,
     allows_clock: bool,
-    tree: &Json,
+    statement: &Statement,
 ) -> PlanResult<()> {
-    let check = |name: &str, node: &Json| match functions.kind(name, arguments(node).len()) {
-        _ if allows_clock && is_clock(node) => Ok(()),
-        Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(
-            format!("{name} is not deterministic"),
-            node,
-        )),
-        Some(FunctionKind::Macro) => Err(PlanError::not_incremental(
-            format!("{name} is a macro: replace it with its definition"),
-            node,
-        )),
-        _ => Ok(()),
-    };
-    for call in calls(tree) {
-        check(text(call, "function_name"), call)?;
+    let check =
+        |name: &str, arguments: usize, node: &Expression| match functions.kind(name, arguments) {
+            _ if allows_clock && is_clock(node) => Ok(()),
+            Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(
+                format!("{name} is not deterministic"),
+                node.location,
+            )),
+            Some(FunctionKind::Macro) => Err(PlanError::not_incremental(
+                format!("{name} is a macro: replace it with its definition"),
+                node.location,
+            )),
+            _ => Ok(()),
+        };
+    for node in statement.expressions() {
+        if let Some(call) = node.as_call() {
+            check(&call.function_name, call.arguments().len(), node)?;
+        }
     }
 
     let is_function =
         |name: &str| KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str()) && !is_column(name);
-    for node in columns(tree) {
-        if let [Json::String(name)] = items(node, "column_names")
+    for node in columns(statement) {
+        if let [name] = node.column_names()
             && is_function(name)
         {
-            check(name, node)?;
+            check(name, 0, node)?;
         }
     }
     Ok(())
@@ -180,44 +189,41 @@ fn is_among(name: &str, names: &str) -> bool {
 }
 
 /// Returns true for a call that reads the current time, and for a bare name that may be one.
-pub(crate) fn is_clock(node: &Json) -> bool {
-    match items(node, "column_names") {
-        [Json::String(name)] => {
-            KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str())
-                && is_among(name, CLOCK_FUNCTIONS)
-        }
-        _ => is_among(text(node, "function_name"), CLOCK_FUNCTIONS) && arguments(node).len() < 2,
+pub(crate) fn is_clock(node: &Expression) -> bool {
+    if let [name] = node.column_names() {
+        return KEYWORD_FUNCTIONS.contains(&name.to_lowercase().as_str())
+            && is_among(name, CLOCK_FUNCTIONS);
     }
+    node.as_call().is_some_and(|call| {
+        is_among(&call.function_name, CLOCK_FUNCTIONS) && call.arguments().len() < 2
+    })
 }
 
-/// Returns the columns of a table function in FROM, if it can be joined to each row before it.
-/// Versions of DuckDB name a single column differently, so that needs an alias.
-pub(crate) fn lateral_columns(node: &Json) -> Option<Vec<String>> {
+/// Returns the call and the columns of a table function in FROM, if it can be joined to each row
+/// before it. Versions of DuckDB name a single column differently, so that needs an alias.
+pub(crate) fn lateral_function(item: &TableRef) -> Option<(&FunctionCall, Vec<String>)> {
     const JSON_COLUMNS: [&str; 8] = [
         "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
     ];
-    if text(node, "with_ordinality") == "WITH_ORDINALITY" || !node["sample"].is_null() {
+    let TableKind::Function(function) = &item.kind else {
+        return None;
+    };
+    if function.with_ordinality == Ordinality::WithOrdinality || item.sample.is_some() {
         return None;
     }
 
-    let call = &node["function"];
-    let aliases = items(node, "column_name_alias");
+    let call = function.function.as_call()?;
+    let aliases = item.column_aliases();
     // Aliases rename the first columns, and the others keep their names.
-    let unaliased: &[&str] = match text(call, "function_name") {
+    let unaliased: &[&str] = match call.function_name.as_str() {
         "json_each" | "json_tree" => JSON_COLUMNS.get(aliases.len()..)?,
-        "unnest" if arguments(call).len() == 1 && aliases.len() == 1 => &[],
+        "unnest" if call.arguments().len() == 1 && aliases.len() == 1 => &[],
         "range" | "generate_series" if aliases.len() == 1 => &[],
         _ => return None,
     };
     let names = aliases
         .iter()
-        .filter_map(Json::as_str)
+        .map(String::as_str)
         .chain(unaliased.iter().copied());
-    Some(names.map(str::to_string).collect())
-}
-
-/// Returns all function calls in a tree.
-pub(crate) fn calls(tree: &Json) -> Box<dyn Iterator<Item = &Json> + '_> {
-    let root_call = (text(tree, "class") == "FUNCTION").then_some(tree);
-    Box::new(root_call.into_iter().chain(children(tree).flat_map(calls)))
+    Some((call, names.map(str::to_string).collect()))
 }

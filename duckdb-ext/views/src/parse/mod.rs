@@ -7,4 +7,9 @@ pub(crate) mod parser;
 pub mod references;
 pub(crate) mod scope;
 pub(crate) mod select;
+pub(crate) mod syntax;
 pub(crate) mod tree;
+pub(crate) mod walk;
+
+#[cfg(test)]
+mod tests;

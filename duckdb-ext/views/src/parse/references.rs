@@ -1,8 +1,7 @@
 //! Finds and replaces the table references in the text of a query.
 
-use serde_json::Value as Json;
-
-use super::tree::{children, items, text};
+use super::syntax::{Query, Statement, TableKind, TableRef};
+use super::walk::{Node, Tree};
 use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, sql};
@@ -38,20 +37,18 @@ impl Reference {
 /// # Errors
 /// Returns [`Error::Input`] unless `sql` is one valid SELECT.
 pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
-    match parse_queries(session, sql)?.as_deref() {
-        Ok([statement]) => Ok(tables_in(statement)),
-        Ok(_) => Err(Error::input("give one SELECT statement")),
-        Err(error) => Err(Error::input(format!(
-            "the query can't be run: {}",
-            error.message
-        ))),
-    }
+    let statements = parse_queries(session, sql)?
+        .map_err(|error| Error::input(format!("the query can't be run: {}", error.message)))?;
+    let Ok([statement]) = <[_; 1]>::try_from(statements) else {
+        return Err(Error::input("give one SELECT statement"));
+    };
+    Ok(tables_in(&Statement::from_json(statement)?))
 }
 
 /// Returns the tables that a syntax tree reads, without its own common table expressions.
-pub(crate) fn tables_in(tree: &Json) -> Vec<Reference> {
+pub(crate) fn tables_in(tree: &impl Tree) -> Vec<Reference> {
     let mut finder = Finder::default();
-    finder.walk(tree);
+    finder.walk(tree.roots());
     finder.references
 }
 
@@ -114,52 +111,50 @@ struct Finder {
 }
 
 impl Finder {
-    fn walk(&mut self, tree: &Json) {
-        let Json::Object(fields) = tree else {
-            for item in children(tree) {
-                self.walk(item);
+    fn walk(&mut self, nodes: Vec<Node<'_>>) {
+        for node in nodes {
+            match node {
+                Node::Query(query) => self.walk_query(query),
+                Node::Table(table) => {
+                    self.references.extend(self.reference(table));
+                    self.walk(node.children());
+                }
+                Node::Expression(_) => self.walk(node.children()),
             }
-            return;
-        };
+        }
+    }
+
+    fn walk_query(&mut self, query: &Query) {
         let in_scope = self.local.len();
         // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
-        if let Some(name) = tree["cte_name"].as_str() {
+        if let Some(name) = &query.cte_name {
             self.local.push(name.to_ascii_lowercase());
         }
-        for local in items(&tree["cte_map"], "map") {
-            self.walk(&local["value"]);
-            if let Some(name) = local["key"].as_str() {
-                self.local.push(name.to_ascii_lowercase());
-            }
+        for local in query.with_queries() {
+            self.walk(local.roots());
+            self.local.push(local.name.to_ascii_lowercase());
         }
-
-        if let Some(reference) = self.reference(tree) {
-            self.references.push(reference);
-        }
-        for (_, field) in fields.iter().filter(|(name, _)| *name != "cte_map") {
-            self.walk(field);
-        }
+        self.walk(query.children_after_with());
         self.local.truncate(in_scope);
     }
 
-    /// Returns the table that a node names, or `None` for another node or a common table
+    /// Returns the table that a FROM item names, or `None` for another item or a common table
     /// expression.
-    fn reference(&self, node: &Json) -> Option<Reference> {
-        let text = |name: &str| text(node, name).to_string();
-        let catalog = text("catalog_name");
-        let schema = text("schema_name");
-        let table = text("table_name");
-        let is_local = schema.is_empty() && self.local.contains(&table.to_ascii_lowercase());
-        if text("type") != "BASE_TABLE" || is_local {
+    fn reference(&self, item: &TableRef) -> Option<Reference> {
+        let TableKind::Named(table) = &item.kind else {
+            return None;
+        };
+        let is_local = table.schema_name.is_empty()
+            && self.local.contains(&table.table_name.to_ascii_lowercase());
+        if is_local {
             return None;
         }
-        let offset = usize::try_from(node["query_location"].as_u64()?).ok()?;
         Some(Reference {
-            catalog,
-            schema,
-            table,
-            offset,
-            has_alias: !text("alias").is_empty(),
+            catalog: table.catalog_name.clone(),
+            schema: table.schema_name.clone(),
+            table: table.table_name.clone(),
+            offset: item.location.offset()?,
+            has_alias: !item.alias.is_empty(),
         })
     }
 }
@@ -202,7 +197,10 @@ fn leading_identifier(text: &str) -> Option<(String, usize)> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::parse::syntax::Unknown;
 
     fn reference(catalog: &str, schema: &str, table: &str, offset: usize) -> Reference {
         let [catalog, schema, table] = [catalog, schema, table].map(str::to_string);
@@ -241,13 +239,19 @@ mod tests {
 
     #[test]
     fn common_table_expressions_are_no_tables() {
-        let table = |name: &str, offset: u64| serde_json::json!({"type": "BASE_TABLE", "table_name": name, "query_location": offset});
-        let tree = serde_json::json!({
-            "cte_map": {"map": [{"key": "A", "value": table("a", 1)}, {"key": "b", "value": table("a", 2)}]},
+        let table = |name: &str, offset: u64| {
+            json!({"type": "BASE_TABLE", "alias": "", "sample": null, "query_location": offset,
+                   "catalog_name": "", "schema_name": "", "table_name": name})
+        };
+        let local = |name: &str, body| json!({"key": name, "value": {"aliases": [], "body": body}});
+        let query = json!({
+            "cte_map": {"map": [local("A", table("a", 1)), local("b", table("a", 2))]},
+            "modifiers": [],
             "from_table": [table("a", 3), table("B", 4), table("c", 5)],
         });
+        let tree = Unknown::try_from(json!([query, table("b", 6)])).unwrap();
         let mut finder = Finder::default();
-        finder.walk(&serde_json::json!([tree, table("b", 6)]));
+        finder.walk(tree.roots());
         let found: Vec<_> = finder
             .references
             .iter()

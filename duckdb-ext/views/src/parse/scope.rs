@@ -2,14 +2,11 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value as Json;
-
 use super::error::{PlanError, PlanResult};
 use super::from_item::{FromItem, Relation};
-use super::functions::{Functions, calls};
-use super::tree::{
-    argument_mut, children_mut, column, columns, items, normalized, qualifier, text,
-};
+use super::functions::Functions;
+use super::syntax::{Expression, ExpressionKind, Operation};
+use super::tree::{calls, columns, lambda_parameters, normalized};
 
 /// The tables and aliases that are visible in one SELECT.
 pub(crate) struct Scope<'f> {
@@ -20,7 +17,7 @@ pub(crate) struct Scope<'f> {
     /// The USING columns in lower case, each with the indexes of its left and right source.
     pub merged: Vec<(String, usize, usize)>,
     /// The expressions of the select list, by lower-case alias.
-    aliases: HashMap<String, Json>,
+    aliases: HashMap<String, Expression>,
 }
 
 /// The context in which a name is resolved.
@@ -37,7 +34,7 @@ struct Context<'p> {
 /// The GROUP BY clause of a SELECT.
 pub(crate) struct Groups {
     /// The normalized trees of the group keys.
-    pub keys: Vec<Json>,
+    pub keys: Vec<Expression>,
     /// True for GROUP BY ALL.
     pub by_all: bool,
 }
@@ -54,23 +51,23 @@ impl<'f> Scope<'f> {
     }
 
     /// Records the alias of a select item. A later item with the same alias replaces it.
-    pub(crate) fn name(&mut self, tree: &Json) {
-        let alias = text(tree, "alias").to_ascii_lowercase();
+    pub(crate) fn name(&mut self, tree: &Expression) {
+        let alias = tree.alias.to_ascii_lowercase();
         if !alias.is_empty() {
             self.aliases.insert(alias, tree.clone());
         }
     }
 
     /// Returns the sources of the columns in an expression that `check` has qualified.
-    pub(crate) fn sources_of(&self, tree: &Json) -> Vec<usize> {
+    pub(crate) fn sources_of(&self, tree: &Expression) -> Vec<usize> {
         columns(tree)
             .into_iter()
-            .filter_map(|column| self.named(qualifier(column)?))
+            .filter_map(|column| self.named(column.qualifier()?))
             .collect()
     }
 
     /// Returns the source that an expression reads, if it reads exactly one.
-    pub(crate) fn only_source(&self, tree: &Json) -> Option<usize> {
+    pub(crate) fn only_source(&self, tree: &Expression) -> Option<usize> {
         let sources = self.sources_of(tree);
         let first = *sources.first()?;
         sources
@@ -81,7 +78,7 @@ impl<'f> Scope<'f> {
 
     /// Returns true if equalities in `conditions` and USING connect all sources. Otherwise a
     /// changed row is joined with all rows of another source.
-    pub(crate) fn is_connected(&self, conditions: &[&Json]) -> bool {
+    pub(crate) fn is_connected(&self, conditions: &[&Expression]) -> bool {
         let using = self.merged.iter().map(|(_, left, right)| (*left, *right));
         let edges: Vec<_> = conditions
             .iter()
@@ -105,18 +102,25 @@ impl<'f> Scope<'f> {
 
     /// Returns the pairs of sources between which a condition requires an equality. An OR requires
     /// only the equalities that all of its branches have.
-    fn equated_sources(&self, condition: &Json) -> Vec<(usize, usize)> {
-        let parts = items(condition, "children")
-            .iter()
-            .map(|part| self.equated_sources(part));
-        match text(condition, "type") {
-            "CONJUNCTION_AND" => parts.flatten().collect(),
-            "CONJUNCTION_OR" => parts
-                .reduce(|all, part| all.into_iter().filter(|pair| part.contains(pair)).collect())
-                .unwrap_or_default(),
-            "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {
-                let left = self.sources_of(&condition["left"]);
-                let right = self.sources_of(&condition["right"]);
+    fn equated_sources(&self, condition: &Expression) -> Vec<(usize, usize)> {
+        match &condition.kind {
+            ExpressionKind::Conjunction(conjunction) => {
+                let parts = conjunction
+                    .children
+                    .iter()
+                    .map(|part| self.equated_sources(part));
+                if condition.operation == Operation::And {
+                    return parts.flatten().collect();
+                }
+                parts
+                    .reduce(|all, part| {
+                        all.into_iter().filter(|pair| part.contains(pair)).collect()
+                    })
+                    .unwrap_or_default()
+            }
+            ExpressionKind::Comparison(sides) if condition.operation.is_equality() => {
+                let left = self.sources_of(&sides.left);
+                let right = self.sources_of(&sides.right);
                 left.iter()
                     .flat_map(|a| right.iter().map(move |b| (*a.min(b), *a.max(b))))
                     .collect()
@@ -142,26 +146,16 @@ impl<'f> Scope<'f> {
     }
 
     /// Expands `*` in a select item into columns.
-    pub(crate) fn expand(&self, tree: &Json) -> PlanResult<Vec<Json>> {
-        if text(tree, "class") != "STAR" {
+    pub(crate) fn expand(&self, tree: &Expression) -> PlanResult<Vec<Expression>> {
+        let ExpressionKind::Star(star) = &tree.kind else {
             return Ok(vec![tree.clone()]);
-        }
-        let modifier_lists = [
-            "exclude_list",
-            "replace_list",
-            "qualified_exclude_list",
-            "rename_list",
-        ];
+        };
         // `COLUMNS(...)`, and a star with modifiers, are left to the decomposition.
-        if tree["columns"] == Json::Bool(true)
-            || modifier_lists
-                .iter()
-                .any(|list| !items(tree, list).is_empty())
-        {
+        if !star.is_simple() || !star.exclude_list.is_empty() || !star.replace_list.is_empty() {
             return Err(PlanError::needs_steps());
         }
 
-        let table = text(tree, "relation_name");
+        let table = &star.relation_name;
         let mut expanded = Vec::new();
         for (index, source) in self.sources.iter().enumerate() {
             if !table.is_empty() && !source.alias.eq_ignore_ascii_case(table) {
@@ -172,7 +166,7 @@ impl<'f> Scope<'f> {
                 let is_merged =
                     table.is_empty() && self.merges(name).any(|(_, right)| right == index);
                 if !is_merged {
-                    expanded.push(column(&[&source.alias, name]));
+                    expanded.push(Expression::column(&[&source.alias, name]));
                 }
             }
         }
@@ -180,12 +174,12 @@ impl<'f> Scope<'f> {
     }
 
     /// Rejects constructs that are not incremental, and qualifies all column references.
-    pub(crate) fn check(&self, tree: &mut Json) -> PlanResult<()> {
+    pub(crate) fn check(&self, tree: &mut Expression) -> PlanResult<()> {
         self.check_part(tree, &Context::default())
     }
 
     /// Like `check`, for the condition of a join whose first source is `first`.
-    pub(crate) fn check_on(&self, tree: &mut Json, first: usize) -> PlanResult<()> {
+    pub(crate) fn check_on(&self, tree: &mut Expression, first: usize) -> PlanResult<()> {
         let context = Context {
             first,
             ..Context::default()
@@ -194,7 +188,7 @@ impl<'f> Scope<'f> {
     }
 
     /// Like `check`, for a HAVING clause.
-    pub(crate) fn check_having(&self, tree: &mut Json, groups: &Groups) -> PlanResult<()> {
+    pub(crate) fn check_having(&self, tree: &mut Expression, groups: &Groups) -> PlanResult<()> {
         let context = Context {
             groups: Some(groups),
             ..Context::default()
@@ -202,60 +196,60 @@ impl<'f> Scope<'f> {
         self.check_part(tree, &context)
     }
 
-    fn check_part(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
-        match text(tree, "class") {
-            "WINDOW" | "SUBQUERY" | "STAR" | "POSITIONAL_REFERENCE" => {
+    fn check_part(&self, tree: &mut Expression, context: &Context<'_>) -> PlanResult<()> {
+        match &tree.kind {
+            ExpressionKind::Window(_)
+            | ExpressionKind::Subquery(_)
+            | ExpressionKind::Star(_)
+            | ExpressionKind::Position(_) => Err(PlanError::needs_steps()),
+            ExpressionKind::Parameter(_) => Err(PlanError::invalid(
+                "a view has no parameters",
+                tree.location,
+            )),
+            ExpressionKind::Operator(_) if tree.operation == Operation::Grouping => {
                 Err(PlanError::needs_steps())
             }
-            "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
-            "OPERATOR" if text(tree, "type") == "GROUPING_FUNCTION" => {
-                Err(PlanError::needs_steps())
+            ExpressionKind::Column(_) => self.resolve(tree, context),
+            ExpressionKind::Function(call) => {
+                let mut context = context.clone();
+                if self.functions.is_aggregate(&call.function_name) {
+                    // The arguments of an aggregate read the input rows, and not the groups.
+                    context.groups = None;
+                }
+                self.check_call(tree, context)
             }
-            "COLUMN_REF" => self.resolve(tree, context),
-            "FUNCTION" => self.check_call(tree, context.clone()),
-            _ => self.check_within(tree, context),
+            _ => self.check_all(tree.subexpressions_mut(), context),
         }
     }
 
-    fn check_within(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
-        for child in children_mut(tree) {
-            self.check_part(child, context)?;
+    fn check_all(&self, trees: Vec<&mut Expression>, context: &Context<'_>) -> PlanResult<()> {
+        for tree in trees {
+            self.check_part(tree, context)?;
         }
         Ok(())
     }
 
-    /// Checks a function call. JSON's `->` is also parsed as a lambda, so an argument counts as one
-    /// only if the function takes a lambda in that position.
-    fn check_call(&self, call: &mut Json, mut context: Context<'_>) -> PlanResult<()> {
-        let name = text(call, "function_name");
-        if self.functions.is_aggregate(name) {
-            // The arguments of an aggregate read the input rows, and not the groups.
-            context.groups = None;
-        }
-
-        // Take the lambda out while the other arguments are checked, because only it sees its
+    /// Checks the arguments and the clauses of a function call.
+    fn check_call(&self, call: &mut Expression, mut context: Context<'_>) -> PlanResult<()> {
+        // Set the lambda aside while the other arguments are checked, because only it sees its
         // parameters.
-        let index = self.functions.lambda_index(name);
-        let lambda = match index.and_then(|index| argument_mut(call, index)) {
-            Some(argument) if text(argument, "class") == "LAMBDA" => Some(argument.take()),
-            _ => None,
-        };
-        self.check_within(call, &context)?;
-        let Some(mut lambda) = lambda else {
-            return Ok(());
-        };
-        let Some(slot) = index.and_then(|index| argument_mut(call, index)) else {
+        let position = self.functions.lambda_argument(call).and_then(|lambda| {
+            let parts = call.subexpressions();
+            parts.iter().position(|part| std::ptr::eq(*part, lambda))
+        });
+        let mut parts = call.subexpressions_mut();
+        let lambda = position.map(|position| &mut parts.remove(position).kind);
+        self.check_all(parts, &context)?;
+        let Some(ExpressionKind::Lambda(lambda)) = lambda else {
             return Ok(());
         };
 
-        context
-            .parameters
-            .extend(columns(&lambda["lhs"]).into_iter().flat_map(names_of));
-        self.check_part(&mut lambda["expr"], &context)?;
+        context.parameters.extend(lambda_parameters(lambda));
+        self.check_part(&mut lambda.expr, &context)?;
 
         // A parameter must not shadow a table alias that now qualifies a column. Leave such a query
         // to the decomposition.
-        let read = self.sources_of(&lambda["expr"]);
+        let read = self.sources_of(&lambda.expr);
         if context
             .parameters
             .iter()
@@ -263,14 +257,13 @@ impl<'f> Scope<'f> {
         {
             return Err(PlanError::needs_steps());
         }
-        *slot = lambda;
         Ok(())
     }
 
     /// Resolves a name as a lambda parameter, a column or an alias, in that order. In HAVING, an
     /// alias precedes a column unless GROUP BY names the column.
-    fn resolve(&self, tree: &mut Json, context: &Context<'_>) -> PlanResult<()> {
-        let names = names_of(tree);
+    fn resolve(&self, tree: &mut Expression, context: &Context<'_>) -> PlanResult<()> {
+        let names = tree.column_names();
         let Some(first_name) = names.first() else {
             return Ok(());
         };
@@ -282,15 +275,17 @@ impl<'f> Scope<'f> {
             return Ok(());
         }
 
-        let Some(qualified) = self.qualified(&names, context.first) else {
+        let Some(qualified) = self.qualified(names, context.first) else {
+            let reason = format!("there is no column {}", names.join("."));
             if self.substitute_alias(tree) {
                 return Ok(());
             }
-            let reason = format!("there is no column {}", names.join("."));
-            return Err(PlanError::not_incremental(reason, tree));
+            return Err(PlanError::not_incremental(reason, tree.location));
         };
         let mut resolved = tree.clone();
-        resolved["column_names"] = qualified.into();
+        if let ExpressionKind::Column(column) = &mut resolved.kind {
+            column.column_names = qualified;
+        }
 
         if let Some(Groups { keys, by_all }) = context.groups {
             let is_key = keys.contains(&normalized(&resolved));
@@ -340,28 +335,18 @@ impl<'f> Scope<'f> {
     }
 
     /// Replaces a reference to an alias with its expression. Returns false if it is no alias.
-    fn substitute_alias(&self, tree: &mut Json) -> bool {
-        let [Json::String(name)] = items(tree, "column_names") else {
+    fn substitute_alias(&self, tree: &mut Expression) -> bool {
+        let [name] = tree.column_names() else {
             return false;
         };
         let Some(aliased) = self.aliases.get(&name.to_ascii_lowercase()) else {
             return false;
         };
-        let alias = tree["alias"].take();
-        *tree = aliased.clone();
-        tree["alias"] = alias;
+        tree.replace(aliased.clone());
         true
     }
 
-    pub(crate) fn has_aggregate(&self, tree: &Json) -> bool {
-        calls(tree).any(|call| self.functions.is_aggregate(text(call, "function_name")))
+    pub(crate) fn has_aggregate(&self, tree: &Expression) -> bool {
+        calls(tree).any(|call| self.functions.is_aggregate(&call.function_name))
     }
-}
-
-fn names_of(column: &Json) -> Vec<String> {
-    items(column, "column_names")
-        .iter()
-        .filter_map(Json::as_str)
-        .map(str::to_string)
-        .collect()
 }

@@ -4,14 +4,16 @@
 //! Inner joins and LEFT JOINs are incremental. A LEFT JOIN needs an equality condition, by which
 //! maintenance finds the left rows that gain their first match or lose their last.
 
-use serde_json::Value as Json;
-
 use super::error::{PlanError, PlanResult};
 use super::from_item::{Equality, FromItem, OuterJoin, Relation, Size};
-use super::functions::{Functions, lateral_columns};
+use super::functions::{Functions, lateral_function};
 use super::parser::Parser;
 use super::scope::{Groups, Scope};
-use super::tree::{column, has_collation, items, normalized, rename_tables, text};
+use super::syntax::{
+    Expression, ExpressionKind, JoinNode, JoinStyle, JoinType, Location, Modifier, Operation,
+    Query, QueryKind, SelectNode, TableKind, TableRef,
+};
+use super::tree::{has_collation, normalized};
 use maniac_model::sql::Sql;
 
 /// The prefix of the numbered names that stand for tables in the SQL of a plan.
@@ -23,7 +25,7 @@ pub(crate) const STORED_COLLATION: &str =
 /// A column of the result.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
-    pub tree: Json,
+    pub tree: Expression,
     pub is_aggregate: bool,
 }
 
@@ -42,11 +44,11 @@ pub(crate) struct Select {
     /// The FROM clause, with a `PLACEHOLDER` for each table.
     pub from: Sql,
     pub filter: Option<Sql>,
-    pub from_tree: Json,
-    pub filter_tree: Option<Json>,
+    pub from_tree: TableRef,
+    pub filter_tree: Option<Expression>,
     pub items: Vec<Item>,
     pub grouping: Grouping,
-    pub having: Option<Json>,
+    pub having: Option<Expression>,
     /// True if a changed row may have to be joined with all rows of another table.
     pub is_cross_join: bool,
 }
@@ -56,19 +58,22 @@ pub(crate) fn read(
     parser: &Parser<'_>,
     functions: &Functions,
     relations: &dyn Fn(&str) -> Option<Relation>,
-    node: &Json,
+    query: &Query,
 ) -> PlanResult<Select> {
+    let QueryKind::Select(node) = &query.kind else {
+        return Err(PlanError::needs_steps());
+    };
     let mut reader = Reader {
         relations,
         scope: Scope::new(functions),
     };
-    let distinct = reader.check_clauses(node)?;
-    let mut from = node.get("from_table").cloned().unwrap_or_default();
+    let distinct = reader.check_clauses(query, node)?;
+    let mut from = node.from_table.clone();
     reader.join(parser, &mut from)?;
 
     // Resolve the select list, whose aliases the other clauses may use.
     let mut listed = Vec::new();
-    for tree in items(node, "select_list") {
+    for tree in &node.select_list {
         for mut tree in reader.scope.expand(tree)? {
             reader.scope.check(&mut tree)?;
             reader.scope.name(&tree);
@@ -79,9 +84,8 @@ pub(crate) fn read(
         }
     }
 
-    let clause = |name: &str| node.get(name).filter(|tree| !tree.is_null()).cloned();
-    let mut filter = clause("where_clause");
-    let mut having = clause("having");
+    let mut filter = node.where_clause.clone();
+    let mut having = node.having.clone();
     if let Some(tree) = &mut filter {
         reader.scope.check(tree)?;
     }
@@ -93,7 +97,7 @@ pub(crate) fn read(
             .collect();
         let groups = Groups {
             keys,
-            by_all: groups_by_all(node),
+            by_all: node.groups_by_all(),
         };
         reader.scope.check_having(having, &groups)?;
     }
@@ -104,12 +108,12 @@ pub(crate) fn read(
         .iter()
         .map(|item| &item.tree)
         .chain(&having)
-        .find(|tree| has_collation(tree))
+        .find(|tree| has_collation(*tree))
     {
-        return Err(PlanError::not_incremental(STORED_COLLATION, tree));
+        return Err(PlanError::not_incremental(STORED_COLLATION, tree.location));
     }
 
-    let conditions: Vec<&Json> = join_conditions(&from).into_iter().chain(&filter).collect();
+    let conditions: Vec<&Expression> = join_conditions(&from).into_iter().chain(&filter).collect();
     // The query is a cross join if its conditions do not connect all tables. That is harmless if
     // each of them has a single row.
     let is_cross_join = !reader.scope.is_connected(&conditions)
@@ -121,9 +125,10 @@ pub(crate) fn read(
     // With more than two tables, DuckDB chooses an order of joins, and must do so by the
     // equalities.
     if !is_cross_join && reader.scope.sources.len() > 2 {
-        for tree in filter.iter_mut().chain([&mut from]) {
-            reader.hide_inequalities(parser, tree)?;
+        if let Some(filter) = &mut filter {
+            reader.hide_inequalities(parser, filter)?;
         }
+        reader.hide_join_inequalities(parser, &mut from)?;
     }
 
     let filter_text = match &filter {
@@ -144,21 +149,14 @@ pub(crate) fn read(
     })
 }
 
-fn join_conditions(from: &Json) -> Vec<&Json> {
-    match text(from, "type") {
-        "JOIN" => [
-            join_conditions(&from["left"]),
-            join_conditions(&from["right"]),
-            vec![&from["condition"]],
-        ]
-        .concat(),
-        _ => Vec::new(),
-    }
-}
-
-/// Returns true for GROUP BY ALL.
-pub(crate) fn groups_by_all(node: &Json) -> bool {
-    text(node, "aggregate_handling") == "FORCE_AGGREGATES"
+fn join_conditions(from: &TableRef) -> Vec<&Expression> {
+    let TableKind::Join(join) = &from.kind else {
+        return Vec::new();
+    };
+    let mut conditions = join_conditions(&join.left);
+    conditions.extend(join_conditions(&join.right));
+    conditions.extend(&join.condition);
+    conditions
 }
 
 struct Reader<'r> {
@@ -168,18 +166,14 @@ struct Reader<'r> {
 
 impl Reader<'_> {
     /// Rejects clauses that make a row depend on other groups. Returns true for SELECT DISTINCT.
-    fn check_clauses(&self, node: &Json) -> PlanResult<bool> {
-        let is_distinct = |modifier: &Json| {
-            text(modifier, "type") == "DISTINCT_MODIFIER"
-                && items(modifier, "distinct_on_targets").is_empty()
-        };
-        let modifiers = items(node, "modifiers");
-        let is_plain = items(&node["cte_map"], "map").is_empty()
+    fn check_clauses(&self, query: &Query, node: &SelectNode) -> PlanResult<bool> {
+        let is_distinct = |modifier: &Modifier| matches!(modifier, Modifier::Distinct(distinct) if distinct.distinct_on_targets.is_empty());
+        let modifiers = &query.modifiers;
+        let is_plain = query.with_queries().is_empty()
             && modifiers.iter().all(is_distinct)
-            && ["qualify", "sample"]
-                .iter()
-                .all(|field| node[field].is_null())
-            && items(node, "group_sets").len() <= 1;
+            && node.qualify.is_none()
+            && node.sample.is_none()
+            && node.group_sets.len() <= 1;
         if is_plain {
             // The only modifier that a plain query can have is DISTINCT.
             Ok(!modifiers.is_empty())
@@ -189,44 +183,51 @@ impl Reader<'_> {
     }
 
     /// Records the sources in a node of the FROM clause, and replaces them with placeholders.
-    fn join(&mut self, parser: &Parser<'_>, node: &mut Json) -> PlanResult<()> {
-        match text(node, "type") {
-            "BASE_TABLE" => self.source(node),
-            "TABLE_FUNCTION" => self.function(node),
-            "JOIN" => self.binary_join(parser, node),
+    fn join(&mut self, parser: &Parser<'_>, node: &mut TableRef) -> PlanResult<()> {
+        match &mut node.kind {
+            TableKind::Named(_) => self.source(node),
+            TableKind::Function(_) => self.function(node),
+            TableKind::Join(join) => self.binary_join(parser, join, node.location),
             _ => Err(PlanError::needs_steps()),
         }
     }
 
     /// Records both sides of a JOIN node. For a LEFT JOIN, it also records the equalities.
-    fn binary_join(&mut self, parser: &Parser<'_>, node: &mut Json) -> PlanResult<()> {
-        let is_regular = matches!(text(node, "ref_type"), "REGULAR" | "CROSS");
-        let is_left_join = text(node, "join_type") == "LEFT";
-        if !is_regular || (!is_left_join && text(node, "join_type") != "INNER") {
+    fn binary_join(
+        &mut self,
+        parser: &Parser<'_>,
+        node: &mut JoinNode,
+        location: Location,
+    ) -> PlanResult<()> {
+        let is_regular = matches!(node.style, JoinStyle::Regular | JoinStyle::Cross);
+        let is_left_join = node.join_type == JoinType::Left;
+        if !is_regular || (!is_left_join && node.join_type != JoinType::Inner) {
             return Err(PlanError::needs_steps());
         }
 
         let first_left = self.scope.sources.len();
-        self.join(parser, &mut node["left"])?;
+        self.join(parser, &mut node.left)?;
         let first_right = self.scope.sources.len();
         // The changes of a LEFT JOIN can be computed only if its right side is one table.
-        if is_left_join && text(&node["right"], "type") != "BASE_TABLE" {
+        if is_left_join && !matches!(node.right.kind, TableKind::Named(_)) {
             return Err(PlanError::needs_steps());
         }
-        self.join(parser, &mut node["right"])?;
+        self.join(parser, &mut node.right)?;
 
         // Collect the equalities of USING and ON.
         let mut keys = Vec::new();
-        for name in items(node, "using_columns").iter().filter_map(Json::as_str) {
+        for name in &node.using_columns {
             // USING ignores tables that a comma separates from the join, so search only its sides.
             let has_column = |index: &usize| self.scope.tables[*index].has(name);
             if let Some(left) = (first_left..first_right).find(has_column)
                 && let Some(right) = (first_right..self.scope.tables.len()).find(has_column)
             {
-                let side = |index: usize| column(&[&self.scope.sources[index].alias, name]);
+                let side =
+                    |index: usize| Expression::column(&[&self.scope.sources[index].alias, name]);
                 keys.push(Equality {
                     source: left,
-                    sides: [side(left), side(right)],
+                    outer: side(left),
+                    inner: side(right),
                     is_null_safe: false,
                 });
                 self.scope
@@ -234,25 +235,28 @@ impl Reader<'_> {
                     .push((name.to_ascii_lowercase(), left, right));
             }
         }
-        if let Some(condition) = node.get_mut("condition").filter(|tree| !tree.is_null()) {
+        if let Some(condition) = &mut node.condition {
             self.scope.check_on(condition, first_left)?;
             self.equalities(condition, first_right, &mut keys);
         }
 
         if is_left_join {
-            let outer_join = OuterJoin::new(parser, keys, &self.scope.sources, node)?;
+            let outer_join = OuterJoin::new(parser, keys, &self.scope.sources, location)?;
             self.scope.sources[first_right].outer_join = Some(outer_join);
         }
         Ok(())
     }
 
     /// Records a table function that reads the sources before it.
-    fn function(&mut self, node: &mut Json) -> PlanResult<()> {
-        let columns = lateral_columns(node).ok_or_else(PlanError::needs_steps)?;
-        self.scope.check(&mut node["function"])?;
-        let alias = text(node, "alias").to_string();
+    fn function(&mut self, node: &mut TableRef) -> PlanResult<()> {
+        let (_, columns) = lateral_function(node).ok_or_else(PlanError::needs_steps)?;
+        let TableKind::Function(item) = &mut node.kind else {
+            return Err(PlanError::needs_steps());
+        };
+        self.scope.check(&mut item.function)?;
+        let alias = node.alias.clone();
         // A function of constants alone becomes a step of its own.
-        if alias.is_empty() || self.scope.sources_of(&node["function"]).is_empty() {
+        if alias.is_empty() || self.scope.sources_of(&item.function).is_empty() {
             return Err(PlanError::needs_steps());
         }
         self.scope.sources.push(FromItem {
@@ -270,27 +274,25 @@ impl Reader<'_> {
     }
 
     /// Records a table, and replaces its name with a placeholder.
-    fn source(&mut self, node: &mut Json) -> PlanResult<()> {
-        let name = text(node, "table_name").to_string();
-        let relation = (self.relations)(&name)
-            .ok_or_else(|| PlanError::invalid(format!("{name} is no table of the mirror"), node))?;
-        let plain = ["sample", "at_clause"]
-            .iter()
-            .all(|field| node.get(field).is_none_or(Json::is_null));
-        if !plain || !items(node, "column_name_alias").is_empty() {
+    fn source(&mut self, node: &mut TableRef) -> PlanResult<()> {
+        let is_plain = !node.has_sample_or_at() && node.column_aliases().is_empty();
+        let TableKind::Named(table) = &mut node.kind else {
+            return Err(PlanError::needs_steps());
+        };
+        let name = &table.table_name;
+        let relation = (self.relations)(name).ok_or_else(|| {
+            PlanError::invalid(format!("{name} is no table of the mirror"), node.location)
+        })?;
+        if !is_plain {
             return Err(PlanError::needs_steps());
         }
-        let alias = match text(node, "alias") {
-            "" => name,
-            alias => alias.to_string(),
-        };
-        let placeholder = format!("{PLACEHOLDER}{}", self.scope.sources.len());
-        node["alias"] = Json::from(alias.as_str());
-        // The node is a single table, which is renamed whatever its name is.
-        rename_tables(node, &mut |_, _, _| Ok(Some(placeholder.clone())))?;
+        if node.alias.is_empty() {
+            node.alias = name.clone();
+        }
+        table.rename(&format!("{PLACEHOLDER}{}", self.scope.sources.len()));
         self.scope.sources.push(FromItem {
             table: relation.name.clone(),
-            alias,
+            alias: node.alias.clone(),
             outer_join: None,
         });
         self.scope.tables.push(relation);
@@ -300,58 +302,62 @@ impl Reader<'_> {
     /// Wraps the inequalities between two tables in `coalesce`, so that DuckDB joins by equalities
     /// and filters afterwards. Its estimates in a writing transaction are so poor that it may join
     /// two large tables by an inequality alone (findings/duckdb-uncommitted-cardinality.sh).
-    fn hide_inequalities(&self, parser: &Parser<'_>, tree: &mut Json) -> PlanResult<()> {
-        let table = |side: &str| self.scope.only_source(&tree[side]);
-        match text(tree, "type") {
-            "JOIN" => {
-                // The condition of an outer join also decides which rows are unmatched, and stays
-                // as it is.
-                let parts: &[&str] = if text(tree, "join_type") == "INNER" {
-                    &["left", "right", "condition"]
-                } else {
-                    &["left"]
-                };
-                for part in parts.iter() {
-                    self.hide_inequalities(parser, &mut tree[*part])?;
-                }
-            }
-            "CONJUNCTION_AND" => {
-                for part in tree["children"].as_array_mut().into_iter().flatten() {
+    fn hide_inequalities(&self, parser: &Parser<'_>, tree: &mut Expression) -> PlanResult<()> {
+        match &mut tree.kind {
+            ExpressionKind::Conjunction(conjunction) if tree.operation == Operation::And => {
+                for part in &mut conjunction.children {
                     self.hide_inequalities(parser, part)?;
                 }
             }
-            "COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM" => {}
-            _ if text(tree, "class") == "COMPARISON"
-                && table("left")
-                    .zip(table("right"))
-                    .is_some_and(|(left, right)| left != right) =>
-            {
-                // Parse a call as a pattern, and put the comparison in place of its NULL.
-                let mut hidden =
-                    parser.read("SELECT coalesce(NULL, false)")?["node"]["select_list"][0].take();
-                hidden["children"][0] = tree.take();
-                *tree = hidden;
+            ExpressionKind::Comparison(sides) if !tree.operation.is_equality() => {
+                let left = self.scope.only_source(&sides.left);
+                let right = self.scope.only_source(&sides.right);
+                if left.zip(right).is_some_and(|(left, right)| left != right) {
+                    // Parse a call as a pattern, and put the comparison in place of its NULL.
+                    let mut hidden = parser.parse_expression("coalesce(NULL, false)")?;
+                    if let Some(null) = hidden.subexpressions_mut().into_iter().next() {
+                        std::mem::swap(null, tree);
+                        *tree = hidden;
+                    }
+                }
             }
             _ => {}
         }
         Ok(())
     }
 
+    /// Applies [`Self::hide_inequalities`] to the conditions of the inner joins in a FROM clause.
+    fn hide_join_inequalities(&self, parser: &Parser<'_>, from: &mut TableRef) -> PlanResult<()> {
+        let TableKind::Join(join) = &mut from.kind else {
+            return Ok(());
+        };
+        self.hide_join_inequalities(parser, &mut join.left)?;
+        // The condition of an outer join also decides which rows are unmatched, and stays as it is.
+        if join.join_type != JoinType::Inner {
+            return Ok(());
+        }
+        self.hide_join_inequalities(parser, &mut join.right)?;
+        if let Some(condition) = &mut join.condition {
+            self.hide_inequalities(parser, condition)?;
+        }
+        Ok(())
+    }
+
     /// Collects the equalities between the source at `index` and a single earlier source.
-    fn equalities(&self, condition: &Json, index: usize, keys: &mut Vec<Equality>) {
-        match text(condition, "type") {
-            "CONJUNCTION_AND" => {
-                for part in items(condition, "children") {
+    fn equalities(&self, condition: &Expression, index: usize, keys: &mut Vec<Equality>) {
+        match &condition.kind {
+            ExpressionKind::Conjunction(conjunction) if condition.operation == Operation::And => {
+                for part in &conjunction.children {
                     self.equalities(part, index, keys);
                 }
             }
             // Keys are looked up without the collation, which would miss matches. An equality with
             // a collation is therefore no key.
-            comparison @ ("COMPARE_EQUAL" | "COMPARE_NOT_DISTINCT_FROM")
-                if !has_collation(condition) =>
+            ExpressionKind::Comparison(sides)
+                if condition.operation.is_equality() && !has_collation(condition) =>
             {
-                let left = &condition["left"];
-                let right = &condition["right"];
+                let left = &sides.left;
+                let right = &sides.right;
                 for (outer, inner) in [(left, right), (right, left)] {
                     if let Some(source) = self.scope.only_source(outer)
                         && let Some(joined) = self.scope.only_source(inner)
@@ -360,8 +366,9 @@ impl Reader<'_> {
                     {
                         keys.push(Equality {
                             source,
-                            sides: [outer.clone(), inner.clone()],
-                            is_null_safe: comparison != "COMPARE_EQUAL",
+                            outer: outer.clone(),
+                            inner: inner.clone(),
+                            is_null_safe: condition.operation == Operation::NotDistinctFrom,
                         });
                     }
                 }
@@ -373,16 +380,14 @@ impl Reader<'_> {
     /// Finds the select items by which the query is grouped. DISTINCT groups by all of them.
     fn grouping(
         &self,
-        node: &Json,
+        node: &SelectNode,
         listed: &[Item],
         has_having: bool,
         is_distinct: bool,
     ) -> PlanResult<Grouping> {
-        let expressions = items(node, "group_expressions");
-        let by_all = groups_by_all(node);
+        let by_all = node.groups_by_all();
         let has_aggregate = listed.iter().any(|item| item.is_aggregate);
-        let is_grouped =
-            by_all || has_having || !items(node, "group_sets").is_empty() || has_aggregate;
+        let is_grouped = by_all || has_having || !node.group_sets.is_empty() || has_aggregate;
         if is_distinct && is_grouped {
             return Err(PlanError::needs_steps());
         }
@@ -407,8 +412,9 @@ impl Reader<'_> {
 
         // Each expression of GROUP BY must be a select item, by its position or by its value.
         let mut keys = Vec::new();
-        for expression in expressions {
-            let position = ordinal(expression)
+        for expression in &node.group_expressions {
+            let position = expression
+                .ordinal()
                 .filter(|index| (1..=listed.len()).contains(index))
                 .map(|index| index - 1);
             let index = match position {
@@ -427,19 +433,5 @@ impl Reader<'_> {
             }
         }
         Ok(Grouping::By(keys))
-    }
-}
-
-/// Returns the number in `GROUP BY 1`, or `None` for any other expression.
-pub(crate) fn ordinal(expression: &Json) -> Option<usize> {
-    let value = &expression["value"];
-    let literal = &expression["literal"];
-    // Versions of DuckDB store a constant as either `value` or `literal`.
-    match text(expression, "class") {
-        "CONSTANT" if value["type"]["id"] == "INTEGER" => {
-            usize::try_from(value["value"].as_u64()?).ok()
-        }
-        "CONSTANT" if literal["kind"] == "INTEGER" => text(literal, "text").parse().ok(),
-        _ => None,
     }
 }

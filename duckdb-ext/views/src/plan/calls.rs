@@ -1,11 +1,10 @@
 //! Extracts the aggregate calls from a view's select list and HAVING clause.
 
-use serde_json::{Value as Json, json};
-
 use super::aggregation::{Aggregate, AggregateKind, Aggregation, sum_type};
 use super::column::Column;
 use crate::parse::functions::Functions;
-use crate::parse::tree::{arguments, children_mut, column, has_unnamed_field, normalized, text};
+use crate::parse::syntax::{Expression, ExpressionKind, FunctionCall};
+use crate::parse::tree::{has_unnamed_field, normalized};
 use maniac_model::sql::Sql;
 
 /// Classifies an aggregate with this number of arguments. Returns `None` if it is not additive.
@@ -24,16 +23,16 @@ pub(crate) fn additive_kind(name: &str, arguments: usize) -> Option<AggregateKin
 /// Collects the distinct aggregate calls of a query.
 pub(crate) struct Calls<'f> {
     functions: &'f Functions,
-    keys: Vec<Json>,
+    keys: Vec<Expression>,
     /// The normalized tree of each call, and its description.
-    distinct_calls: Vec<(Json, Aggregate)>,
+    distinct_calls: Vec<(Expression, Aggregate)>,
     /// The distinct arguments of the calls. In a joined row they follow the group keys.
-    pub arguments: Vec<Json>,
+    pub arguments: Vec<Expression>,
 }
 
 impl<'f> Calls<'f> {
     /// `keys` are the normalized trees of the GROUP BY expressions.
-    pub(crate) fn new(functions: &'f Functions, keys: Vec<Json>) -> Calls<'f> {
+    pub(crate) fn new(functions: &'f Functions, keys: Vec<Expression>) -> Calls<'f> {
         Calls {
             functions,
             keys,
@@ -44,54 +43,55 @@ impl<'f> Calls<'f> {
 
     /// Replaces group keys with columns `k0`, ... and aggregates with `a0`, ... Fails with the
     /// reason if the expression cannot be maintained additively.
-    pub(crate) fn take(&mut self, tree: &Json) -> Result<Json, String> {
-        let class = text(tree, "class");
-        // Only expressions have a class. Other parts of the tree are merely searched.
-        if !class.is_empty() {
-            let plain = normalized(tree);
-            // The alias is kept because, inside a struct, it names a field.
-            let named = |name: String| {
-                let mut named = column(&[&name]);
-                named["alias"] = Json::from(text(tree, "alias"));
-                named
-            };
-            if let Some(index) = self.keys.iter().position(|key| *key == plain) {
-                return Ok(named(format!("k{index}")));
-            }
-            if class == "FUNCTION" && self.functions.is_aggregate(text(tree, "function_name")) {
-                return Ok(named(format!("a{}", self.call(tree, plain)?)));
-            }
-            if has_unnamed_field(tree) {
-                return Err("a struct field takes its name from a column".to_string());
-            }
-            if matches!(class, "COLUMN_REF" | "LAMBDA") {
-                return Err("a column uses more than group keys and aggregates".to_string());
-            }
+    pub(crate) fn take(&mut self, tree: &Expression) -> Result<Expression, String> {
+        let plain = normalized(tree);
+        // The alias is kept because, inside a struct, it names a field.
+        let named = |name: String| Expression {
+            alias: tree.alias.clone(),
+            ..Expression::column(&[&name])
+        };
+        if let Some(index) = self.keys.iter().position(|key| *key == plain) {
+            return Ok(named(format!("k{index}")));
         }
+        if let Some(call) = tree.as_call()
+            && self.functions.is_aggregate(&call.function_name)
+        {
+            return Ok(named(format!("a{}", self.call(call, plain)?)));
+        }
+        if has_unnamed_field(tree) {
+            return Err("a struct field takes its name from a column".to_string());
+        }
+        if matches!(
+            tree.kind,
+            ExpressionKind::Column(_) | ExpressionKind::Lambda(_)
+        ) {
+            return Err("a column uses more than group keys and aggregates".to_string());
+        }
+
         let mut taken = tree.clone();
-        for child in children_mut(&mut taken) {
+        for child in taken.subexpressions_mut() {
             *child = self.take(child)?;
         }
         Ok(taken)
     }
 
     /// Records an aggregate call and returns its index. `plain` is its normalized tree.
-    fn call(&mut self, tree: &Json, plain: Json) -> Result<usize, String> {
+    fn call(&mut self, call: &FunctionCall, plain: Expression) -> Result<usize, String> {
         if let Some(index) = self
             .distinct_calls
             .iter()
-            .position(|(call, _)| *call == plain)
+            .position(|(earlier, _)| *earlier == plain)
         {
             return Ok(index);
         }
 
-        let name = text(tree, "function_name").to_lowercase();
-        let values = arguments(tree);
+        let name = call.function_name.to_lowercase();
+        let values = call.arguments();
         // DISTINCT does not change a minimum or maximum.
-        if tree["distinct"] == json!(true) && !matches!(name.as_str(), "min" | "max") {
+        if call.distinct && !matches!(name.as_str(), "min" | "max") {
             return Err(format!("{name}(DISTINCT ...) is not additive"));
         }
-        if tree["export_state"] == json!(true) {
+        if call.export_state {
             return Err(format!("the state of {name} is not additive"));
         }
         let kind =
@@ -106,16 +106,16 @@ impl<'f> Calls<'f> {
         if let Some(value) = values.first() {
             aggregate.value = Some(self.add_argument(value));
         }
-        if !tree["filter"].is_null() {
-            aggregate.filter = Some(self.add_argument(&tree["filter"]));
+        if let Some(filter) = &call.filter {
+            aggregate.filter = Some(self.add_argument(filter));
         }
         self.distinct_calls.push((plain, aggregate));
         Ok(self.distinct_calls.len() - 1)
     }
 
     /// Records an argument unless an equal one exists, and returns its index in a joined row.
-    fn add_argument(&mut self, argument: &Json) -> usize {
-        let is_equal = |earlier: &Json| normalized(earlier) == normalized(argument);
+    fn add_argument(&mut self, argument: &Expression) -> usize {
+        let is_equal = |earlier: &Expression| normalized(earlier) == normalized(argument);
         let index = match self.arguments.iter().position(is_equal) {
             Some(index) => index,
             None => {

@@ -1,21 +1,19 @@
 //! Plans a query as a single step: finds its [`JoinedRows`], and chooses their [`Shape`].
 
-use serde_json::Value as Json;
-
 use super::aggregation::{Aggregate, Aggregation};
 use super::calls::Calls;
 use super::column::{Column, null_row};
 use super::split::split;
 use super::step_plan::{Class, Cost, JoinedRows, Shape, StepPlan, substitute_tables};
-use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::Relation;
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
 use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
-use crate::parse::tree::{
-    self, has_table_function, items, normalized, operands, rename_tables, text,
-};
+use crate::parse::syntax::{Expression, Query, QueryKind, Statement};
+use crate::parse::tree::{self, has_table_function, normalized, rename_tables};
+use crate::parse::walk::NodeMut;
 use maniac_duckdb_host::{Executor, Row, TextRow};
 use maniac_model::error::{DatabaseCause, Error};
 use maniac_model::sql::{Joined, Sql, sql};
@@ -75,7 +73,10 @@ impl Planner<'_> {
 
     /// Resolves the tables and the columns of a query, and plans its full recomputation. Also
     /// returns an error for the first table that is not the mirror's, if there is one.
-    pub(crate) fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
+    pub(crate) fn unplanned(
+        &self,
+        statement: &Statement,
+    ) -> PlanResult<(StepPlan, Option<PlanError>)> {
         let ResolvedQuery {
             query,
             reads,
@@ -118,14 +119,18 @@ impl Planner<'_> {
 
     /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
     /// group, which every change would recompute.
-    pub fn incremental(&self, statement: &Json, whole: StepPlan) -> PlanResult<StepPlan> {
+    pub(crate) fn incremental(
+        &self,
+        statement: &Statement,
+        whole: StepPlan,
+    ) -> PlanResult<StepPlan> {
         let Strategy {
             mut reason,
             joined,
             shape,
             is_cross_join,
             is_single_group,
-        } = self.strategy(&statement["node"], &whole.columns)?;
+        } = self.strategy(&statement.node, &whole.columns)?;
         let class = match &shape {
             Shape::Groups { keys, .. } if keys.is_empty() => Class::Whole,
             Shape::Groups { .. } => Class::Groups,
@@ -171,8 +176,8 @@ impl Planner<'_> {
     }
 
     /// Chooses the joined rows and the shape for a SELECT or a union with these result columns.
-    fn strategy(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
-        if text(node, "type") != "SELECT_NODE" {
+    fn strategy(&self, node: &Query, columns: &[Column]) -> PlanResult<Strategy> {
+        if !matches!(node.kind, QueryKind::Select(_)) {
             return self.union(node, columns);
         }
         let select = self.select(node, columns)?;
@@ -232,7 +237,7 @@ impl Planner<'_> {
     }
 
     /// Plans a union of ungrouped SELECTs, each of which contributes its own joined rows.
-    fn union(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
+    fn union(&self, node: &Query, columns: &[Column]) -> PlanResult<Strategy> {
         let mut parts = Vec::new();
         let mut joined = Vec::new();
         let mut is_cross_join = false;
@@ -270,7 +275,7 @@ impl Planner<'_> {
 
     /// Analyzes a SELECT. LEFT JOIN keys are cast to the type in which the join compares them,
     /// because '1' and '01' may match the same number.
-    fn select(&self, node: &Json, columns: &[Column]) -> PlanResult<Select> {
+    fn select(&self, node: &Query, columns: &[Column]) -> PlanResult<Select> {
         let mut select = select::read(
             self.parser,
             self.functions,
@@ -278,18 +283,17 @@ impl Planner<'_> {
             node,
         )?;
         if select.items.len() != columns.len() || self.unnests_fields(&select)? {
-            return Err(PlanError::not_incremental(
+            return refuse(
                 "an expression that makes columns of its own is not incremental: name each",
-                node,
-            ));
+            );
         }
 
         // Find the types of both sides of each key, by selecting them in pairs.
-        let links = select
+        let outer_joins = select
             .sources
             .iter()
             .filter_map(|source| source.outer_join.as_ref());
-        let sides = links
+        let sides = outer_joins
             .flat_map(|outer_join| &outer_join.keys)
             .flat_map(|(outer, inner)| [outer, inner])
             .cloned();
@@ -299,11 +303,11 @@ impl Planner<'_> {
             return Ok(select);
         }
         let types = self.describe_joined(&joined)?;
-        let links = select
+        let outer_joins = select
             .sources
             .iter_mut()
             .filter_map(|source| source.outer_join.as_mut());
-        for ((_, inner), types) in links
+        for ((_, inner), types) in outer_joins
             .flat_map(|outer_join| &mut outer_join.keys)
             .zip(types.chunks(2))
         {
@@ -323,7 +327,7 @@ impl Planner<'_> {
             .iter()
             .filter(|item| !item.is_aggregate)
             .map(|item| &item.tree);
-        let unnests = plain.filter(|tree| text(tree, "function_name") == "unnest");
+        let unnests = plain.filter(|tree| tree.as_call_of("unnest").is_some());
         let joined = joined_of(select, self.expressions(unnests)?);
         if joined.row.is_empty() {
             return Ok(false);
@@ -352,7 +356,7 @@ impl Planner<'_> {
 
     /// Replaces the mirror's tables with placeholders. Fails if the query reads a view that has
     /// stopped or that could form a cycle.
-    fn resolve_tables(&self, statement: &Json) -> PlanResult<ResolvedQuery> {
+    fn resolve_tables(&self, statement: &Statement) -> PlanResult<ResolvedQuery> {
         let tables = tables_in(statement);
         let mut reads = Vec::new();
         let mut foreign = None;
@@ -361,54 +365,57 @@ impl Planner<'_> {
             self.target.schema.to_ascii_lowercase(),
             self.target.display_name().to_ascii_lowercase(),
         ];
-        rename_tables(&mut named, &mut |prefix, name, node| {
-            // A reference that `tables_in` has not listed names a WITH query.
-            if !tables
-                .iter()
-                .any(|table| table.table == name && node["query_location"] == table.offset)
-            {
-                return Ok(None);
-            }
-            let is_in_mirror =
-                prefix.is_empty() || mirror_prefixes.contains(&prefix.to_ascii_lowercase());
-            let relation = if is_in_mirror {
-                self.relation(name)
-            } else {
-                None
-            };
-            match relation {
-                Some(Relation { from: None, .. }) => Err(PlanError::invalid(
-                    format!("it reads {name}, which has stopped"),
-                    node,
-                )),
-                Some(relation) => {
-                    reads.push(relation.name);
-                    Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
+        rename_tables(
+            NodeMut::Query(&mut named.node),
+            &mut |prefix, name, location| {
+                // A reference that `tables_in` has not listed names a WITH query.
+                if !tables
+                    .iter()
+                    .any(|table| table.table == name && location.offset() == Some(table.offset))
+                {
+                    return Ok(None);
                 }
-                // The name is not one of the readable relations. A later view could form a cycle,
-                // and is refused. Any other table can still be read by a periodic refresh.
-                None => {
-                    let full_name = format!("{prefix}.{name}");
-                    let mirror = self.target.display_name();
-                    let full_name = full_name.trim_matches('.');
-                    let reason = format!(
-                        "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
-                    );
-                    if is_in_mirror
-                        && self
-                            .later_views
-                            .iter()
-                            .any(|view| view.eq_ignore_ascii_case(name))
-                    {
-                        return Err(PlanError::invalid(reason, node));
+                let is_in_mirror =
+                    prefix.is_empty() || mirror_prefixes.contains(&prefix.to_ascii_lowercase());
+                let relation = if is_in_mirror {
+                    self.relation(name)
+                } else {
+                    None
+                };
+                match relation {
+                    Some(Relation { from: None, .. }) => Err(PlanError::invalid(
+                        format!("it reads {name}, which has stopped"),
+                        location,
+                    )),
+                    Some(relation) => {
+                        reads.push(relation.name);
+                        Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
                     }
-                    if foreign.is_none() {
-                        foreign = Some(PlanError::not_incremental(reason, node));
+                    // The name is not one of the readable relations. A later view could form a cycle,
+                    // and is refused. Any other table can still be read by a periodic refresh.
+                    None => {
+                        let full_name = format!("{prefix}.{name}");
+                        let mirror = self.target.display_name();
+                        let full_name = full_name.trim_matches('.');
+                        let reason = format!(
+                            "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
+                        );
+                        if is_in_mirror
+                            && self
+                                .later_views
+                                .iter()
+                                .any(|view| view.eq_ignore_ascii_case(name))
+                        {
+                            return Err(PlanError::invalid(reason, location));
+                        }
+                        if foreign.is_none() {
+                            foreign = Some(PlanError::not_incremental(reason, location));
+                        }
+                        Ok(None)
                     }
-                    Ok(None)
                 }
-            }
-        })?;
+            },
+        )?;
         let query = self.parser.query(&named)?;
         Ok(ResolvedQuery {
             query,
@@ -435,7 +442,10 @@ impl Planner<'_> {
         )
     }
 
-    fn expressions<'t>(&self, trees: impl Iterator<Item = &'t Json>) -> Result<Vec<Sql>, Error> {
+    fn expressions<'t>(
+        &self,
+        trees: impl Iterator<Item = &'t Expression>,
+    ) -> Result<Vec<Sql>, Error> {
         trees.map(|tree| self.parser.expression(tree)).collect()
     }
 
@@ -477,7 +487,7 @@ impl Planner<'_> {
 
         // A joined row has the keys, and then the arguments of the calls.
         let arguments = calls.arguments.clone();
-        let row: Vec<&Json> = keys
+        let row: Vec<&Expression> = keys
             .iter()
             .map(|index| &select.items[*index].tree)
             .chain(&arguments)
@@ -545,19 +555,14 @@ fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {
 }
 
 /// Collects the SELECTs of a union. Returns true if the union removes duplicates.
-fn parts_of<'n>(node: &'n Json, parts: &mut Vec<&'n Json>) -> PlanResult<bool> {
-    if text(node, "type") == "SELECT_NODE" {
+fn parts_of<'n>(node: &'n Query, parts: &mut Vec<&'n Query>) -> PlanResult<bool> {
+    if matches!(node.kind, QueryKind::Select(_)) {
         parts.push(node);
         return Ok(false);
     }
-    if text(node, "setop_type") != "UNION"
-        || !items(node, "modifiers").is_empty()
-        || !items(&node["cte_map"], "map").is_empty()
-    {
-        return Err(PlanError::needs_steps());
-    }
-    let distinct = node["setop_all"] != Json::Bool(true);
-    for side in operands(node) {
+    let union = node.as_plain_union().ok_or_else(PlanError::needs_steps)?;
+    let distinct = !union.setop_all;
+    for side in union.operands() {
         // A UNION within a UNION ALL removes the duplicates of some parts only, so it needs a step.
         if parts_of(side, parts)? && !distinct {
             return Err(PlanError::needs_steps());

@@ -7,8 +7,6 @@
 //!
 //! A changed item then needs no lookup of the other items of its order, which have no index.
 
-use serde_json::Value as Json;
-
 use super::aggregation::{AggregateKind, Aggregation};
 use super::column::Column;
 use super::step_plan::JoinedRows;
@@ -16,7 +14,8 @@ use crate::parse::error::PlanResult;
 use crate::parse::from_item::FromItem;
 use crate::parse::parser::Parser;
 use crate::parse::select::Select;
-use crate::parse::tree::{arguments, columns, qualifier, text};
+use crate::parse::syntax::{Expression, ExpressionKind, JoinType, TableKind};
+use crate::parse::tree::columns;
 use maniac_model::sql::sql;
 
 /// Returns the two parts if the last join qualifies. `row` and `types` describe the joined row.
@@ -25,10 +24,14 @@ pub(crate) fn split(
     select: &Select,
     joined: &JoinedRows,
     aggregation: &Aggregation,
-    row: &[&Json],
+    row: &[&Expression],
     types: &[Column],
 ) -> PlanResult<Option<Vec<JoinedRows>>> {
     let Some((last, others)) = select.sources.split_last() else {
+        return Ok(None);
+    };
+    let mut from = select.from_tree.clone();
+    let TableKind::Join(join) = &mut from.kind else {
         return Ok(None);
     };
 
@@ -47,14 +50,14 @@ pub(crate) fn split(
         .chain(&select.filter_tree)
         .flat_map(columns);
     let reads_others = read.all(|column| others.iter().any(|source| is_of(column, source)));
-    if text(&select.from_tree, "join_type") != "LEFT" || !adds_nothing || !reads_others {
+    if join.join_type != JoinType::Left || !adds_nothing || !reads_others {
         return Ok(None);
     }
 
     // The first part has every left row. Its NULL arguments add nothing but the row's group.
     let mut outer = JoinedRows {
         sources: others.to_vec(),
-        from: parser.tables(&select.from_tree["left"])?,
+        from: parser.tables(&join.left)?,
         ..joined.clone()
     };
     for (value, Column { data_type, .. }) in outer.row.iter_mut().zip(types).skip(keys) {
@@ -62,8 +65,7 @@ pub(crate) fn split(
     }
 
     // The second part has the matches.
-    let mut from = select.from_tree.clone();
-    from["join_type"] = "INNER".into();
+    join.join_type = JoinType::Inner;
     let mut sources = others.to_vec();
     sources.push(FromItem {
         outer_join: None,
@@ -78,19 +80,20 @@ pub(crate) fn split(
 }
 
 /// Returns true if the expression must be NULL when all columns of `source` are NULL.
-fn is_null_without(tree: &Json, source: &FromItem) -> bool {
-    match text(tree, "class") {
-        "COLUMN_REF" => is_of(tree, source),
-        "CAST" => is_null_without(&tree["child"], source),
-        "FUNCTION" if ["+", "-", "*", "/", "//", "%"].contains(&text(tree, "function_name")) => {
-            arguments(tree)
-                .into_iter()
-                .any(|argument| is_null_without(argument, source))
-        }
+fn is_null_without(tree: &Expression, source: &FromItem) -> bool {
+    match &tree.kind {
+        ExpressionKind::Column(_) => is_of(tree, source),
+        ExpressionKind::Cast(cast) => is_null_without(&cast.child, source),
+        ExpressionKind::Function(call) if call.is_arithmetic() => call
+            .arguments()
+            .into_iter()
+            .any(|argument| is_null_without(argument, source)),
         _ => false,
     }
 }
 
-fn is_of(column: &Json, source: &FromItem) -> bool {
-    qualifier(column).is_some_and(|alias| alias.eq_ignore_ascii_case(&source.alias))
+fn is_of(column: &Expression, source: &FromItem) -> bool {
+    column
+        .qualifier()
+        .is_some_and(|alias| alias.eq_ignore_ascii_case(&source.alias))
 }

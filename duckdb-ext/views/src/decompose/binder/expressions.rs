@@ -1,44 +1,45 @@
 //! Binds expressions. A call keeps its own SQL text as a template, so that only names, subqueries
 //! and a few operators have to be understood.
 
-use serde_json::Value as Json;
-
 use super::{Binder, Context, GroupKeys};
 use crate::decompose::namespace::lookup;
 use crate::decompose::query::{Expr, Operator, Subquery, SubqueryKind};
 use crate::parse::error::{PlanError, PlanResult};
 use crate::parse::functions::is_clock;
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::tree::{arguments, column, columns, has_unnamed_field, items, normalized, text};
+use crate::parse::syntax::{
+    Expression, ExpressionKind, Lambda, Location, Operation, SubqueryExpression, SubqueryType,
+    to_json,
+};
+use crate::parse::tree::{has_unnamed_field, lambda_parameters, normalized};
 use maniac_model::sql::Sql;
 
-const COMPARISONS: [(&str, &str); 6] = [
-    ("COMPARE_EQUAL", "="),
-    ("COMPARE_NOTEQUAL", "<>"),
-    ("COMPARE_LESSTHAN", "<"),
-    ("COMPARE_LESSTHANOREQUALTO", "<="),
-    ("COMPARE_GREATERTHAN", ">"),
-    ("COMPARE_GREATERTHANOREQUALTO", ">="),
-];
-const ARITHMETIC: [&str; 6] = ["+", "-", "*", "/", "//", "%"];
-
 impl<'p> Binder<'p> {
-    pub(super) fn expression(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
-        match text(tree, "class") {
-            "COLUMN_REF" => self.name(tree, context),
-            "SUBQUERY" => self.expression_subquery(tree, context),
-            "STAR" => Err(PlanError::not_incremental(
+    pub(super) fn expression(
+        &mut self,
+        tree: &'p Expression,
+        context: &Context<'_>,
+    ) -> PlanResult<Expr> {
+        match &tree.kind {
+            ExpressionKind::Column(_) => self.name(tree, context),
+            ExpressionKind::Subquery(subquery) => {
+                self.expression_subquery(subquery, tree.location, context)
+            }
+            ExpressionKind::Star(_) => Err(PlanError::not_incremental(
                 "name the columns: a star inside an expression is not incremental",
-                tree,
+                tree.location,
             )),
-            "POSITIONAL_REFERENCE" => Err(PlanError::not_incremental(
+            ExpressionKind::Position(_) => Err(PlanError::not_incremental(
                 "name the column: a positional reference is not incremental",
-                tree,
+                tree.location,
             )),
-            "PARAMETER" => Err(PlanError::invalid("a view has no parameters", tree)),
+            ExpressionKind::Parameter(_) => Err(PlanError::invalid(
+                "a view has no parameters",
+                tree.location,
+            )),
             _ if has_unnamed_field(tree) => Err(PlanError::not_incremental(
                 "name each field of the struct, as in {a: a}",
-                tree,
+                tree.location,
             )),
             _ => self.call(tree, context.clone()),
         }
@@ -46,11 +47,8 @@ impl<'p> Binder<'p> {
 
     /// Resolves a name as a lambda parameter, or else as a column or an alias of the innermost
     /// query that has one. In HAVING, an alias precedes a column that is not a group key.
-    fn name(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
-        let names: Vec<&str> = items(tree, "column_names")
-            .iter()
-            .filter_map(Json::as_str)
-            .collect();
+    fn name(&mut self, tree: &'p Expression, context: &Context<'_>) -> PlanResult<Expr> {
+        let names: Vec<&str> = tree.column_names().iter().map(String::as_str).collect();
         let is_parameter = names.first().is_some_and(|first| {
             context
                 .parameters
@@ -82,7 +80,7 @@ impl<'p> Binder<'p> {
                     // it, because its meaning depends on the version.
                     if by_all && alias.is_none() && !keys.contains(&column) {
                         let reason = "after GROUP BY ALL, a column in HAVING has to be among the view's: select it too";
-                        return Err(PlanError::not_incremental(reason, tree));
+                        return Err(PlanError::not_incremental(reason, tree.location));
                     }
                     return Ok(alias.cloned().unwrap_or(column));
                 }
@@ -104,35 +102,35 @@ impl<'p> Binder<'p> {
         }
         Err(PlanError::not_incremental(
             format!("there is no column {}", names.join(".")),
-            tree,
+            tree.location,
         ))
     }
 
     /// Binds a scalar subquery, an EXISTS, or an ANY, which is also the form of IN.
-    fn expression_subquery(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Expr> {
-        let (select, _) = self.query(&tree["subquery"]["node"])?;
-        let comparison = COMPARISONS
-            .iter()
-            .find(|(name, _)| *name == text(tree, "comparison_type"));
-        let (kind, operands) = match (text(tree, "subquery_type"), comparison) {
-            ("SCALAR", _) => (SubqueryKind::Scalar, Vec::new()),
-            ("EXISTS", _) => (SubqueryKind::Exists, Vec::new()),
-            ("ANY", Some((_, operator))) => {
-                let child = &tree["child"];
+    fn expression_subquery(
+        &mut self,
+        node: &'p SubqueryExpression,
+        location: Location,
+        context: &Context<'_>,
+    ) -> PlanResult<Expr> {
+        let (select, _) = self.query(&node.subquery.node)?;
+        let comparison = node.comparison_type.comparison_symbol();
+        let (kind, operands) = match (&node.subquery_type, comparison, &node.child) {
+            (SubqueryType::Scalar, ..) => (SubqueryKind::Scalar, Vec::new()),
+            (SubqueryType::Exists, ..) => (SubqueryKind::Exists, Vec::new()),
+            (SubqueryType::Any, Some(operator), Some(child)) => {
                 // `(a, b) IN (...)` has a call of `row` on its left, whose arguments are the
                 // operands.
-                let is_row = select.columns.len() > 1 && text(child, "function_name") == "row";
-                let operands = if is_row {
-                    arguments(child)
-                } else {
-                    vec![child]
+                let operands = match child.as_call_of("row") {
+                    Some(row) if select.columns.len() > 1 => row.arguments(),
+                    _ => vec![child],
                 };
                 (SubqueryKind::Any(operator), operands)
             }
             _ => {
                 return Err(PlanError::not_incremental(
                     "this kind of subquery is not incremental",
-                    tree,
+                    location,
                 ));
             }
         };
@@ -147,28 +145,23 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds any other expression as a template with bound arguments.
-    fn call(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
+    fn call(&mut self, tree: &'p Expression, mut context: Context<'_>) -> PlanResult<Expr> {
         let operator = self.operator(tree);
         if operator == Operator::Aggregate {
             // The arguments of an aggregate read the input rows, and not the groups.
             context.group_keys = None;
         }
 
-        // JSON's `->` is also parsed as a lambda. Only the enclosing function distinguishes them.
-        let lambda_index = self
-            .planner
-            .functions
-            .lambda_index(text(tree, "function_name"));
-        let lambda = lambda_index.and_then(|index| arguments(tree).get(index).copied());
-        let children = subexpressions(tree);
+        let lambda_argument = self.planner.functions.lambda_argument(tree);
+        let children = template_arguments(tree);
         let mut bound = Vec::new();
         for child in &children {
-            let is_lambda = lambda.is_some_and(|lambda| std::ptr::eq(lambda, *child))
-                && text(child, "class") == "LAMBDA";
-            bound.push(if is_lambda {
-                self.lambda(child, context.clone())?
-            } else {
-                self.expression(child, &context)?
+            let is_lambda = lambda_argument.is_some_and(|lambda| std::ptr::eq(lambda, *child));
+            bound.push(match &child.kind {
+                ExpressionKind::Lambda(lambda) if is_lambda => {
+                    self.lambda(child, lambda, context.clone())?
+                }
+                _ => self.expression(child, &context)?,
             });
         }
 
@@ -186,61 +179,62 @@ impl<'p> Binder<'p> {
         if is_outer_aggregate {
             return Err(PlanError::not_incremental(
                 "an aggregate of outer columns alone is not incremental",
-                tree,
+                tree.location,
             ));
         }
         Ok(call)
     }
 
-    /// Binds the body of a lambda, in which the names on its left side are parameters.
-    fn lambda(&mut self, tree: &'p Json, mut context: Context<'_>) -> PlanResult<Expr> {
-        let names = |parameter: &'p Json| {
-            items(parameter, "column_names")
-                .iter()
-                .filter_map(Json::as_str)
-        };
-        context.parameters.extend(
-            columns(&tree["lhs"])
-                .into_iter()
-                .flat_map(names)
-                .map(str::to_string),
-        );
-        let arguments = vec![self.expression(&tree["expr"], &context)?];
+    /// Binds the body of the `lambda` in `tree`. The names on its left side are parameters.
+    fn lambda(
+        &mut self,
+        tree: &Expression,
+        lambda: &'p Lambda,
+        mut context: Context<'_>,
+    ) -> PlanResult<Expr> {
+        context.parameters.extend(lambda_parameters(lambda));
+        let arguments = vec![self.expression(&lambda.expr, &context)?];
         Ok(Expr::Call {
             operator: Operator::Lambda,
-            template: self.template(tree, &[&tree["expr"]])?,
+            template: self.template(tree, &[&lambda.expr])?,
             arguments,
         })
     }
 
-    /// Classifies an expression. `Strict` means that it is NULL if one of its arguments is.
-    fn operator(&self, tree: &Json) -> Operator {
-        let name = text(tree, "function_name");
-        match (text(tree, "class"), text(tree, "type")) {
+    /// Classifies an expression.
+    fn operator(&self, tree: &Expression) -> Operator {
+        match (&tree.kind, &tree.operation) {
             _ if is_clock(tree) => Operator::Clock,
-            ("CONSTANT", _) => Operator::Literal,
-            ("COLLATE", _) => Operator::Collate,
-            ("WINDOW", _) => Operator::Window {
-                partitions: items(tree, "partitions").len(),
+            (ExpressionKind::Constant(_), _) => Operator::Literal,
+            (ExpressionKind::Collate(_), _) => Operator::Collate,
+            (ExpressionKind::Window(window), _) => Operator::Window {
+                partitions: window.partitions.len(),
             },
-            ("FUNCTION", _) if self.planner.functions.is_aggregate(name) => Operator::Aggregate,
-            ("FUNCTION", _) if ["unnest", "unlist"].contains(&name) => Operator::Unnest,
-            ("FUNCTION", _) if ARITHMETIC.contains(&name) => Operator::Strict,
-            (_, "CONJUNCTION_AND") => Operator::And,
-            (_, "COMPARE_EQUAL") => Operator::Equal,
-            (_, "OPERATOR_IS_NOT_NULL") => Operator::IsNotNull,
-            (_, "GROUPING_FUNCTION") => Operator::Grouping,
-            (_, "OPERATOR_CAST" | "OPERATOR_NOT") => Operator::Strict,
-            (_, kind) if COMPARISONS.iter().any(|(name, _)| *name == kind) => Operator::Strict,
+            (ExpressionKind::Function(call), _) => match call.function_name.as_str() {
+                name if self.planner.functions.is_aggregate(name) => Operator::Aggregate,
+                "unnest" | "unlist" => Operator::Unnest,
+                _ if call.is_arithmetic() => Operator::Strict,
+                _ => Operator::Other,
+            },
+            (_, Operation::And) => Operator::And,
+            (_, Operation::Equal) => Operator::Equal,
+            (_, Operation::IsNotNull) => Operator::IsNotNull,
+            (_, Operation::Grouping) => Operator::Grouping,
+            (_, Operation::Cast | Operation::Not) => Operator::Strict,
+            (_, operation) if operation.comparison_symbol().is_some() => Operator::Strict,
             _ => Operator::Other,
         }
     }
 
     /// Prints `tree` with a numbered placeholder for each of `children`.
-    pub(super) fn template(&mut self, tree: &Json, children: &[&Json]) -> PlanResult<Sql> {
+    pub(super) fn template(
+        &mut self,
+        tree: &Expression,
+        children: &[&Expression],
+    ) -> PlanResult<Sql> {
         let shape = with_placeholders(tree, children);
         // Printing takes a query to DuckDB, so equal trees share the result.
-        let key = normalized(&shape).to_string();
+        let key = to_json(&normalized(&shape)).to_string();
         if let Some(template) = self.templates.get(&key) {
             return Ok(template.clone());
         }
@@ -250,62 +244,44 @@ impl<'p> Binder<'p> {
     }
 }
 
-/// Returns the direct subexpressions of a call. The PARTITION BY keys of a window function come
-/// first, because `Operator::Window` records only their number.
-fn subexpressions(tree: &Json) -> Vec<&Json> {
-    let mut children: Vec<&Json> = items(tree, "partitions").iter().collect();
-    if let Some(fields) = tree.as_object() {
-        for (name, field) in fields {
-            if name != "partitions" {
-                collect_expressions(field, &mut children);
-            }
-        }
+/// Returns the subexpressions that become the arguments of a template. The PARTITION BY keys of a
+/// window function come first, because `Operator::Window` records only their number.
+fn template_arguments(tree: &Expression) -> Vec<&Expression> {
+    let mut children = tree.subexpressions();
+    if let ExpressionKind::Window(window) = &tree.kind {
+        children.retain(|child| {
+            !window
+                .partitions
+                .iter()
+                .any(|key| std::ptr::eq(key, *child))
+        });
+        children = window.partitions.iter().chain(children).collect();
     }
+    // DuckDB 2.0 parses the type of a cast as an expression, but it is no value.
+    children.retain(|child| !matches!(child.kind, ExpressionKind::Type(_)));
     // The omitted bounds of a slice are constants that have no text of their own, so the constants
     // of a slice stay in its template.
-    if text(tree, "type") == "ARRAY_SLICE" {
-        children.retain(|child| text(child, "class") != "CONSTANT");
+    if tree.operation == Operation::Slice {
+        children.retain(|child| !matches!(child.kind, ExpressionKind::Constant(_)));
     }
     children
 }
 
-/// Collects the outermost expressions in a part of a tree. An expression is an object with a class.
-/// DuckDB 2.0 also gives types a class, so those are skipped.
-fn collect_expressions<'t>(tree: &'t Json, expressions: &mut Vec<&'t Json>) {
-    match (tree, text(tree, "class")) {
-        (Json::Array(items), _) => {
-            for item in items {
-                collect_expressions(item, expressions);
-            }
-        }
-        (Json::Object(fields), "") => {
-            for field in fields.values() {
-                collect_expressions(field, expressions);
-            }
-        }
-        (_, "" | "TYPE") => {}
-        _ => expressions.push(tree),
-    }
-}
-
-/// Copies a tree, and replaces `children`. Their aliases are kept, because they name arguments.
-fn with_placeholders(tree: &Json, children: &[&Json]) -> Json {
-    if let Some(index) = children.iter().position(|child| std::ptr::eq(*child, tree)) {
-        let mut placeholder = column(&[&format!("{PLACEHOLDER}{index}")]);
-        placeholder["alias"] = Json::from(text(tree, "alias"));
-        return placeholder;
-    }
-    match tree {
-        Json::Array(items) => items
+/// Copies a tree, and replaces `children`, which are among its direct subexpressions. Their aliases
+/// are kept, because they name arguments.
+fn with_placeholders(tree: &Expression, children: &[&Expression]) -> Expression {
+    let mut shape = tree.clone();
+    for (original, copy) in tree
+        .subexpressions()
+        .into_iter()
+        .zip(shape.subexpressions_mut())
+    {
+        if let Some(index) = children
             .iter()
-            .map(|item| with_placeholders(item, children))
-            .collect(),
-        Json::Object(fields) => Json::Object(
-            fields
-                .iter()
-                .map(|(name, field)| (name.clone(), with_placeholders(field, children)))
-                .collect(),
-        ),
-        other => other.clone(),
+            .position(|child| std::ptr::eq(*child, original))
+        {
+            copy.replace(Expression::column(&[&format!("{PLACEHOLDER}{index}")]));
+        }
     }
+    shape
 }

@@ -1,38 +1,45 @@
 //! Binds FROM clauses. Each becomes an [`Input`], and a [`Namespace`] of the names that it makes
 //! visible.
 
-use serde_json::{Value as Json, json};
-
 use super::{Binder, Context};
 use crate::decompose::namespace::{Named, Namespace, lookup};
 use crate::decompose::query::{Expr, Input, JoinKind, Operator, Select, Subquery, SubqueryKind};
-use crate::parse::error::{PlanError, PlanResult};
-use crate::parse::functions::lateral_columns;
+use crate::parse::error::{PlanError, PlanResult, refuse};
+use crate::parse::functions::lateral_function;
 use crate::parse::references::tables_in;
-use crate::parse::tree::{arguments, has_collation, items, text};
+use crate::parse::syntax::{
+    JoinNode, JoinStyle, JoinType, Location, NamedTable, Query, QueryKind, Statement, TableKind,
+    TableRef,
+};
+use crate::parse::tree::has_collation;
+use crate::parse::walk::Tree;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
 impl<'p> Binder<'p> {
     /// Binds a FROM item, and returns it with the names that it makes visible.
-    pub(super) fn input(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
-        if !node["sample"].is_null() || !node["at_clause"].is_null() {
+    pub(super) fn input(&mut self, node: &'p TableRef) -> PlanResult<(Input, Namespace)> {
+        if node.has_sample_or_at() {
             return Err(PlanError::not_incremental(
                 "a table with a sample or an AT clause is not incremental",
-                node,
+                node.location,
             ));
         }
-        let default_alias = match text(node, "type") {
-            "EMPTY" => return Ok((Input::default(), Namespace::default())),
-            "JOIN" => return self.join(node),
-            "TABLE_FUNCTION" => text(&node["function"], "function_name"),
-            _ => text(node, "table_name"),
+        let default_alias = match &node.kind {
+            TableKind::Empty(_) => return Ok((Input::default(), Namespace::default())),
+            TableKind::Join(join) => return self.join(join, node.location),
+            TableKind::Function(item) => item
+                .function
+                .as_call()
+                .map_or("", |call| &call.function_name),
+            TableKind::Named(table) => &table.table_name,
+            _ => "",
         };
 
         let id = self.new_relation();
-        let (input, mut names) = match text(node, "type") {
-            "BASE_TABLE" => self.table(node, id)?,
-            "SUBQUERY" => self.subquery(&node["subquery"]["node"], id)?,
-            "TABLE_FUNCTION" | "EXPRESSION_LIST" => {
+        let (input, mut names) = match &node.kind {
+            TableKind::Named(table) => self.table(table, node.location, id)?,
+            TableKind::Subquery(item) => self.subquery(&item.subquery.node, id)?,
+            TableKind::Function(_) | TableKind::Values(_) => {
                 let query = sql!("SELECT * {}", self.planner.parser.tables(node)?);
                 // An item that reads nothing else is a constant. Otherwise it must be one of the
                 // few functions that can be joined to each row.
@@ -41,14 +48,15 @@ impl<'p> Binder<'p> {
                     None => self.function(node, id)?,
                 }
             }
-            other => {
-                let reason = format!("{} is not incremental: read tables", other.to_lowercase());
-                return Err(PlanError::not_incremental(reason, node));
+            _ => {
+                let kind = node.kind_name().to_lowercase();
+                let reason = format!("{kind} is not incremental: read tables");
+                return Err(PlanError::not_incremental(reason, node.location));
             }
         };
 
-        rename(&mut names, items(node, "column_name_alias"));
-        let alias = match text(node, "alias") {
+        rename(&mut names, node.column_aliases());
+        let alias = match node.alias.as_str() {
             "" => default_alias,
             alias => alias,
         };
@@ -56,14 +64,15 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a table function that reads columns.
-    fn function(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
+    fn function(&mut self, node: &'p TableRef, id: usize) -> PlanResult<(Input, Vec<String>)> {
         let reason = "a table function or VALUES is incremental only with constants, or as in json_each(x) and unnest(x) AS t(name)";
-        let columns =
-            lateral_columns(node).ok_or_else(|| PlanError::not_incremental(reason, node))?;
-        let bound = arguments(&node["function"])
+        let (call, columns) = lateral_function(node)
+            .ok_or_else(|| PlanError::not_incremental(reason, node.location))?;
+        let bound = call
+            .arguments()
             .into_iter()
             .map(|value| self.expression(value, &Context::default()));
-        let name = text(&node["function"], "function_name").to_string();
+        let name = call.function_name.clone();
         let input = Input::Function {
             id,
             name,
@@ -73,7 +82,7 @@ impl<'p> Binder<'p> {
         Ok((input, columns))
     }
 
-    fn subquery(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
+    fn subquery(&mut self, node: &'p Query, id: usize) -> PlanResult<(Input, Vec<String>)> {
         let (select, names) = self.query(node)?;
         let select = Box::new(select);
         Ok((Input::Subquery { id, select }, names))
@@ -81,7 +90,7 @@ impl<'p> Binder<'p> {
 
     /// Returns `None` if `query`, the text of `node`, reads a table or an outer column, or has a
     /// collation, which a lake would not store.
-    fn constant(&self, node: &Json, query: Sql, id: usize) -> Option<(Input, Vec<String>)> {
+    fn constant(&self, node: &impl Tree, query: Sql, id: usize) -> Option<(Input, Vec<String>)> {
         if !tables_in(node).is_empty() || has_collation(node) {
             return None;
         }
@@ -92,21 +101,26 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds the name of a WITH query, a table or a view.
-    fn table(&mut self, node: &'p Json, id: usize) -> PlanResult<(Input, Vec<String>)> {
-        let name = text(node, "table_name");
+    fn table(
+        &mut self,
+        table: &NamedTable,
+        location: Location,
+        id: usize,
+    ) -> PlanResult<(Input, Vec<String>)> {
+        let name = &table.table_name;
         // A WITH query hides a table of the same name, unless the name has a schema.
-        if text(node, "schema_name").is_empty()
+        if table.schema_name.is_empty()
             && let Some(index) = self
                 .with_queries
                 .iter()
-                .rposition(|(entry, _)| text(entry, "key").eq_ignore_ascii_case(name))
+                .rposition(|(entry, _)| entry.name.eq_ignore_ascii_case(name))
         {
-            return self.with_query(node, index, id);
+            return self.with_query(name, location, index, id);
         }
 
         let Some(relation) = self.planner.relation(name) else {
             let reason = format!("{name} is no table of the mirror");
-            return Err(PlanError::not_incremental(reason, node));
+            return Err(PlanError::not_incremental(reason, location));
         };
         let input = Input::Table {
             id,
@@ -115,41 +129,35 @@ impl<'p> Binder<'p> {
         Ok((input, relation.columns))
     }
 
-    /// Binds `node` as a reference to the WITH query at `index` of `with_queries`.
+    /// Binds `name` as a reference to the WITH query at `index` of `with_queries`.
     fn with_query(
         &mut self,
-        node: &'p Json,
+        name: &str,
+        location: Location,
         index: usize,
         id: usize,
     ) -> PlanResult<(Input, Vec<String>)> {
-        let name = text(node, "table_name");
         let (entry, depth) = self.with_queries[index];
-        let definition = &entry["value"];
-        let aliases = items(&entry["value"], "aliases");
-        // Versions of DuckDB put the body into different fields.
-        let body = definition
-            .get("query_node")
-            .unwrap_or(&definition["query"]["node"]);
-        if text(body, "type") == "RECURSIVE_CTE_NODE" {
+        let aliases = &entry.value.aliases;
+        let Some(body) = entry.value.body() else {
+            return refuse(format!("the WITH query {name} is not incremental"));
+        };
+        if matches!(body.kind, QueryKind::Recursive(_)) {
             // Recursion has no incremental plan, so it is accepted only as a constant.
-            let columns = aliases
-                .iter()
-                .filter_map(Json::as_str)
-                .map(ident)
-                .joined(", ");
+            let columns = aliases.iter().map(|alias| ident(alias)).joined(", ");
             let columns = if columns.is_empty() {
                 columns
             } else {
                 sql!("({columns})")
             };
             let name = ident(name);
-            let body_text = self.planner.parser.query(&json!({ "node": body }))?;
+            let body_text = self.planner.parser.query(&Statement::new(body.clone()))?;
             let query =
                 sql!("WITH RECURSIVE {name}{columns} AS ({body_text}) SELECT * FROM {name}");
             let reason = "WITH RECURSIVE is incremental only if it reads no table";
             return self
                 .constant(body, query, id)
-                .ok_or_else(|| PlanError::not_incremental(reason, node));
+                .ok_or_else(|| PlanError::not_incremental(reason, location));
         }
 
         // A WITH query sees only the names that were visible where it was defined, so hide the
@@ -164,36 +172,31 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a join. A RIGHT JOIN becomes a LEFT JOIN with its sides swapped.
-    fn join(&mut self, node: &'p Json) -> PlanResult<(Input, Namespace)> {
-        let style = text(node, "ref_type");
-        let join_type = text(node, "join_type");
+    fn join(&mut self, node: &'p JoinNode, location: Location) -> PlanResult<(Input, Namespace)> {
         let refusal = |kind: &str| {
             PlanError::not_incremental(
                 format!("{} joins are not incremental", kind.to_lowercase()),
-                node,
+                location,
             )
         };
-        if !["REGULAR", "CROSS", "NATURAL"].contains(&style) {
+        if let JoinStyle::Other(style) = &node.style {
             return Err(refusal(style));
         }
 
-        let (left, left_names) = self.input(&node["left"])?;
+        let (left, left_names) = self.input(&node.left)?;
         // A subquery on the right may read the columns on the left, so put them in scope.
         self.scopes.push(left_names.clone());
         let first_right_relation = self.next_relation;
-        let (right, right_names) = self.input(&node["right"])?;
+        let (right, right_names) = self.input(&node.right)?;
 
         // USING and NATURAL equate the columns of the same name, and merge each pair into one.
-        let using: Vec<&str> = match style {
-            "NATURAL" => left_names
+        let using: Vec<&str> = match node.style {
+            JoinStyle::Natural => left_names
                 .columns
                 .iter()
                 .map(|(name, _)| name.as_str())
                 .collect(),
-            _ => items(node, "using_columns")
-                .iter()
-                .filter_map(Json::as_str)
-                .collect(),
+            _ => node.using_columns.iter().map(String::as_str).collect(),
         };
         let mut on = Vec::new();
         let mut merged = Named::new();
@@ -205,9 +208,9 @@ impl<'p> Binder<'p> {
                 continue;
             };
             on.push(left.equals(right));
-            let value = match join_type {
-                "RIGHT" => right.clone(),
-                "FULL" | "OUTER" => Expr::call(Operator::Other, "coalesce($0, $1)", &[left, right]),
+            let value = match node.join_type {
+                JoinType::Right => right.clone(),
+                JoinType::Full => Expr::call(Operator::Other, "coalesce($0, $1)", &[left, right]),
                 _ => left.clone(),
             };
             merged.push((name.to_string(), value));
@@ -215,7 +218,7 @@ impl<'p> Binder<'p> {
         let names = left_names.clone().joined(right_names, &merged);
         // The ON clause sees both sides.
         *self.scope() = names.clone();
-        on.extend(self.conditions(&node["condition"], &Context::default())?);
+        on.extend(self.conditions(node.condition.as_ref(), &Context::default())?);
         self.scopes.pop();
 
         let join = |kind, left, right, on| Input::Join {
@@ -224,12 +227,12 @@ impl<'p> Binder<'p> {
             right: Box::new(right),
             on,
         };
-        Ok(match join_type {
-            "INNER" => (join(JoinKind::Inner, left, right, on), names),
-            "LEFT" => (join(JoinKind::Left, left, right, on), names),
-            "RIGHT" => (join(JoinKind::Left, right, left, on), names),
-            "FULL" | "OUTER" => (join(JoinKind::Full, left, right, on), names),
-            "SEMI" | "ANTI" => {
+        Ok(match &node.join_type {
+            JoinType::Inner => (join(JoinKind::Inner, left, right, on), names),
+            JoinType::Left => (join(JoinKind::Left, left, right, on), names),
+            JoinType::Right => (join(JoinKind::Left, right, left, on), names),
+            JoinType::Full => (join(JoinKind::Full, left, right, on), names),
+            JoinType::Semi | JoinType::Anti => {
                 // Bind these as a filter of the left side: `EXISTS` or `NOT EXISTS`.
                 let select = Select {
                     relations: first_right_relation..self.next_relation,
@@ -242,10 +245,9 @@ impl<'p> Binder<'p> {
                     operands: Vec::new(),
                     select,
                 }));
-                let on = if join_type == "SEMI" {
+                let on = if node.join_type == JoinType::Semi {
                     exists
                 } else {
-                    // A strict operator is one that returns NULL if an argument is NULL.
                     Expr::call(Operator::Strict, "NOT $0", &[&exists])
                 };
                 (
@@ -253,17 +255,14 @@ impl<'p> Binder<'p> {
                     left_names,
                 )
             }
-            other => return Err(refusal(other)),
+            JoinType::Other(other) => return Err(refusal(other)),
         })
     }
 }
 
 /// Applies a list of column aliases, which may be shorter than `names`.
-fn rename(names: &mut [String], aliases: &[Json]) {
-    for (name, alias) in names
-        .iter_mut()
-        .zip(aliases.iter().filter_map(Json::as_str))
-    {
-        *name = alias.to_string();
+fn rename(names: &mut [String], aliases: &[String]) {
+    for (name, alias) in names.iter_mut().zip(aliases) {
+        name.clone_from(alias);
     }
 }

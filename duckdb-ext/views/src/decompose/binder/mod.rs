@@ -6,13 +6,13 @@ mod inputs;
 
 use std::collections::HashMap;
 
-use serde_json::Value as Json;
-
 use super::namespace::{Named, Namespace, lookup};
 use super::query::{Expr, Grouping, Input, Limit, Operator, Select, SetOperator, SortKey};
-use crate::parse::error::{PlanError, PlanResult};
-use crate::parse::select::{groups_by_all, ordinal};
-use crate::parse::tree::{items, operands, text};
+use crate::parse::error::{PlanError, PlanResult, refuse};
+use crate::parse::syntax::{
+    Direction, Expression, ExpressionKind, Location, Modifier, NullOrder, Order, Query, QueryKind,
+    SelectNode, SetOperation, SetOperationType, Star, WithQuery,
+};
 use crate::plan::planner::Planner;
 use maniac_model::sql::{Sql, sql};
 
@@ -45,7 +45,7 @@ pub(crate) struct Binder<'p> {
     /// The namespaces of the enclosing queries, the innermost one last.
     scopes: Vec<Namespace>,
     /// The visible WITH queries, each with the number of scopes that it sees.
-    with_queries: Vec<(&'p Json, usize)>,
+    with_queries: Vec<(&'p WithQuery, usize)>,
     /// The first relation of the innermost SELECT.
     first_relation: usize,
     next_relation: usize,
@@ -76,12 +76,9 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a query node, and returns it with the names of its columns.
-    pub(crate) fn query(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
+    pub(crate) fn query(&mut self, node: &'p Query) -> PlanResult<(Select, Vec<String>)> {
         if self.next_relation > MAX_RELATIONS {
-            return Err(PlanError::not_incremental(
-                "the query is too large: make views of its WITH queries",
-                node,
-            ));
+            return refuse("the query is too large: make views of its WITH queries");
         }
 
         // Enter the query, and remember what to restore afterwards.
@@ -89,20 +86,14 @@ impl<'p> Binder<'p> {
         let first = self.next_relation;
         let outer_first = std::mem::replace(&mut self.first_relation, first);
         let depth = self.scopes.len();
-        self.with_queries.extend(
-            items(&node["cte_map"], "map")
-                .iter()
-                .map(|entry| (entry, depth)),
-        );
+        self.with_queries
+            .extend(node.with_queries().iter().map(|entry| (entry, depth)));
 
-        let (mut select, names) = match text(node, "type") {
-            "SELECT_NODE" => self.select(node)?,
-            "SET_OPERATION_NODE" => self.set_operation(node)?,
+        let (mut select, names) = match &node.kind {
+            QueryKind::Select(select) => self.select(select)?,
+            QueryKind::SetOperation(operation) => self.set_operation(operation)?,
             _ => {
-                return Err(PlanError::not_incremental(
-                    "WITH RECURSIVE is not incremental",
-                    node,
-                ));
+                return refuse("WITH RECURSIVE is not incremental");
             }
         };
         self.modifiers(node, &mut select, &names)?;
@@ -122,41 +113,38 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a SELECT without its modifiers, and leaves its namespace in `scopes`.
-    fn select(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
-        if !node["sample"].is_null() {
-            return Err(PlanError::not_incremental(
-                "a sample is not incremental: it depends on all rows",
-                node,
-            ));
+    fn select(&mut self, node: &'p SelectNode) -> PlanResult<(Select, Vec<String>)> {
+        if node.sample.is_some() {
+            return refuse("a sample is not incremental: it depends on all rows");
         }
 
-        let (mut input, namespace) = self.input(&node["from_table"])?;
+        let (mut input, namespace) = self.input(&node.from_table)?;
         self.scopes.push(namespace);
         let mut listed = Named::new();
-        for item in items(node, "select_list") {
+        for item in &node.select_list {
             listed.extend(self.item(item)?);
         }
         let (names, columns) = listed.into_iter().unzip();
         // The conditions of inner joins are treated as part of WHERE.
         let mut filter = input.take_conditions();
-        filter.extend(self.conditions(&node["where_clause"], &Context::default())?);
+        filter.extend(self.conditions(node.where_clause.as_ref(), &Context::default())?);
         let mut select = Select {
             input,
             filter,
             columns,
             ..Select::default()
         };
-        select.qualify = self.conditions(&node["qualify"], &Context::default())?;
+        select.qualify = self.conditions(node.qualify.as_ref(), &Context::default())?;
 
         let (keys, sets) = self.group_keys(node, &select.columns)?;
         let context = Context {
             group_keys: Some(GroupKeys {
                 keys: &keys,
-                by_all: groups_by_all(node),
+                by_all: node.groups_by_all(),
             }),
             ..Context::default()
         };
-        select.having = self.conditions(&node["having"], &context)?;
+        select.having = self.conditions(node.having.as_ref(), &context)?;
         if !sets.is_empty() || !select.having.is_empty() {
             // HAVING without GROUP BY makes one group of all rows.
             let sets = if sets.is_empty() {
@@ -174,14 +162,14 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds an item of the select list, which is several columns if it is `*`.
-    fn item(&mut self, item: &'p Json) -> PlanResult<Named> {
-        if text(item, "class") == "STAR" {
-            return self.star(item);
+    fn item(&mut self, item: &'p Expression) -> PlanResult<Named> {
+        if let ExpressionKind::Star(star) = &item.kind {
+            return self.star(star, item.location);
         }
         let value = self.expression(item, &Context::default())?;
         // A column is named by its alias, or else by the column that it reads, or else by its text.
-        let name = match (text(item, "alias"), items(item, "column_names").last()) {
-            ("", Some(Json::String(name))) => name.clone(),
+        let name = match (item.alias.as_str(), item.column_names().last()) {
+            ("", Some(name)) => name.clone(),
             ("", _) => self.planner.parser.expression(item)?.into(),
             (alias, _) => {
                 self.scope()
@@ -194,32 +182,28 @@ impl<'p> Binder<'p> {
     }
 
     /// Expands `*` or `table.*`, and applies its EXCLUDE and REPLACE lists.
-    fn star(&mut self, star: &'p Json) -> PlanResult<Named> {
-        // The field `columns` is true for `COLUMNS(...)`.
-        let is_plain = items(star, "qualified_exclude_list").is_empty()
-            && items(star, "rename_list").is_empty()
-            && star["columns"] != true;
-        let columns = match text(star, "relation_name") {
+    fn star(&mut self, star: &'p Star, location: Location) -> PlanResult<Named> {
+        let columns = match star.relation_name.as_str() {
             "" => Some(self.scope().columns.clone()),
             table => lookup(&self.scope().tables, table).cloned(),
         };
         let mut columns = match columns {
-            Some(columns) if is_plain => columns,
+            Some(columns) if star.is_simple() => columns,
             _ => {
                 return Err(PlanError::not_incremental(
                     "name the columns: * is incremental only with EXCLUDE and REPLACE",
-                    star,
+                    location,
                 ));
             }
         };
 
-        for excluded in items(star, "exclude_list").iter().filter_map(Json::as_str) {
+        for excluded in &star.exclude_list {
             columns.retain(|(name, _)| !name.eq_ignore_ascii_case(excluded));
         }
-        for replaced in items(star, "replace_list") {
-            let replacement = self.expression(&replaced["value"], &Context::default())?;
+        for replaced in &star.replace_list {
+            let replacement = self.expression(&replaced.value, &Context::default())?;
             for (name, value) in &mut columns {
-                if name.eq_ignore_ascii_case(text(replaced, "key")) {
+                if name.eq_ignore_ascii_case(&replaced.column) {
                     *value = replacement.clone();
                 }
             }
@@ -234,21 +218,24 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds an optional clause, and splits it at its ANDs.
-    fn conditions(&mut self, tree: &'p Json, context: &Context<'_>) -> PlanResult<Vec<Expr>> {
-        if tree.is_null() {
-            Ok(Vec::new())
-        } else {
-            self.expression(tree, context).map(Expr::conjuncts)
+    fn conditions(
+        &mut self,
+        clause: Option<&'p Expression>,
+        context: &Context<'_>,
+    ) -> PlanResult<Vec<Expr>> {
+        match clause {
+            Some(tree) => self.expression(tree, context).map(Expr::conjuncts),
+            None => Ok(Vec::new()),
         }
     }
 
     /// Returns the distinct group keys, and the grouping sets if there is a GROUP BY clause.
     fn group_keys(
         &mut self,
-        node: &'p Json,
+        node: &'p SelectNode,
         columns: &[Expr],
     ) -> PlanResult<(Vec<Expr>, Vec<Vec<usize>>)> {
-        if groups_by_all(node) {
+        if node.groups_by_all() {
             // The keys are the selected values that read columns, and have no aggregate or window
             // function.
             let is_computed = |value: &Expr| value.is(Operator::Aggregate) || value.is_window();
@@ -258,7 +245,7 @@ impl<'p> Binder<'p> {
             let keys: Vec<Expr> = keys.cloned().collect();
             if keys.is_empty() && !columns.iter().any(|value| value.contains(&is_computed)) {
                 let reason = "GROUP BY ALL of constants alone is not incremental: write DISTINCT";
-                return Err(PlanError::not_incremental(reason, node));
+                return refuse(reason);
             }
             let sets = vec![(0..keys.len()).collect()];
             return Ok((keys, sets));
@@ -267,7 +254,7 @@ impl<'p> Binder<'p> {
         // `indexes` maps each expression of the clause to its position among the distinct keys.
         let mut keys = Vec::new();
         let mut indexes = Vec::new();
-        for tree in items(node, "group_expressions") {
+        for tree in &node.group_expressions {
             let key = match by_position(tree, columns) {
                 Some(column) => column,
                 None => self.expression(tree, &Context::default())?,
@@ -281,36 +268,28 @@ impl<'p> Binder<'p> {
         }
         // DuckDB keeps equal keys apart, so that one of them can be NULL while the other is not.
         // They have been merged here, so refuse them if there are several grouping sets.
-        if keys.len() < indexes.len() && items(node, "group_sets").len() > 1 {
+        if keys.len() < indexes.len() && node.group_sets.len() > 1 {
             let reason = "grouping sets that name one key in two ways are not incremental: name it in one way";
-            return Err(PlanError::not_incremental(reason, node));
+            return refuse(reason);
         }
 
-        let key_indexes = |set: &Json| {
-            let members = set
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(Json::as_u64);
-            members
-                .filter_map(|member| indexes.get(member as usize).copied())
+        let key_indexes = |set: &Vec<usize>| {
+            set.iter()
+                .filter_map(|member| indexes.get(*member).copied())
                 .collect()
         };
-        let sets = items(node, "group_sets").iter().map(key_indexes).collect();
+        let sets = node.group_sets.iter().map(key_indexes).collect();
         Ok((keys, sets))
     }
 
     /// Binds a set operation as a SELECT of all its columns, and leaves its namespace in `scopes`.
-    fn set_operation(&mut self, node: &'p Json) -> PlanResult<(Select, Vec<String>)> {
-        let operator = match text(node, "setop_type") {
-            "UNION" => SetOperator::Union,
-            "INTERSECT" => SetOperator::Intersect,
-            "EXCEPT" => SetOperator::Except,
+    fn set_operation(&mut self, node: &'p SetOperation) -> PlanResult<(Select, Vec<String>)> {
+        let operator = match node.setop_type {
+            SetOperationType::Union => SetOperator::Union,
+            SetOperationType::Intersect => SetOperator::Intersect,
+            SetOperationType::Except => SetOperator::Except,
             _ => {
-                return Err(PlanError::not_incremental(
-                    "UNION BY NAME is not incremental: list the columns",
-                    node,
-                ));
+                return refuse("UNION BY NAME is not incremental: list the columns");
             }
         };
 
@@ -329,7 +308,7 @@ impl<'p> Binder<'p> {
         let input = Input::SetOperation {
             id,
             operator,
-            is_all: node["setop_all"] == true,
+            is_all: node.setop_all,
             inputs,
         };
         let columns = (0..names.len())
@@ -346,39 +325,36 @@ impl<'p> Binder<'p> {
     /// Binds DISTINCT, ORDER BY and LIMIT. An aggregate in any clause makes the query grouped.
     fn modifiers(
         &mut self,
-        node: &'p Json,
+        node: &'p Query,
         select: &mut Select,
         names: &[String],
     ) -> PlanResult<()> {
-        for modifier in items(node, "modifiers") {
-            match text(modifier, "type") {
-                "DISTINCT_MODIFIER" => {
-                    for target in items(modifier, "distinct_on_targets") {
+        for modifier in &node.modifiers {
+            match modifier {
+                Modifier::Distinct(modifier) => {
+                    for target in &modifier.distinct_on_targets {
                         select
                             .distinct_on
                             .push(self.output(target, &select.columns, names)?);
                     }
                     select.is_distinct = select.distinct_on.is_empty();
                 }
-                "ORDER_MODIFIER" => {
-                    for order in items(modifier, "orders") {
+                Modifier::Order(modifier) => {
+                    for order in &modifier.orders {
                         select
                             .order
                             .extend(self.sort_keys(order, &select.columns, names)?);
                     }
                 }
-                "LIMIT_MODIFIER" if ["", "ROW_COUNT"].contains(&text(modifier, "limit_type")) => {
-                    let offset = self.row_count(&modifier["offset"])?.unwrap_or(0);
+                Modifier::Limit(modifier) if modifier.counts_rows() => {
+                    let offset = self.row_count(modifier.offset.as_ref())?.unwrap_or(0);
                     select.limit = Limit {
-                        count: self.row_count(&modifier["limit"])?,
+                        count: self.row_count(modifier.limit.as_ref())?,
                         offset,
                     };
                 }
                 _ => {
-                    return Err(PlanError::not_incremental(
-                        "LIMIT with a percentage is not incremental",
-                        node,
-                    ));
+                    return refuse("LIMIT with a percentage is not incremental");
                 }
             }
         }
@@ -399,9 +375,14 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds an expression of ORDER BY or DISTINCT ON, where a position or an alias comes first.
-    fn output(&mut self, tree: &'p Json, columns: &[Expr], names: &[String]) -> PlanResult<Expr> {
-        let by_name = match items(tree, "column_names") {
-            [Json::String(name)] => match lookup(&self.scope().aliases, name) {
+    fn output(
+        &mut self,
+        tree: &'p Expression,
+        columns: &[Expr],
+        names: &[String],
+    ) -> PlanResult<Expr> {
+        let by_name = match tree.column_names() {
+            [name] => match lookup(&self.scope().aliases, name) {
                 Some(value) => Some(value.clone()),
                 None => names
                     .iter()
@@ -419,36 +400,35 @@ impl<'p> Binder<'p> {
     /// Binds one entry of ORDER BY, which is several keys for `ORDER BY ALL`.
     fn sort_keys(
         &mut self,
-        order: &'p Json,
+        order: &'p Order,
         columns: &[Expr],
         names: &[String],
     ) -> PlanResult<Vec<SortKey>> {
-        let direction = match text(order, "type") {
-            "ASCENDING" => " ASC",
-            "DESCENDING" => " DESC",
-            _ => "",
+        let direction = match order.direction {
+            Direction::Ascending => " ASC",
+            Direction::Descending => " DESC",
+            Direction::Other(_) => "",
         };
-        let nulls = match text(order, "null_order").replace('_', " ").as_str() {
-            "NULLS FIRST" => " NULLS FIRST",
-            "NULLS LAST" => " NULLS LAST",
-            _ => "",
+        let nulls = match order.null_order {
+            NullOrder::First => " NULLS FIRST",
+            NullOrder::Last => " NULLS LAST",
+            NullOrder::Other(_) => "",
         };
-        let mut tree = &order["expression"];
+        let mut tree = &order.expression;
         let mut options = sql!("{direction}{nulls}");
-        if text(tree, "class") == "COLLATE" {
+        if let ExpressionKind::Collate(collate) = &tree.kind {
             // The collation belongs to the key's options, so that the key itself can be a position
             // or an alias.
-            let template = self.template(tree, &[&tree["child"]])?;
+            let template = self.template(tree, &[&collate.child])?;
             let collation = template
                 .split_once(" COLLATE ")
                 .map_or("", |(_, collation)| collation);
-            tree = &tree["child"];
+            tree = &collate.child;
             options = sql!(" COLLATE {}{options}", Sql::unchecked(collation));
         }
 
         // DuckDB parses `ORDER BY ALL` as `ORDER BY COLUMNS(*)`.
-        let is_all =
-            text(tree, "class") == "STAR" && tree["columns"] == true && tree["expr"].is_null();
+        let is_all = matches!(&tree.kind, ExpressionKind::Star(star) if star.is_columns && star.expr.is_none());
         let values = if is_all {
             columns.to_vec()
         } else {
@@ -464,17 +444,17 @@ impl<'p> Binder<'p> {
     }
 
     /// Evaluates the argument of LIMIT or OFFSET. NULL means no limit.
-    fn row_count(&mut self, tree: &'p Json) -> PlanResult<Option<u64>> {
-        if tree.is_null() {
+    fn row_count(&mut self, clause: Option<&'p Expression>) -> PlanResult<Option<u64>> {
+        let Some(tree) = clause else {
             return Ok(None);
-        }
+        };
         let value = self.expression(tree, &Context::default())?;
         let printed = self.planner.parser.expression(tree)?;
         if value.contains(&Expr::is_subquery) || value.reads_clock() || !value.columns().is_empty()
         {
             return Err(PlanError::not_incremental(
                 "LIMIT and OFFSET are incremental only with constants",
-                tree,
+                tree.location,
             ));
         }
         let count = self
@@ -486,20 +466,18 @@ impl<'p> Binder<'p> {
 }
 
 /// Resolves the 1 of `GROUP BY 1` or `ORDER BY 1`.
-fn by_position(tree: &Json, columns: &[Expr]) -> Option<Expr> {
-    columns.get(ordinal(tree)?.checked_sub(1)?).cloned()
+fn by_position(tree: &Expression, columns: &[Expr]) -> Option<Expr> {
+    columns.get(tree.ordinal()?.checked_sub(1)?).cloned()
 }
 
 /// Collects the operands of a set operation, and those of nested unions of the same kind.
-fn flatten_union<'n>(node: &'n Json, sides: &mut Vec<&'n Json>) {
-    for side in operands(node) {
-        let is_same_union = text(node, "setop_type") == "UNION"
-            && text(side, "setop_type") == "UNION"
-            && side["setop_all"] == node["setop_all"];
-        let has_clauses =
-            !items(side, "modifiers").is_empty() || !items(&side["cte_map"], "map").is_empty();
-        if is_same_union && !has_clauses {
-            flatten_union(side, sides);
+fn flatten_union<'n>(node: &'n SetOperation, sides: &mut Vec<&'n Query>) {
+    for side in node.operands() {
+        if node.setop_type == SetOperationType::Union
+            && let Some(union) = side.as_plain_union()
+            && union.setop_all == node.setop_all
+        {
+            flatten_union(union, sides);
         } else {
             sides.push(side);
         }
