@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::decompose::{Freedom, decompose};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
-use crate::parse::functions::{FunctionKind, check_functions};
+use crate::parse::functions::{ClockUse, FunctionKind, check_functions};
 use crate::parse::select::PLACEHOLDER;
 use crate::parse::syntax::{FunctionCall, Modifier, Statement};
 use crate::parse::tree::{aliases, calls, has_collation, has_table_function, rewrite_method_calls};
@@ -13,7 +13,7 @@ use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::column::Column;
 use crate::plan::delta::{DELTA, WEIGHT};
 use crate::plan::graph::{Graph, Projection};
-use crate::plan::planner::Planner;
+use crate::plan::planner::{Planner, Recomputation};
 use crate::plan::step_plan::{Class, RUNS_ON_READ, StepPlan};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -65,9 +65,7 @@ impl ViewPlan {
             });
         }
         let mut statement = planner.parser.read(sql)?;
-        // `whole` is the plan that recomputes the query. `foreign` is the error for a table outside
-        // the mirror, which only a refresh can read.
-        let (whole, foreign) = planner.unplanned(&statement)?;
+        let Recomputation { whole, foreign } = planner.recomputation(&statement)?;
         rewrite_method_calls(&mut statement);
         check_names(&whole.columns)?;
 
@@ -77,20 +75,18 @@ impl ViewPlan {
             planner.relations.iter().any(|relation| relation.has(name))
                 || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
-        let check =
-            |allows_clock| check_functions(planner.functions, &is_column, allows_clock, &statement);
+        let check = |clock| check_functions(planner.functions, &is_column, clock, &statement);
         let clock_view = planner.clock_views.iter().find(|view| whole.reads(view));
         // This check allows neither the clock nor columns that are named like `current_date`, so it
         // errs towards calling the result volatile.
         let is_volatile = foreign.is_some()
             || clock_view.is_some()
-            || check_functions(planner.functions, &|_| false, false, &statement).is_err();
-        // Any function that is not deterministic sets this. `check(reads_clock)` below then refuses
-        // all but those of the clock.
-        let reads_clock =
-            mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
-        // This is true if a refresh must replace all rows, because applying only their difference
-        // would lose their order or a collation.
+            || check_functions(planner.functions, &|_| false, ClockUse::Refused, &statement)
+                .is_err();
+        // Any function that is not deterministic sets this. Planning then refuses all but those of
+        // the clock.
+        let reads_clock = mode == Mode::Incremental
+            && (clock_view.is_some() || check(ClockUse::Refused).is_err());
         let replaces_all = replaces_all(planner, &statement, &whole.columns, foreign.is_some());
 
         let single = |plan| ViewPlan {
@@ -147,7 +143,11 @@ impl ViewPlan {
             if let Some(error) = foreign {
                 return Err(error);
             }
-            check(reads_clock)?;
+            check(if reads_clock {
+                ClockUse::Allowed
+            } else {
+                ClockUse::Refused
+            })?;
 
             // Store the steps that do not depend on the time. If none of them reads a table, the
             // whole query runs on each read.

@@ -177,7 +177,6 @@ impl Expr {
         match self {
             Expr::Column(column) => is_null(*column),
             Expr::Call {
-                // `Strict` is any operator that returns NULL if an argument is NULL.
                 operator: Operator::Equal | Operator::Strict,
                 arguments,
                 ..

@@ -229,7 +229,6 @@ impl Join {
     pub(crate) fn empty_input(&self) -> PlanResult<Sql> {
         let mut from = Sql::new("FROM (SELECT 1)");
         for (position, source) in self.sources.iter().enumerate() {
-            // `from` is a FROM item that has the relation's columns during planning.
             let table = source.relation.from.clone().unwrap_or_default();
             from.push(sql!(", {}", self.print_source(position, &table)?));
         }

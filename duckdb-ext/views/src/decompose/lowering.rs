@@ -20,7 +20,7 @@ use super::steps::{Freedom, Steps};
 use super::time_window;
 use crate::parse::error::{PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
-use crate::parse::select::PLACEHOLDER;
+use crate::parse::select::{Duplicates, PLACEHOLDER};
 use maniac_model::sql::{Joined, Sql, sql};
 
 /// The aggregates that are accepted over sorted rows without an ORDER BY of their own.
@@ -166,9 +166,9 @@ impl Lowering<'_> {
             Input::SetOperation {
                 id,
                 operator,
-                is_all,
+                duplicates,
                 inputs,
-            } => (id, self.set_operation(operator, is_all, inputs)?),
+            } => (id, self.set_operation(operator, duplicates, inputs)?),
             Input::Subquery { id, mut select } => {
                 select.rewrite(&mut expanding(definitions));
                 let mut columns = self.join_lateral(join, *select)?;
@@ -336,9 +336,8 @@ impl Lowering<'_> {
             condition.rewrite(&mut expanding(&definitions));
         }
 
-        // `first` is the index of the side that is on the left of the LEFT JOIN.
-        let left_join_from = |first: usize, filter: Vec<Expr>| {
-            let mut sources = vec![stored[first].clone(), stored[1 - first].clone()];
+        let left_join_from = |left_side: usize, filter: Vec<Expr>| {
+            let mut sources = vec![stored[left_side].clone(), stored[1 - left_side].clone()];
             sources[1].on = Some(on.clone());
             Rows {
                 join: Join {
@@ -354,8 +353,7 @@ impl Lowering<'_> {
             left_join_from(0, Vec::new()),
             left_join_from(1, vec![is_unmatched]),
         ];
-        // The `true` selects UNION ALL.
-        let rows = self.steps.union(&parts, true)?;
+        let rows = self.steps.union(&parts, Duplicates::Keep)?;
         Ok((ids, rows))
     }
 
@@ -363,7 +361,7 @@ impl Lowering<'_> {
     fn set_operation(
         &mut self,
         operator: SetOperator,
-        is_all: bool,
+        duplicates: Duplicates,
         inputs: Vec<Select>,
     ) -> PlanResult<Rows> {
         let parts = inputs
@@ -372,11 +370,11 @@ impl Lowering<'_> {
             .collect::<PlanResult<Vec<Rows>>>()?;
         // `$0` is a marker that is NULL in the rows of the right side, so `count($0)` is the number
         // of copies on the left.
-        let copies = match (operator, is_all) {
-            (SetOperator::Union, _) => return self.steps.union(&parts, is_all),
+        let copies = match (operator, duplicates) {
+            (SetOperator::Union, _) => return self.steps.union(&parts, duplicates),
             (SetOperator::Intersect, _) => "least(count($0), count(*) - count($0))",
-            (SetOperator::Except, true) => "2 * count($0) - count(*)",
-            (SetOperator::Except, false) => "CAST(count($0) = count(*) AS BIGINT)",
+            (SetOperator::Except, Duplicates::Keep) => "2 * count($0) - count(*)",
+            (SetOperator::Except, Duplicates::Remove) => "CAST(count($0) = count(*) AS BIGINT)",
         };
 
         let mut parts = parts.into_iter();
@@ -387,17 +385,23 @@ impl Lowering<'_> {
             left.columns.push(Expr::literal("true"));
             right.columns.push(Expr::literal("NULL"));
             // Put both sides into one UNION ALL, and group that by all columns but the marker.
-            let mut both = self.steps.union(&[left, right], true)?;
+            let mut both = self.steps.union(&[left, right], Duplicates::Keep)?;
             let is_left = both.columns.split_off(both.columns.len() - 1);
             let copies = Expr::call(Operator::Other, copies, &[&is_left[0]]);
             let having = Expr::call(Operator::Strict, "$0 > 0", &[&copies]);
-            let aggregates = if is_all { vec![copies] } else { Vec::new() };
+            let aggregates = if duplicates == Duplicates::Keep {
+                vec![copies]
+            } else {
+                Vec::new()
+            };
             left = self
                 .steps
                 .aggregate(&both.join, &both.columns, &aggregates, &[having])?;
 
             // With ALL, repeat each row as many times as it has copies.
-            if is_all && let Some(copies) = left.columns.last_mut() {
+            if duplicates == Duplicates::Keep
+                && let Some(copies) = left.columns.last_mut()
+            {
                 *copies = Expr::call(Operator::Unnest, "unnest(range($0))", &[copies]);
                 left = self.steps.store(left.join, &left.columns)?;
                 left.columns.pop();
@@ -472,9 +476,8 @@ impl Lowering<'_> {
         }
         let Rows { join, mut columns } = if parts.len() == 1 {
             parts.remove(0)
-        // The rows of the grouping sets are combined by UNION ALL, which the `true` selects.
         } else {
-            self.steps.union(&parts, true)?
+            self.steps.union(&parts, Duplicates::Keep)?
         };
 
         // Rewrite the later clauses to read these columns.

@@ -1,6 +1,7 @@
 //! Bound queries and expressions, in which every name is a column of a numbered relation.
 //! Every query is a `Select`; a set operation is one of its inputs.
 
+use crate::parse::select::Duplicates;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -58,7 +59,7 @@ pub(crate) enum Input {
     SetOperation {
         id: usize,
         operator: SetOperator,
-        is_all: bool,
+        duplicates: Duplicates,
         inputs: Vec<Select>,
     },
     Join {

@@ -11,7 +11,7 @@ use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
 use crate::parse::functions::is_clock;
 use crate::parse::references::tables_in;
-use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
+use crate::parse::select::{Duplicates, PLACEHOLDER, STORED_COLLATION};
 use crate::parse::walk::Tree;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
@@ -163,7 +163,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores the union of `parts`, or the rows of a single one.
-    pub(crate) fn union(&mut self, parts: &[Rows], is_all: bool) -> PlanResult<Rows> {
+    pub(crate) fn union(&mut self, parts: &[Rows], duplicates: Duplicates) -> PlanResult<Rows> {
         let mut queries = Vec::new();
         let mut size = Size::Groups;
         for Rows { join, columns } in parts {
@@ -174,6 +174,7 @@ impl<'p> Steps<'p> {
             size = size.max(join.size());
         }
 
+        let is_all = duplicates == Duplicates::Keep;
         let operator = if is_all { " UNION ALL " } else { " UNION " };
         let query = queries.iter().joined(operator);
         // UNION groups its rows to remove duplicates.
@@ -185,7 +186,7 @@ impl<'p> Steps<'p> {
     /// Stores `columns` for each row of `join`.
     pub(crate) fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
         let columns = columns.to_vec();
-        self.union(&[Rows { join, columns }], true)
+        self.union(&[Rows { join, columns }], Duplicates::Keep)
     }
 
     /// Stores a row for each group: the keys, and then `values`.

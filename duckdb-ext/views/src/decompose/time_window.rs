@@ -17,7 +17,7 @@ use super::join::{Join, Rows};
 use super::query::{Expr, Operator};
 use super::steps::Steps;
 use crate::parse::error::PlanResult;
-use crate::parse::select::PLACEHOLDER;
+use crate::parse::select::{Duplicates, PLACEHOLDER};
 use crate::plan::aggregation::AggregateKind;
 use maniac_model::sql::Sql;
 
@@ -175,7 +175,7 @@ fn partial_rows(
         "$0 IS NOT TRUE",
         &[&on_boundary],
     ));
-    Ok((inputs, steps.union(&[daily, exact], true)?))
+    Ok((inputs, steps.union(&[daily, exact], Duplicates::Keep)?))
 }
 
 impl Partials<'_> {
@@ -265,13 +265,12 @@ impl Partials<'_> {
             return None;
         }
 
-        // `inner` is the aggregate that is stored for each day, and `outer` combines the days.
-        let mut combine = |outer: &str, inner: &str| {
-            let partial = aggregate(inner, call.value, stored_filter);
+        let mut combine = |over_days: &str, per_day: &str| {
+            let partial = aggregate(per_day, call.value, stored_filter);
             if !self.aggregates.contains(&partial) {
                 self.aggregates.push(partial.clone());
             }
-            aggregate(outer, Some(&partial), window)
+            aggregate(over_days, Some(&partial), window)
         };
         let total = match call.kind()? {
             AggregateKind::Rows | AggregateKind::Count => Expr::call(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::histories::with_histories;
 use super::materialized_views::{MaterializedViews, pending_delta};
 use super::view::ViewRequest;
-use crate::plan::delta::{DELTA, TableDelta};
+use crate::plan::delta::{DELTA, Fill, TableDelta};
 use crate::plan::statements::Statements;
 use crate::plan::step_plan::{Class, Cost, substitute_tables};
 use maniac_model::schema::Tables;
@@ -113,9 +113,7 @@ impl MaterializedViews {
                     table,
                     delta: DELTA,
                 };
-                // The `true` shows the statement that creates the table of changes, as a batch's
-                // first one does.
-                let propagation = rows.propagate(&delta, &changes, true);
+                let propagation = rows.propagate(&delta, &changes, Fill::Create);
                 phases.push((format!("{} changes", label(&table.name)), propagation));
             }
             phases.push(("end of a batch".to_string(), rows.explain_update(&changes)));

@@ -21,12 +21,20 @@ pub(crate) struct Freshness {
 
 impl Freshness {
     /// Describes rows of `version` that may be refreshed after `delay`.
-    pub(crate) fn new(version: Option<Version>, is_stale: bool, delay: Duration) -> Freshness {
+    pub(crate) fn fresh(version: Option<Version>, delay: Duration) -> Freshness {
         Freshness {
             version,
-            is_stale,
+            is_stale: false,
             running_since: None,
             next: Instant::now() + delay,
+        }
+    }
+
+    /// Describes stale rows of `version` that are refreshed after `delay`.
+    pub(crate) fn stale(version: Option<Version>, delay: Duration) -> Freshness {
+        Freshness {
+            is_stale: true,
+            ..Freshness::fresh(version, delay)
         }
     }
 

@@ -9,7 +9,9 @@ use super::small_delta::MAX_CHANGED;
 use super::table::{Demand, ViewTable};
 use super::view::View;
 use crate::plan::affected_keys::AffectedKeys;
-use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_query};
+use crate::plan::delta::{
+    DELTA, Fill, RowAge, TableDelta, append_delta, create_delta, delta_query,
+};
 use crate::plan::graph::Graph;
 use crate::plan::statements::Statements;
 use crate::plan::step_plan::{Cost, StepPlan};
@@ -56,7 +58,7 @@ impl MaterializedViews {
         if keys.is_empty() || !self.needs_delta(table, changes) {
             return Ok(());
         }
-        capture_rows(connection, table, &keys, -1, true)
+        capture_rows(connection, table, &keys, RowAge::Old, Fill::Create)
     }
 
     /// Captures the new rows and propagates the delta. Call this after writing `changes`.
@@ -76,7 +78,12 @@ impl MaterializedViews {
         let has_removed = changes.deleted() > 0;
         let keys = changes.keys(|net| !matches!(net, Net::Delete));
         if !keys.is_empty() && self.needs_delta(table, changes) {
-            capture_rows(connection, table, &keys, 1, !has_removed)?;
+            let fill = if has_removed {
+                Fill::Append
+            } else {
+                Fill::Create
+            };
+            capture_rows(connection, table, &keys, RowAge::New, fill)?;
         }
         let remaining = self.apply_small_delta(connection, table, changes, DELTA)?;
         self.propagate(connection, table, &remaining, Some(changes))
@@ -124,9 +131,9 @@ impl MaterializedViews {
         let Some(history) = history_of(connection, table) else {
             return change();
         };
-        capture_rows(connection, &history, keys, -1, true)?;
+        capture_rows(connection, &history, keys, RowAge::Old, Fill::Create)?;
         change()?;
-        capture_rows(connection, &history, keys, 1, false)?;
+        capture_rows(connection, &history, keys, RowAge::New, Fill::Append)?;
         self.propagate(connection, &history, &dependents, None)
     }
 
@@ -284,7 +291,12 @@ impl MaterializedViews {
                     plan: &step.backfilled_plan(),
                 };
                 let pending = pending_delta(id.view, id.step);
-                for statement in rows.propagate(&changed, &pending, !step.has_changes) {
+                let fill = if step.has_changes {
+                    Fill::Append
+                } else {
+                    Fill::Create
+                };
+                for statement in rows.propagate(&changed, &pending, fill) {
                     session.run(&statement)?;
                 }
             }
@@ -394,21 +406,20 @@ fn project_delta(connection: &Connection, name: &str, plan: &ViewPlan) -> Result
     Ok(true)
 }
 
-/// Appends the current rows with the given keys to `DELTA`. `weight` is -1 for old rows and 1 for
-/// new ones. With `is_new`, the table is created first.
+/// Puts the current rows with the given keys into `DELTA`.
 fn capture_rows(
     connection: &Connection,
     table: &MirrorTable,
     keys: &[&[Value]],
-    weight: i32,
-    is_new: bool,
+    age: RowAge,
+    fill: Fill,
 ) -> Result<()> {
     let Connection {
         session, target, ..
     } = connection;
     upsert::of_keys(session, target, table, keys, |rows| {
         let selected = sql!("(SELECT t.* FROM {rows})");
-        session.run(&append_delta(&selected, weight, is_new))?;
+        session.run(&append_delta(&selected, age, fill))?;
         Ok(())
     })
 }

@@ -122,7 +122,7 @@ impl MaterializedViews {
         if !is_behind(view) {
             return false;
         }
-        view.freshness = Freshness::new(view.freshness.version, true, Duration::ZERO);
+        view.freshness = Freshness::stale(view.freshness.version, Duration::ZERO);
         true
     }
 
@@ -331,7 +331,10 @@ impl Refresh {
             .max(self.started.elapsed());
         // An input may have changed again while the query ran.
         let is_stale = view.freshness.is_stale || view.is_volatile();
-        view.freshness = Freshness::new(Some(self.version), is_stale, pause);
+        view.freshness = Freshness {
+            is_stale,
+            ..Freshness::fresh(Some(self.version), pause)
+        };
         view.computed_at = Some(self.started);
         view.refresh_error = None;
         // A refresh that began earlier has read older rows, and does not count.
@@ -376,7 +379,7 @@ impl Refresh {
             views.resolver.replan(&mut views.list, connection, tables);
         }
         let view = &mut views.list[index];
-        view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
+        view.freshness = Freshness::stale(view.freshness.version, DEFAULT_INTERVAL);
         view.refresh_error = Some(error.summary());
         view.overdue
             .take_if(|overdue| *overdue == OverdueRefresh::Running);

@@ -247,11 +247,14 @@ fn is_worth_replacing(table: &ViewTable<'_>, changes: &Sql) -> Result<bool> {
     if rows < MIN_ROWS {
         return Ok(false);
     }
-    // `None` means that no partition has changed.
-    let Some(groups) = AffectedKeys::find_changed(*session, changes, statements.key_types())?
+    let Some(changed_partitions) =
+        AffectedKeys::find_changed(*session, changes, statements.key_types())?
     else {
         return Ok(false);
     };
-    let changed_rows = count(session, &statements.stored_groups(Some(&groups)))?;
+    let changed_rows = count(
+        session,
+        &statements.stored_groups(Some(&changed_partitions)),
+    )?;
     Ok(changed_rows * 100 > rows * min_percent)
 }

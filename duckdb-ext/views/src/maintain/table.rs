@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::aggregation::{Aggregate, Aggregation};
-use crate::plan::delta::{append_delta, net_change};
+use crate::plan::delta::{Fill, RowAge, append_delta, net_change};
 use crate::plan::statements::{COMPUTED, LOST_EXTREMES, NET, NET_EXPANDED, Statements};
 use crate::plan::step_plan::Shape;
 use maniac_duckdb_host::{Row, Session};
@@ -62,13 +62,11 @@ impl<'v> ViewTable<'v> {
     pub(crate) fn update(&self, changes: &Sql, has_removed: bool, has_index: bool) -> Result<bool> {
         let session = self.session;
         let statements = &self.statements;
-        // `top` is the step's ORDER BY with LIMIT, if it has one. Its `effect` is NULL if no change
-        // reaches the kept rows. If one of them is removed, the rows are recomputed, because its
-        // successor can come only from the inputs.
         if let Some(top) = statements.top() {
             let Some(is_removed) = session.value(&top.effect(changes))? else {
                 return Ok(false);
             };
+            // The successor of a removed row can come only from the inputs, so recompute the rows.
             let rows = if is_removed == "true" {
                 top.recomputed()
             } else {
@@ -335,11 +333,11 @@ impl<'v> ViewTable<'v> {
         if self.demand == Demand::Nothing {
             return change();
         }
-        // The old rows start a new `DELTA` with the weight -1, and the new ones are appended with
-        // 1.
-        self.session.run(&append_delta(output, -1, true))?;
+        self.session
+            .run(&append_delta(output, RowAge::Old, Fill::Create))?;
         change()?;
-        self.session.run(&append_delta(output, 1, false))?;
+        self.session
+            .run(&append_delta(output, RowAge::New, Fill::Append))?;
         Ok(())
     }
 }

@@ -111,7 +111,7 @@ impl View {
             refresh: None,
             is_deferred: false,
             partition_by: Vec::new(),
-            freshness: Freshness::new(None, false, Duration::ZERO),
+            freshness: Freshness::fresh(None, Duration::ZERO),
             computed_at: None,
             overdue: None,
             refresh_error: None,
@@ -161,7 +161,7 @@ impl View {
             is_deferred: stored.is_deferred,
             partition_by: stored.partition_by,
             // The inputs may have changed since the last refresh, so the rows count as stale.
-            freshness: Freshness::new(stored.version, true, delay),
+            freshness: Freshness::stale(stored.version, delay),
             ..View::new(&stored.name)
         }
     }
@@ -354,17 +354,17 @@ impl View {
             self.steps.clear();
             self.state = ViewState::Live;
             // Stale rows without a version make a refresh due at once.
-            self.freshness = Freshness::new(None, true, Duration::ZERO);
+            self.freshness = Freshness::stale(None, Duration::ZERO);
             return Ok(());
         }
         self.computed_at = Some(Instant::now());
         self.create(sink, None)?;
         let is_refreshed = self.is_whole() && self.stores_rows();
-        self.freshness = Freshness::new(
-            is_refreshed.then_some(version),
-            self.is_volatile(),
-            self.refresh.unwrap_or_default(),
-        );
+        let delay = self.refresh.unwrap_or_default();
+        self.freshness = Freshness {
+            is_stale: self.is_volatile(),
+            ..Freshness::fresh(is_refreshed.then_some(version), delay)
+        };
         Ok(())
     }
 

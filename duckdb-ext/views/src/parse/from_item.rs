@@ -42,10 +42,16 @@ pub struct FromItem {
 pub struct OuterJoin {
     /// The index of the source on the left side of the equalities.
     pub outer: usize,
-    /// The left and the right expression of each equality.
-    pub keys: Vec<(Sql, Sql)>,
+    pub keys: Vec<JoinKey>,
     /// The comparison of the equalities: `=` or `IS NOT DISTINCT FROM`.
     pub operator: &'static str,
+}
+
+/// The printed sides of an [`Equality`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct JoinKey {
+    pub outer: Sql,
+    pub inner: Sql,
 }
 
 /// An equality in the condition of a LEFT JOIN.
@@ -98,10 +104,10 @@ impl OuterJoin {
 
         let mut printed = Vec::new();
         for key in keys.iter().filter(|key| key.source == outer) {
-            printed.push((
-                parser.expression(&key.outer)?,
-                parser.expression(&key.inner)?,
-            ));
+            printed.push(JoinKey {
+                outer: parser.expression(&key.outer)?,
+                inner: parser.expression(&key.inner)?,
+            });
         }
         let operator = if is_null_safe {
             "IS NOT DISTINCT FROM"

@@ -143,17 +143,24 @@ fn classify(name: &str, category: &str, lambda_index: Option<usize>) -> Function
     }
 }
 
+/// Says whether a query may read the current time.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum ClockUse {
+    Allowed,
+    Refused,
+}
+
 /// Rejects calls of volatile functions and macros. A bare name such as `current_date` counts as a
-/// call unless a table has a column of that name. `allows_clock` accepts the current time.
+/// call unless a table has a column of that name.
 pub(crate) fn check_functions(
     functions: &Functions,
     is_column: &dyn Fn(&str) -> bool,
-    allows_clock: bool,
+    clock: ClockUse,
     statement: &Statement,
 ) -> PlanResult<()> {
     let check =
         |name: &str, arguments: usize, node: &Expression| match functions.kind(name, arguments) {
-            _ if allows_clock && is_clock(node) => Ok(()),
+            _ if clock == ClockUse::Allowed && is_clock(node) => Ok(()),
             Some(FunctionKind::Volatile) => Err(PlanError::not_incremental(
                 format!("{name} is not deterministic"),
                 node.location,

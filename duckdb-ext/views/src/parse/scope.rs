@@ -14,10 +14,17 @@ pub(crate) struct Scope<'f> {
     pub sources: Vec<FromItem>,
     /// The relation of each source. Plans omit these, so that adding a column changes no plan.
     pub tables: Vec<Relation>,
-    /// The USING columns in lower case, each with the indexes of its left and right source.
-    pub merged: Vec<(String, usize, usize)>,
+    pub merged: Vec<UsingColumn>,
     /// The expressions of the select list, by lower-case alias.
     aliases: HashMap<String, Expression>,
+}
+
+/// A column that USING merges, with the indexes of the sources on both sides.
+pub(crate) struct UsingColumn {
+    /// The name in lower case.
+    pub name: String,
+    pub left: usize,
+    pub right: usize,
 }
 
 /// The context in which a name is resolved.
@@ -79,7 +86,7 @@ impl<'f> Scope<'f> {
     /// Returns true if equalities in `conditions` and USING connect all sources. Otherwise a
     /// changed row is joined with all rows of another source.
     pub(crate) fn is_connected(&self, conditions: &[&Expression]) -> bool {
-        let using = self.merged.iter().map(|(_, left, right)| (*left, *right));
+        let using = self.merged.iter().map(|column| (column.left, column.right));
         let edges: Vec<_> = conditions
             .iter()
             .flat_map(|condition| self.equated_sources(condition))
@@ -141,8 +148,8 @@ impl<'f> Scope<'f> {
         let name = name.to_ascii_lowercase();
         self.merged
             .iter()
-            .filter(move |(merged, ..)| *merged == name)
-            .map(|(_, left, right)| (*left, *right))
+            .filter(move |column| column.name == name)
+            .map(|column| (column.left, column.right))
     }
 
     /// Expands `*` in a select item into columns.

@@ -8,10 +8,10 @@ use super::error::{PlanError, PlanResult};
 use super::from_item::{Equality, FromItem, OuterJoin, Relation, Size};
 use super::functions::{Functions, lateral_function};
 use super::parser::Parser;
-use super::scope::{Groups, Scope};
+use super::scope::{Groups, Scope, UsingColumn};
 use super::syntax::{
     Expression, ExpressionKind, JoinNode, JoinStyle, JoinType, Location, Modifier, Operation,
-    Query, QueryKind, SelectNode, TableKind, TableRef,
+    Query, QueryKind, SelectNode, SetOperation, TableKind, TableRef,
 };
 use super::tree::{has_collation, normalized};
 use maniac_model::sql::Sql;
@@ -35,6 +35,24 @@ pub(crate) enum Grouping {
     None,
     /// The query is grouped by the select items at these indexes.
     By(Vec<usize>),
+}
+
+/// Says what a SELECT or a union does with equal rows.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Duplicates {
+    Keep,
+    Remove,
+}
+
+impl Duplicates {
+    /// Describes a set operation with or without the keyword ALL.
+    pub(crate) fn of(operation: &SetOperation) -> Duplicates {
+        if operation.setop_all {
+            Duplicates::Keep
+        } else {
+            Duplicates::Remove
+        }
+    }
 }
 
 /// A SELECT whose columns are all qualified with the aliases of its sources.
@@ -67,7 +85,7 @@ pub(crate) fn read(
         relations,
         scope: Scope::new(functions),
     };
-    let distinct = reader.check_clauses(query, node)?;
+    let duplicates = reader.check_clauses(query, node)?;
     let mut from = node.from_table.clone();
     reader.join(parser, &mut from)?;
 
@@ -89,7 +107,7 @@ pub(crate) fn read(
     if let Some(tree) = &mut filter {
         reader.scope.check(tree)?;
     }
-    let grouping = reader.grouping(node, &listed, having.is_some(), distinct)?;
+    let grouping = reader.grouping(node, &listed, having.is_some(), duplicates)?;
     if let (Some(having), Grouping::By(keys)) = (&mut having, &grouping) {
         let keys = keys
             .iter()
@@ -165,21 +183,27 @@ struct Reader<'r> {
 }
 
 impl Reader<'_> {
-    /// Rejects clauses that make a row depend on other groups. Returns true for SELECT DISTINCT.
-    fn check_clauses(&self, query: &Query, node: &SelectNode) -> PlanResult<bool> {
-        let is_distinct = |modifier: &Modifier| matches!(modifier, Modifier::Distinct(distinct) if distinct.distinct_on_targets.is_empty());
+    /// Rejects clauses that make a row depend on other groups.
+    fn check_clauses(&self, query: &Query, node: &SelectNode) -> PlanResult<Duplicates> {
+        let is_distinct = |modifier: &Modifier| match modifier {
+            Modifier::Distinct(distinct) => distinct.distinct_on_targets.is_empty(),
+            _ => false,
+        };
         let modifiers = &query.modifiers;
         let is_plain = query.with_queries().is_empty()
             && modifiers.iter().all(is_distinct)
             && node.qualify.is_none()
             && node.sample.is_none()
             && node.group_sets.len() <= 1;
-        if is_plain {
-            // The only modifier that a plain query can have is DISTINCT.
-            Ok(!modifiers.is_empty())
-        } else {
-            Err(PlanError::needs_steps())
+        if !is_plain {
+            return Err(PlanError::needs_steps());
         }
+        // The only modifier that a plain query can have is DISTINCT.
+        Ok(if modifiers.is_empty() {
+            Duplicates::Keep
+        } else {
+            Duplicates::Remove
+        })
     }
 
     /// Records the sources in a node of the FROM clause, and replaces them with placeholders.
@@ -230,9 +254,11 @@ impl Reader<'_> {
                     inner: side(right),
                     is_null_safe: false,
                 });
-                self.scope
-                    .merged
-                    .push((name.to_ascii_lowercase(), left, right));
+                self.scope.merged.push(UsingColumn {
+                    name: name.to_ascii_lowercase(),
+                    left,
+                    right,
+                });
             }
         }
         if let Some(condition) = &mut node.condition {
@@ -383,8 +409,9 @@ impl Reader<'_> {
         node: &SelectNode,
         listed: &[Item],
         has_having: bool,
-        is_distinct: bool,
+        duplicates: Duplicates,
     ) -> PlanResult<Grouping> {
+        let is_distinct = duplicates == Duplicates::Remove;
         let by_all = node.groups_by_all();
         let has_aggregate = listed.iter().any(|item| item.is_aggregate);
         let is_grouped = by_all || has_having || !node.group_sets.is_empty() || has_aggregate;

@@ -1,6 +1,6 @@
 //! Tests the types and the walks of syntax trees on real trees of DuckDB 1.5 and 2.0.
 //!
-//! Each of `fixtures/trees_*.json` maps queries to the statements that `json_serialize_sql` returns.
+//! `fixtures/trees_*.json` map queries to the statements that `json_serialize_sql` returns.
 
 use std::collections::BTreeMap;
 

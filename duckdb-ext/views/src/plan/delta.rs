@@ -10,7 +10,7 @@
 
 use super::affected_keys::all;
 use super::step_plan::{JoinedRows, StepPlan};
-use crate::parse::from_item::OuterJoin;
+use crate::parse::from_item::{JoinKey, OuterJoin};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
 use maniac_sink::Target;
@@ -131,9 +131,8 @@ impl TableDelta<'_> {
         Some(queries)
     }
 
-    /// Returns the statements that append the delta of the join to the table `into`. With `is_new`,
-    /// they create that table.
-    pub(crate) fn statements(&self, joined: &JoinedRows, into: &Sql, mut is_new: bool) -> Vec<Sql> {
+    /// Returns the statements that put the delta of the join into the table `into`.
+    pub(crate) fn statements(&self, joined: &JoinedRows, into: &Sql, mut fill: Fill) -> Vec<Sql> {
         let mut statements = Vec::new();
         for position in self.positions(joined) {
             let source = &joined.sources[position];
@@ -145,8 +144,8 @@ impl TableDelta<'_> {
                     self.left_join_query(joined, position, outer_join, &alias)
                 }
             };
-            statements.push(append(into, &rows, is_new));
-            is_new = false;
+            statements.push(append(into, &rows, fill));
+            fill = Fill::Append;
         }
         statements
     }
@@ -162,7 +161,7 @@ impl TableDelta<'_> {
     ) -> Sql {
         let outer = ident(&joined.sources[outer_join.outer].alias);
         let join_keys = self.join_keys(outer_join, alias);
-        let matches = has_changed_keys(outer_join, |(outer, _)| outer);
+        let matches = has_changed_keys(outer_join, |key| &key.outer);
 
         // Filtering the right side of another LEFT JOIN would produce false NULL rows, so the
         // condition then applies after the join.
@@ -211,7 +210,7 @@ impl TableDelta<'_> {
             selected.joined(", "),
             self.name(),
             self.join_keys(outer_join, alias),
-            has_changed_keys(outer_join, |(_, inner)| inner),
+            has_changed_keys(outer_join, |key| &key.inner),
             self.is_unchanged(alias),
             self.delta
         )
@@ -223,7 +222,7 @@ impl TableDelta<'_> {
             .keys
             .iter()
             .enumerate()
-            .map(|(index, (_, inner))| sql!("{inner} AS l{index}"));
+            .map(|(index, key)| sql!("{} AS l{index}", key.inner));
         sql!(
             "(SELECT {} FROM {} AS {alias}) AS _maniac_l",
             keys.joined(", "),
@@ -235,7 +234,7 @@ impl TableDelta<'_> {
 /// Returns the condition that one `side` of a LEFT JOIN's equalities has the keys of a changed row.
 fn has_changed_keys(
     OuterJoin { keys, operator, .. }: &OuterJoin,
-    side: fn(&(Sql, Sql)) -> &Sql,
+    side: fn(&JoinKey) -> &Sql,
 ) -> Sql {
     keys.iter()
         .map(side)
@@ -244,17 +243,36 @@ fn has_changed_keys(
         .joined(" AND ")
 }
 
-/// Returns the statement that appends `rows` to `DELTA`, or creates it if `is_new`.
-pub(crate) fn append_delta(rows: &Sql, weight: i32, is_new: bool) -> Sql {
+/// Says how a statement puts rows into a temporary table.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Fill {
+    /// It creates the table, and replaces an earlier one.
+    Create,
+    Append,
+}
+
+/// Says whether rows are read before or after a change.
+#[derive(Clone, Copy)]
+pub(crate) enum RowAge {
+    Old,
+    New,
+}
+
+/// Returns the statement that puts `rows` into `DELTA`.
+pub(crate) fn append_delta(rows: &Sql, age: RowAge, fill: Fill) -> Sql {
+    let weight: i32 = match age {
+        RowAge::Old => -1,
+        RowAge::New => 1,
+    };
     append(
         DELTA,
         &sql!("SELECT *, {weight} AS {WEIGHT} FROM {rows}"),
-        is_new,
+        fill,
     )
 }
 
-fn append(table: &Sql, query: &Sql, is_new: bool) -> Sql {
-    if is_new {
+fn append(table: &Sql, query: &Sql, fill: Fill) -> Sql {
+    if fill == Fill::Create {
         sql!("CREATE OR REPLACE TEMP TABLE {table} AS {query}")
     } else {
         sql!("INSERT INTO {table} {query}")

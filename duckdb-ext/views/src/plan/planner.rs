@@ -10,7 +10,7 @@ use crate::parse::from_item::Relation;
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
-use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
+use crate::parse::select::{self, Duplicates, Grouping, PLACEHOLDER, Select};
 use crate::parse::syntax::{Expression, Query, QueryKind, Statement};
 use crate::parse::tree::{self, has_table_function, normalized, rename_tables};
 use crate::parse::walk::NodeMut;
@@ -56,27 +56,30 @@ struct ResolvedQuery {
     foreign: Option<PlanError>,
 }
 
+/// A query whose tables and columns are resolved.
+pub(crate) struct Recomputation {
+    /// The plan that recomputes the whole query.
+    pub whole: StepPlan,
+    /// An error for the first table outside the mirror, which only a refresh can read.
+    pub foreign: Option<PlanError>,
+}
+
 impl Planner<'_> {
     /// Plans a generated query as a single step.
     pub fn step(&self, query: &Sql) -> PlanResult<StepPlan> {
         let statement = self.parser.read(query)?;
-        let (whole, _) = self.unplanned(&statement)?;
+        let whole = self.recomputation(&statement)?.whole;
         self.incremental(&statement, whole)
     }
 
     /// Plans the full recomputation of a generated query.
     pub fn whole(&self, query: &Sql) -> PlanResult<StepPlan> {
         let statement = self.parser.read(query)?;
-        let (whole, _) = self.unplanned(&statement)?;
-        Ok(whole)
+        Ok(self.recomputation(&statement)?.whole)
     }
 
-    /// Resolves the tables and the columns of a query, and plans its full recomputation. Also
-    /// returns an error for the first table that is not the mirror's, if there is one.
-    pub(crate) fn unplanned(
-        &self,
-        statement: &Statement,
-    ) -> PlanResult<(StepPlan, Option<PlanError>)> {
+    /// Resolves the tables and the columns of a query, and plans its full recomputation.
+    pub(crate) fn recomputation(&self, statement: &Statement) -> PlanResult<Recomputation> {
         let ResolvedQuery {
             query,
             reads,
@@ -103,7 +106,7 @@ impl Planner<'_> {
             (columns, _) => columns?,
         };
 
-        let plan = StepPlan {
+        let whole = StepPlan {
             class: Class::Whole,
             cost: Cost::Data,
             reason: String::new(),
@@ -114,10 +117,10 @@ impl Planner<'_> {
             shape: Shape::Whole,
             partitions: None,
         };
-        Ok((plan, foreign))
+        Ok(Recomputation { whole, foreign })
     }
 
-    /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
+    /// Gives the plan of a recomputation its delta rules. The class is `Whole` if the query has one
     /// group, which every change would recompute.
     pub(crate) fn incremental(
         &self,
@@ -241,7 +244,7 @@ impl Planner<'_> {
         let mut parts = Vec::new();
         let mut joined = Vec::new();
         let mut is_cross_join = false;
-        let distinct = parts_of(node, &mut parts)?;
+        let duplicates = parts_of(node, &mut parts)?;
         for part in parts {
             let select = self.select(part, columns)?;
             if select.grouping != Grouping::None {
@@ -256,7 +259,7 @@ impl Planner<'_> {
             joined.push(joined_of(&select, row.collect()));
             is_cross_join |= select.is_cross_join;
         }
-        let (reason, shape) = if distinct {
+        let (reason, shape) = if duplicates == Duplicates::Remove {
             (
                 "duplicate rows are counted",
                 Shape::Aggregation(Aggregation::of_rows(columns)),
@@ -295,7 +298,7 @@ impl Planner<'_> {
             .filter_map(|source| source.outer_join.as_ref());
         let sides = outer_joins
             .flat_map(|outer_join| &outer_join.keys)
-            .flat_map(|(outer, inner)| [outer, inner])
+            .flat_map(|key| [&key.outer, &key.inner])
             .cloned();
         let joined = joined_of(&select, sides.collect());
         // Without a LEFT JOIN, there are no keys to cast.
@@ -307,14 +310,14 @@ impl Planner<'_> {
             .sources
             .iter_mut()
             .filter_map(|source| source.outer_join.as_mut());
-        for ((_, inner), types) in outer_joins
+        for (key, types) in outer_joins
             .flat_map(|outer_join| &mut outer_join.keys)
             .zip(types.chunks(2))
         {
             if let [outer_column, inner_column] = types
                 && is_compared_as(&inner_column.data_type, &outer_column.data_type)
             {
-                *inner = sql!("CAST({} AS {})", *inner, outer_column.data_type);
+                key.inner = sql!("CAST({} AS {})", key.inner, outer_column.data_type);
             }
         }
         Ok(select)
@@ -365,57 +368,55 @@ impl Planner<'_> {
             self.target.schema.to_ascii_lowercase(),
             self.target.display_name().to_ascii_lowercase(),
         ];
-        rename_tables(
-            NodeMut::Query(&mut named.node),
-            &mut |prefix, name, location| {
-                // A reference that `tables_in` has not listed names a WITH query.
-                if !tables
-                    .iter()
-                    .any(|table| table.table == name && location.offset() == Some(table.offset))
-                {
-                    return Ok(None);
+        let root = NodeMut::Query(&mut named.node);
+        rename_tables(root, &mut |prefix, name, location| {
+            // A reference that `tables_in` has not listed names a WITH query.
+            if !tables
+                .iter()
+                .any(|table| table.table == name && location.offset() == Some(table.offset))
+            {
+                return Ok(None);
+            }
+            let is_in_mirror =
+                prefix.is_empty() || mirror_prefixes.contains(&prefix.to_ascii_lowercase());
+            let relation = if is_in_mirror {
+                self.relation(name)
+            } else {
+                None
+            };
+            match relation {
+                Some(Relation { from: None, .. }) => Err(PlanError::invalid(
+                    format!("it reads {name}, which has stopped"),
+                    location,
+                )),
+                Some(relation) => {
+                    reads.push(relation.name);
+                    Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
                 }
-                let is_in_mirror =
-                    prefix.is_empty() || mirror_prefixes.contains(&prefix.to_ascii_lowercase());
-                let relation = if is_in_mirror {
-                    self.relation(name)
-                } else {
-                    None
-                };
-                match relation {
-                    Some(Relation { from: None, .. }) => Err(PlanError::invalid(
-                        format!("it reads {name}, which has stopped"),
-                        location,
-                    )),
-                    Some(relation) => {
-                        reads.push(relation.name);
-                        Ok(Some(format!("{PLACEHOLDER}{}", reads.len() - 1)))
+                // The name is not one of the readable relations. A later view could form a cycle,
+                // and is refused. Any other table can still be read by a periodic refresh.
+                None => {
+                    let full_name = format!("{prefix}.{name}");
+                    let mirror = self.target.display_name();
+                    let full_name = full_name.trim_matches('.');
+                    let reason = format!(
+                        "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
+                    );
+                    if is_in_mirror
+                        && self
+                            .later_views
+                            .iter()
+                            .any(|view| view.eq_ignore_ascii_case(name))
+                    {
+                        return Err(PlanError::invalid(reason, location));
                     }
-                    // The name is not one of the readable relations. A later view could form a cycle,
-                    // and is refused. Any other table can still be read by a periodic refresh.
-                    None => {
-                        let full_name = format!("{prefix}.{name}");
-                        let mirror = self.target.display_name();
-                        let full_name = full_name.trim_matches('.');
-                        let reason = format!(
-                            "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
-                        );
-                        if is_in_mirror
-                            && self
-                                .later_views
-                                .iter()
-                                .any(|view| view.eq_ignore_ascii_case(name))
-                        {
-                            return Err(PlanError::invalid(reason, location));
-                        }
-                        if foreign.is_none() {
-                            foreign = Some(PlanError::not_incremental(reason, location));
-                        }
-                        Ok(None)
+                    if foreign.is_none() {
+                        foreign = Some(PlanError::not_incremental(reason, location));
                     }
+                    Ok(None)
                 }
-            },
-        )?;
+            }
+        })?;
         let query = self.parser.query(&named)?;
         Ok(ResolvedQuery {
             query,
@@ -554,19 +555,19 @@ fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {
     }
 }
 
-/// Collects the SELECTs of a union. Returns true if the union removes duplicates.
-fn parts_of<'n>(node: &'n Query, parts: &mut Vec<&'n Query>) -> PlanResult<bool> {
+/// Collects the SELECTs of a union.
+fn parts_of<'n>(node: &'n Query, parts: &mut Vec<&'n Query>) -> PlanResult<Duplicates> {
     if matches!(node.kind, QueryKind::Select(_)) {
         parts.push(node);
-        return Ok(false);
+        return Ok(Duplicates::Keep);
     }
     let union = node.as_plain_union().ok_or_else(PlanError::needs_steps)?;
-    let distinct = !union.setop_all;
+    let duplicates = Duplicates::of(union);
     for side in union.operands() {
         // A UNION within a UNION ALL removes the duplicates of some parts only, so it needs a step.
-        if parts_of(side, parts)? && !distinct {
+        if parts_of(side, parts)? == Duplicates::Remove && duplicates == Duplicates::Keep {
             return Err(PlanError::needs_steps());
         }
     }
-    Ok(distinct)
+    Ok(duplicates)
 }

@@ -5,7 +5,7 @@
 
 use super::affected_keys::{AffectedKeys, same};
 use super::column::{Column, stored_type};
-use super::delta::{TableDelta, WEIGHT, create_delta};
+use super::delta::{Fill, TableDelta, WEIGHT, create_delta};
 use super::step_plan::{Class, JoinedRows, Shape, StepPlan, substitute_tables};
 use super::top::Top;
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -121,19 +121,22 @@ impl Statements<'_> {
         }
     }
 
-    /// Returns the statements that propagate a table's delta into `changes`. With `is_new`, they
-    /// create that table.
+    /// Returns the statements that propagate a table's delta into `changes`.
     pub(crate) fn propagate(
         &self,
         changed: &TableDelta<'_>,
         changes: &Sql,
-        is_new: bool,
+        fill: Fill,
     ) -> Vec<Sql> {
         let mut statements = Vec::new();
         for joined in &self.plan.joined {
             // Only the first statement creates the table, and the others append to it.
-            let is_new = is_new && statements.is_empty();
-            statements.extend(changed.statements(joined, changes, is_new));
+            let fill = if statements.is_empty() {
+                fill
+            } else {
+                Fill::Append
+            };
+            statements.extend(changed.statements(joined, changes, fill));
         }
         statements
     }

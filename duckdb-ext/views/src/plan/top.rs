@@ -5,6 +5,7 @@ use super::step_plan::StepPlan;
 use maniac_model::sql::{Sql, sql};
 use maniac_sink::Target;
 
+/// Builds the statements of a step that has ORDER BY with LIMIT.
 pub(crate) struct Top<'s> {
     pub target: &'s Target,
     pub name: &'s str,

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use super::namespace::{Named, Namespace, lookup};
 use super::query::{Expr, Grouping, Input, Limit, Operator, Select, SetOperator, SortKey};
 use crate::parse::error::{PlanError, PlanResult, refuse};
+use crate::parse::select::Duplicates;
 use crate::parse::syntax::{
     Direction, Expression, ExpressionKind, Location, Modifier, NullOrder, Order, Query, QueryKind,
     SelectNode, SetOperation, SetOperationType, Star, WithQuery,
@@ -308,7 +309,7 @@ impl<'p> Binder<'p> {
         let input = Input::SetOperation {
             id,
             operator,
-            is_all: node.setop_all,
+            duplicates: Duplicates::of(node),
             inputs,
         };
         let columns = (0..names.len())
@@ -428,7 +429,10 @@ impl<'p> Binder<'p> {
         }
 
         // DuckDB parses `ORDER BY ALL` as `ORDER BY COLUMNS(*)`.
-        let is_all = matches!(&tree.kind, ExpressionKind::Star(star) if star.is_columns && star.expr.is_none());
+        let is_all = match &tree.kind {
+            ExpressionKind::Star(star) => star.is_columns && star.expr.is_none(),
+            _ => false,
+        };
         let values = if is_all {
             columns.to_vec()
         } else {
