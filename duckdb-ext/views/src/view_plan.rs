@@ -1,26 +1,19 @@
 //! The plan of a whole view: one step, a graph of hidden steps, or a periodic refresh.
-//!
-//! A *step* stores one stage of the query, and is maintained from the *delta*, the changed rows, of
-//! its inputs. A *composed* view has several hidden ones, and a *projection* of the last to the
-//! user's columns. A *refresh* recomputes the whole view instead.
 
 use std::sync::Arc;
-
-use serde_json::Value as Json;
 
 use crate::decompose::{Freedom, decompose};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
-use crate::parse::functions::{FunctionKind, calls, check_functions};
+use crate::parse::functions::{ClockUse, FunctionKind, check_functions};
 use crate::parse::select::PLACEHOLDER;
-use crate::parse::tree::{
-    aliases, has_collation, has_table_function, items, rewrite_method_calls, text,
-};
+use crate::parse::syntax::{FunctionCall, Modifier, Statement};
+use crate::parse::tree::{aliases, calls, has_collation, has_table_function, rewrite_method_calls};
 use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::column::Column;
 use crate::plan::delta::{DELTA, WEIGHT};
 use crate::plan::graph::{Graph, Projection};
-use crate::plan::planner::Planner;
+use crate::plan::planner::{Planner, Recomputation};
 use crate::plan::step_plan::{Class, RUNS_ON_READ, StepPlan};
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -37,7 +30,8 @@ pub struct ViewPlan {
     pub graph: Option<Graph>,
     /// In a partitioned view, the step that stores the projection of `graph` under the view's name.
     pub table: Option<Arc<StepPlan>>,
-    /// True if the result may change although no table of the mirror does.
+    /// True if the result may change although no table of the mirror does, for example because the
+    /// view reads another table.
     pub is_volatile: bool,
     /// True if each read evaluates the current time. Such a view has no delta for other views.
     pub reads_clock: bool,
@@ -50,11 +44,12 @@ pub struct ViewPlan {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Mode {
     Incremental,
-    /// Incremental if possible, and otherwise a periodic refresh.
+    /// Incremental if possible. Otherwise the view is *refreshed*: recomputed at an interval.
     MayRefresh,
-    /// A refresh in the background, whatever the query is.
+    /// A *deferred* view is refreshed whatever its query is, and even its first computation runs in
+    /// the background.
     Deferred,
-    /// A plain view.
+    /// A *plain* view stores no rows.
     Query,
 }
 
@@ -70,9 +65,7 @@ impl ViewPlan {
             });
         }
         let mut statement = planner.parser.read(sql)?;
-        // `whole` is the plan that recomputes the query. `foreign` is the error for a table outside
-        // the mirror, which only a refresh can read.
-        let (whole, foreign) = planner.unplanned(&statement)?;
+        let Recomputation { whole, foreign } = planner.recomputation(&statement)?;
         rewrite_method_calls(&mut statement);
         check_names(&whole.columns)?;
 
@@ -82,20 +75,18 @@ impl ViewPlan {
             planner.relations.iter().any(|relation| relation.has(name))
                 || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
         };
-        let check =
-            |allows_clock| check_functions(planner.functions, &is_column, allows_clock, &statement);
+        let check = |clock| check_functions(planner.functions, &is_column, clock, &statement);
         let clock_view = planner.clock_views.iter().find(|view| whole.reads(view));
         // This check allows neither the clock nor columns that are named like `current_date`, so it
         // errs towards calling the result volatile.
         let is_volatile = foreign.is_some()
             || clock_view.is_some()
-            || check_functions(planner.functions, &|_| false, false, &statement).is_err();
-        // Any function that is not deterministic sets this. `check(reads_clock)` below then refuses
-        // all but those of the clock.
-        let reads_clock =
-            mode == Mode::Incremental && (clock_view.is_some() || check(false).is_err());
-        // This is true if a refresh must replace all rows, because applying only their difference
-        // would lose their order or a collation.
+            || check_functions(planner.functions, &|_| false, ClockUse::Refused, &statement)
+                .is_err();
+        // Any function that is not deterministic sets this. Planning then refuses all but those of
+        // the clock.
+        let reads_clock = mode == Mode::Incremental
+            && (clock_view.is_some() || check(ClockUse::Refused).is_err());
         let replaces_all = replaces_all(planner, &statement, &whole.columns, foreign.is_some());
 
         let single = |plan| ViewPlan {
@@ -152,7 +143,11 @@ impl ViewPlan {
             if let Some(error) = foreign {
                 return Err(error);
             }
-            check(reads_clock)?;
+            check(if reads_clock {
+                ClockUse::Allowed
+            } else {
+                ClockUse::Refused
+            })?;
 
             // Store the steps that do not depend on the time. If none of them reads a table, the
             // whole query runs on each read.
@@ -347,15 +342,17 @@ impl ViewPlan {
 /// a table function or a macro.
 fn replaces_all(
     planner: &Planner<'_>,
-    statement: &Json,
+    statement: &Statement,
     columns: &[Column],
     reads_foreign_table: bool,
 ) -> bool {
-    let is_ordered = items(&statement["node"], "modifiers")
+    let modifiers = &statement.node.modifiers;
+    let is_ordered = modifiers
         .iter()
-        .any(|modifier| text(modifier, "type") == "ORDER_MODIFIER");
-    let is_macro =
-        |call| planner.functions.kind(text(call, "function_name"), 0) == Some(FunctionKind::Macro);
+        .any(|modifier| matches!(modifier, Modifier::Order(_)));
+    let is_macro = |call: &FunctionCall| {
+        planner.functions.kind(&call.function_name, 0) == Some(FunctionKind::Macro)
+    };
     let may_collate = reads_foreign_table
         || has_table_function(statement)
         || has_collation(statement)

@@ -1,8 +1,4 @@
 //! Filtered joins of stored relations, which are what a single step can read.
-//!
-//! A *step* is one stored stage of a view, which is maintained from the changes of its inputs. A
-//! join's *sources* are the items of its FROM clause. A call's *template* is its SQL text with a
-//! numbered placeholder for each argument.
 
 use super::query::{ColumnId, Expr, Operator, SortKey};
 use crate::parse::error::{PlanResult, refuse};
@@ -233,7 +229,6 @@ impl Join {
     pub(crate) fn empty_input(&self) -> PlanResult<Sql> {
         let mut from = Sql::new("FROM (SELECT 1)");
         for (position, source) in self.sources.iter().enumerate() {
-            // `from` is a FROM item that has the relation's columns during planning.
             let table = source.relation.from.clone().unwrap_or_default();
             from.push(sql!(", {}", self.print_source(position, &table)?));
         }

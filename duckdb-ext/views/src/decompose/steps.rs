@@ -1,9 +1,7 @@
 //! Plans the steps of one view. A step that occurs twice is planned and stored once.
 //!
-//! A *step* is one stored stage of a view, which is maintained from the *delta*, the changed rows,
-//! of its inputs. Each method prints a join as SQL, has the `Planner` plan it, and returns the
-//! step's columns for later clauses to read. `Planner::whole` plans a full recomputation. A step of
-//! `Class::Query` stores nothing, and runs when the view is read.
+//! Each method prints a join as SQL, has the [`Planner`] plan it, and returns the step's columns
+//! for later clauses to read.
 
 use std::sync::Arc;
 
@@ -11,10 +9,10 @@ use super::join::{Join, JoinInput, Rows};
 use super::query::{Expr, Operator, SortKey};
 use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::{Relation, Size};
-use crate::parse::functions::{calls, is_clock};
+use crate::parse::functions::is_clock;
 use crate::parse::references::tables_in;
-use crate::parse::select::{PLACEHOLDER, STORED_COLLATION};
-use crate::parse::tree::columns;
+use crate::parse::select::{Duplicates, PLACEHOLDER, STORED_COLLATION};
+use crate::parse::walk::Tree;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Cost, RUNS_ON_READ, Shape, StepPlan, substitute_tables};
@@ -135,7 +133,7 @@ impl<'p> Steps<'p> {
                     .iter()
                     .any(|step| step.name == name && step.plan.class == Class::Query)
         };
-        Ok(calls(&tree).chain(columns(&tree)).any(is_clock)
+        Ok(tree.expressions().any(is_clock)
             || tables_in(&tree)
                 .iter()
                 .any(|input| runs_on_read(&input.table)))
@@ -165,7 +163,7 @@ impl<'p> Steps<'p> {
     }
 
     /// Stores the union of `parts`, or the rows of a single one.
-    pub(crate) fn union(&mut self, parts: &[Rows], is_all: bool) -> PlanResult<Rows> {
+    pub(crate) fn union(&mut self, parts: &[Rows], duplicates: Duplicates) -> PlanResult<Rows> {
         let mut queries = Vec::new();
         let mut size = Size::Groups;
         for Rows { join, columns } in parts {
@@ -176,6 +174,7 @@ impl<'p> Steps<'p> {
             size = size.max(join.size());
         }
 
+        let is_all = duplicates == Duplicates::Keep;
         let operator = if is_all { " UNION ALL " } else { " UNION " };
         let query = queries.iter().joined(operator);
         // UNION groups its rows to remove duplicates.
@@ -187,7 +186,7 @@ impl<'p> Steps<'p> {
     /// Stores `columns` for each row of `join`.
     pub(crate) fn store(&mut self, join: Join, columns: &[Expr]) -> PlanResult<Rows> {
         let columns = columns.to_vec();
-        self.union(&[Rows { join, columns }], true)
+        self.union(&[Rows { join, columns }], Duplicates::Keep)
     }
 
     /// Stores a row for each group: the keys, and then `values`.

@@ -1,9 +1,7 @@
 //! Carries the changes of a batch from the mirror's tables through the steps of its views.
 //!
-//! A *step* is one stored stage of a view. A *delta* has the old rows of a change with the weight
-//! -1, and the new rows with the weight 1. The temporary table `DELTA` holds that of the table or
-//! step that was just written. It is joined into the *pending delta* of each step that reads it,
-//! which is applied at the end of the batch. A *stale* step is recomputed instead.
+//! The temporary table `DELTA` holds the delta of the table or step that was just written. It is
+//! joined into the pending delta of each [step](super::step::StepState) that reads it.
 
 use super::histories::history_of;
 use super::materialized_views::{MaterializedViews, pending_delta};
@@ -11,7 +9,9 @@ use super::small_delta::MAX_CHANGED;
 use super::table::{Demand, ViewTable};
 use super::view::View;
 use crate::plan::affected_keys::AffectedKeys;
-use crate::plan::delta::{DELTA, TableDelta, append_delta, create_delta, delta_query};
+use crate::plan::delta::{
+    DELTA, Fill, RowAge, TableDelta, append_delta, create_delta, delta_query,
+};
 use crate::plan::graph::Graph;
 use crate::plan::statements::Statements;
 use crate::plan::step_plan::{Cost, StepPlan};
@@ -58,7 +58,7 @@ impl MaterializedViews {
         if keys.is_empty() || !self.needs_delta(table, changes) {
             return Ok(());
         }
-        capture_rows(connection, table, &keys, -1, true)
+        capture_rows(connection, table, &keys, RowAge::Old, Fill::Create)
     }
 
     /// Captures the new rows and propagates the delta. Call this after writing `changes`.
@@ -78,7 +78,12 @@ impl MaterializedViews {
         let has_removed = changes.deleted() > 0;
         let keys = changes.keys(|net| !matches!(net, Net::Delete));
         if !keys.is_empty() && self.needs_delta(table, changes) {
-            capture_rows(connection, table, &keys, 1, !has_removed)?;
+            let fill = if has_removed {
+                Fill::Append
+            } else {
+                Fill::Create
+            };
+            capture_rows(connection, table, &keys, RowAge::New, fill)?;
         }
         let remaining = self.apply_small_delta(connection, table, changes, DELTA)?;
         self.propagate(connection, table, &remaining, Some(changes))
@@ -104,7 +109,8 @@ impl MaterializedViews {
         self.propagate(connection, table, &remaining, Some(changes))
     }
 
-    /// Runs `change`, which writes `keys` in the history of `table`, and propagates its delta.
+    /// Runs `change`, which writes `keys` in the history table of `table`, and propagates its
+    /// delta.
     ///
     /// # Errors
     /// Fails if `change` or a statement fails.
@@ -121,13 +127,13 @@ impl MaterializedViews {
         if dependents.is_empty() {
             return change();
         }
-        // Without its table or its key columns, the history has no rows to capture.
+        // Without its table or its key columns, the history table has no rows to capture.
         let Some(history) = history_of(connection, table) else {
             return change();
         };
-        capture_rows(connection, &history, keys, -1, true)?;
+        capture_rows(connection, &history, keys, RowAge::Old, Fill::Create)?;
         change()?;
-        capture_rows(connection, &history, keys, 1, false)?;
+        capture_rows(connection, &history, keys, RowAge::New, Fill::Append)?;
         self.propagate(connection, &history, &dependents, None)
     }
 
@@ -285,7 +291,12 @@ impl MaterializedViews {
                     plan: &step.backfilled_plan(),
                 };
                 let pending = pending_delta(id.view, id.step);
-                for statement in rows.propagate(&changed, &pending, !step.has_changes) {
+                let fill = if step.has_changes {
+                    Fill::Append
+                } else {
+                    Fill::Create
+                };
+                for statement in rows.propagate(&changed, &pending, fill) {
                     session.run(&statement)?;
                 }
             }
@@ -395,21 +406,20 @@ fn project_delta(connection: &Connection, name: &str, plan: &ViewPlan) -> Result
     Ok(true)
 }
 
-/// Appends the current rows with the given keys to `DELTA`. `weight` is -1 for old rows and 1 for
-/// new ones. With `is_new`, the table is created first.
+/// Puts the current rows with the given keys into `DELTA`.
 fn capture_rows(
     connection: &Connection,
     table: &MirrorTable,
     keys: &[&[Value]],
-    weight: i32,
-    is_new: bool,
+    age: RowAge,
+    fill: Fill,
 ) -> Result<()> {
     let Connection {
         session, target, ..
     } = connection;
     upsert::of_keys(session, target, table, keys, |rows| {
         let selected = sql!("(SELECT t.* FROM {rows})");
-        session.run(&append_delta(&selected, weight, is_new))?;
+        session.run(&append_delta(&selected, age, fill))?;
         Ok(())
     })
 }

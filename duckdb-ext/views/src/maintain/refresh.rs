@@ -3,10 +3,6 @@
 //! The query runs on another connection, in a snapshot taken between two batches. It leaves its
 //! difference from the stored rows in an in-memory database, and the mirror's thread applies that
 //! in a short transaction of its own.
-//!
-//! A *refreshed* view is recomputed at an interval, once it is *stale*: an input has changed. A
-//! *deferred* view is also computed that way for the first time. A *volatile* view can change
-//! without the mirror, for example because it reads another table, and so is always stale.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -126,7 +122,7 @@ impl MaterializedViews {
         if !is_behind(view) {
             return false;
         }
-        view.freshness = Freshness::new(view.freshness.version, true, Duration::ZERO);
+        view.freshness = Freshness::stale(view.freshness.version, Duration::ZERO);
         true
     }
 
@@ -335,7 +331,10 @@ impl Refresh {
             .max(self.started.elapsed());
         // An input may have changed again while the query ran.
         let is_stale = view.freshness.is_stale || view.is_volatile();
-        view.freshness = Freshness::new(Some(self.version), is_stale, pause);
+        view.freshness = Freshness {
+            is_stale,
+            ..Freshness::fresh(Some(self.version), pause)
+        };
         view.computed_at = Some(self.started);
         view.refresh_error = None;
         // A refresh that began earlier has read older rows, and does not count.
@@ -380,7 +379,7 @@ impl Refresh {
             views.resolver.replan(&mut views.list, connection, tables);
         }
         let view = &mut views.list[index];
-        view.freshness = Freshness::new(view.freshness.version, true, DEFAULT_INTERVAL);
+        view.freshness = Freshness::stale(view.freshness.version, DEFAULT_INTERVAL);
         view.refresh_error = Some(error.summary());
         view.overdue
             .take_if(|overdue| *overdue == OverdueRefresh::Running);

@@ -1,11 +1,8 @@
 //! The tables in a view's FROM clause.
-//!
-//! Each is a *source* of the join. In a plan's SQL, a numbered *placeholder* stands for its table.
-
-use serde_json::Value as Json;
 
 use super::error::{PlanError, PlanResult};
 use super::parser::Parser;
+use super::syntax::{Expression, Location};
 use maniac_model::sql::Sql;
 
 /// A table or an earlier view that a view can read.
@@ -29,7 +26,8 @@ pub enum Size {
     Table,
 }
 
-/// One occurrence of a table in a FROM clause.
+/// A *source* of a join: one occurrence of a table in a FROM clause. In the SQL of a plan, a
+/// numbered [`PLACEHOLDER`](super::select::PLACEHOLDER) stands for its table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FromItem {
     /// Empty for a table function over the sources before it, which has no placeholder.
@@ -44,18 +42,25 @@ pub struct FromItem {
 pub struct OuterJoin {
     /// The index of the source on the left side of the equalities.
     pub outer: usize,
-    /// The left and the right expression of each equality.
-    pub keys: Vec<(Sql, Sql)>,
+    pub keys: Vec<JoinKey>,
     /// The comparison of the equalities: `=` or `IS NOT DISTINCT FROM`.
     pub operator: &'static str,
 }
 
+/// The printed sides of an [`Equality`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct JoinKey {
+    pub outer: Sql,
+    pub inner: Sql,
+}
+
 /// An equality in the condition of a LEFT JOIN.
-pub struct Equality {
-    /// The index of the source that the left side reads.
+pub(crate) struct Equality {
+    /// The index of the source that `outer` reads.
     pub source: usize,
-    /// The expression over `source`, and then the one over the joined table.
-    pub sides: [Json; 2],
+    pub outer: Expression,
+    /// The expression over the joined table.
+    pub inner: Expression,
     pub is_null_safe: bool,
 }
 
@@ -76,11 +81,11 @@ impl FromItem {
 impl OuterJoin {
     /// Keeps the equalities with one left source, preferably one that is not itself outer-joined.
     /// Maintenance uses them to find the left rows that a changed right row affects.
-    pub fn new(
+    pub(crate) fn new(
         parser: &Parser<'_>,
         mut keys: Vec<Equality>,
         sources: &[FromItem],
-        node: &Json,
+        location: Location,
     ) -> PlanResult<OuterJoin> {
         keys.retain(|key| !sources[key.source].is_function());
         // All keys share one operator. If both kinds occur, keep those with `=`.
@@ -93,14 +98,16 @@ impl OuterJoin {
         let outer = outer.ok_or_else(|| {
             PlanError::not_incremental(
                 "a LEFT JOIN is incremental only if one of its conditions is an equality with a table before it",
-                node,
+                location,
             )
         })?;
 
         let mut printed = Vec::new();
         for key in keys.iter().filter(|key| key.source == outer) {
-            let [left, right] = &key.sides;
-            printed.push((parser.expression(left)?, parser.expression(right)?));
+            printed.push(JoinKey {
+                outer: parser.expression(&key.outer)?,
+                inner: parser.expression(&key.inner)?,
+            });
         }
         let operator = if is_null_safe {
             "IS NOT DISTINCT FROM"

@@ -1,26 +1,19 @@
-//! Plans a query as a single step.
-//!
-//! A *step* is one stored stage of a view. Its *joined rows* are the result of FROM and WHERE, and
-//! its `Shape` says how they become its rows: as they are, added to the state of *additive*
-//! aggregates, or by recomputing their groups. The *delta rules* maintain it from the changed rows
-//! of its inputs. The error `needs_steps` means that the query must be split into several steps.
-
-use serde_json::Value as Json;
+//! Plans a query as a single step: finds its [`JoinedRows`], and chooses their [`Shape`].
 
 use super::aggregation::{Aggregate, Aggregation};
 use super::calls::Calls;
 use super::column::{Column, null_row};
 use super::split::split;
 use super::step_plan::{Class, Cost, JoinedRows, Shape, StepPlan, substitute_tables};
-use crate::parse::error::{PlanError, PlanResult};
+use crate::parse::error::{PlanError, PlanResult, refuse};
 use crate::parse::from_item::Relation;
 use crate::parse::functions::Functions;
 use crate::parse::parser::Parser;
 use crate::parse::references::tables_in;
-use crate::parse::select::{self, Grouping, PLACEHOLDER, Select};
-use crate::parse::tree::{
-    self, has_table_function, items, normalized, operands, rename_tables, text,
-};
+use crate::parse::select::{self, Duplicates, Grouping, PLACEHOLDER, Select};
+use crate::parse::syntax::{Expression, Query, QueryKind, Statement};
+use crate::parse::tree::{self, has_table_function, normalized, rename_tables};
+use crate::parse::walk::NodeMut;
 use maniac_duckdb_host::{Executor, Row, TextRow};
 use maniac_model::error::{DatabaseCause, Error};
 use maniac_model::sql::{Joined, Sql, sql};
@@ -63,24 +56,30 @@ struct ResolvedQuery {
     foreign: Option<PlanError>,
 }
 
+/// A query whose tables and columns are resolved.
+pub(crate) struct Recomputation {
+    /// The plan that recomputes the whole query.
+    pub whole: StepPlan,
+    /// An error for the first table outside the mirror, which only a refresh can read.
+    pub foreign: Option<PlanError>,
+}
+
 impl Planner<'_> {
     /// Plans a generated query as a single step.
     pub fn step(&self, query: &Sql) -> PlanResult<StepPlan> {
         let statement = self.parser.read(query)?;
-        let (whole, _) = self.unplanned(&statement)?;
+        let whole = self.recomputation(&statement)?.whole;
         self.incremental(&statement, whole)
     }
 
     /// Plans the full recomputation of a generated query.
     pub fn whole(&self, query: &Sql) -> PlanResult<StepPlan> {
         let statement = self.parser.read(query)?;
-        let (whole, _) = self.unplanned(&statement)?;
-        Ok(whole)
+        Ok(self.recomputation(&statement)?.whole)
     }
 
-    /// Resolves the tables and the columns of a query, and plans its full recomputation. Also
-    /// returns an error for the first table that is not the mirror's, if there is one.
-    pub(crate) fn unplanned(&self, statement: &Json) -> PlanResult<(StepPlan, Option<PlanError>)> {
+    /// Resolves the tables and the columns of a query, and plans its full recomputation.
+    pub(crate) fn recomputation(&self, statement: &Statement) -> PlanResult<Recomputation> {
         let ResolvedQuery {
             query,
             reads,
@@ -107,7 +106,7 @@ impl Planner<'_> {
             (columns, _) => columns?,
         };
 
-        let plan = StepPlan {
+        let whole = StepPlan {
             class: Class::Whole,
             cost: Cost::Data,
             reason: String::new(),
@@ -118,19 +117,23 @@ impl Planner<'_> {
             shape: Shape::Whole,
             partitions: None,
         };
-        Ok((plan, foreign))
+        Ok(Recomputation { whole, foreign })
     }
 
-    /// Gives the result of `unplanned` its delta rules. The class is `Whole` if the query has one
+    /// Gives the plan of a recomputation its delta rules. The class is `Whole` if the query has one
     /// group, which every change would recompute.
-    pub fn incremental(&self, statement: &Json, whole: StepPlan) -> PlanResult<StepPlan> {
+    pub(crate) fn incremental(
+        &self,
+        statement: &Statement,
+        whole: StepPlan,
+    ) -> PlanResult<StepPlan> {
         let Strategy {
             mut reason,
             joined,
             shape,
             is_cross_join,
             is_single_group,
-        } = self.strategy(&statement["node"], &whole.columns)?;
+        } = self.strategy(&statement.node, &whole.columns)?;
         let class = match &shape {
             Shape::Groups { keys, .. } if keys.is_empty() => Class::Whole,
             Shape::Groups { .. } => Class::Groups,
@@ -176,8 +179,8 @@ impl Planner<'_> {
     }
 
     /// Chooses the joined rows and the shape for a SELECT or a union with these result columns.
-    fn strategy(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
-        if text(node, "type") != "SELECT_NODE" {
+    fn strategy(&self, node: &Query, columns: &[Column]) -> PlanResult<Strategy> {
+        if !matches!(node.kind, QueryKind::Select(_)) {
             return self.union(node, columns);
         }
         let select = self.select(node, columns)?;
@@ -237,11 +240,11 @@ impl Planner<'_> {
     }
 
     /// Plans a union of ungrouped SELECTs, each of which contributes its own joined rows.
-    fn union(&self, node: &Json, columns: &[Column]) -> PlanResult<Strategy> {
+    fn union(&self, node: &Query, columns: &[Column]) -> PlanResult<Strategy> {
         let mut parts = Vec::new();
         let mut joined = Vec::new();
         let mut is_cross_join = false;
-        let distinct = parts_of(node, &mut parts)?;
+        let duplicates = parts_of(node, &mut parts)?;
         for part in parts {
             let select = self.select(part, columns)?;
             if select.grouping != Grouping::None {
@@ -256,7 +259,7 @@ impl Planner<'_> {
             joined.push(joined_of(&select, row.collect()));
             is_cross_join |= select.is_cross_join;
         }
-        let (reason, shape) = if distinct {
+        let (reason, shape) = if duplicates == Duplicates::Remove {
             (
                 "duplicate rows are counted",
                 Shape::Aggregation(Aggregation::of_rows(columns)),
@@ -275,7 +278,7 @@ impl Planner<'_> {
 
     /// Analyzes a SELECT. LEFT JOIN keys are cast to the type in which the join compares them,
     /// because '1' and '01' may match the same number.
-    fn select(&self, node: &Json, columns: &[Column]) -> PlanResult<Select> {
+    fn select(&self, node: &Query, columns: &[Column]) -> PlanResult<Select> {
         let mut select = select::read(
             self.parser,
             self.functions,
@@ -283,20 +286,19 @@ impl Planner<'_> {
             node,
         )?;
         if select.items.len() != columns.len() || self.unnests_fields(&select)? {
-            return Err(PlanError::not_incremental(
+            return refuse(
                 "an expression that makes columns of its own is not incremental: name each",
-                node,
-            ));
+            );
         }
 
         // Find the types of both sides of each key, by selecting them in pairs.
-        let links = select
+        let outer_joins = select
             .sources
             .iter()
             .filter_map(|source| source.outer_join.as_ref());
-        let sides = links
+        let sides = outer_joins
             .flat_map(|outer_join| &outer_join.keys)
-            .flat_map(|(outer, inner)| [outer, inner])
+            .flat_map(|key| [&key.outer, &key.inner])
             .cloned();
         let joined = joined_of(&select, sides.collect());
         // Without a LEFT JOIN, there are no keys to cast.
@@ -304,18 +306,18 @@ impl Planner<'_> {
             return Ok(select);
         }
         let types = self.describe_joined(&joined)?;
-        let links = select
+        let outer_joins = select
             .sources
             .iter_mut()
             .filter_map(|source| source.outer_join.as_mut());
-        for ((_, inner), types) in links
+        for (key, types) in outer_joins
             .flat_map(|outer_join| &mut outer_join.keys)
             .zip(types.chunks(2))
         {
             if let [outer_column, inner_column] = types
                 && is_compared_as(&inner_column.data_type, &outer_column.data_type)
             {
-                *inner = sql!("CAST({} AS {})", *inner, outer_column.data_type);
+                key.inner = sql!("CAST({} AS {})", key.inner, outer_column.data_type);
             }
         }
         Ok(select)
@@ -328,7 +330,7 @@ impl Planner<'_> {
             .iter()
             .filter(|item| !item.is_aggregate)
             .map(|item| &item.tree);
-        let unnests = plain.filter(|tree| text(tree, "function_name") == "unnest");
+        let unnests = plain.filter(|tree| tree.as_call_of("unnest").is_some());
         let joined = joined_of(select, self.expressions(unnests)?);
         if joined.row.is_empty() {
             return Ok(false);
@@ -357,7 +359,7 @@ impl Planner<'_> {
 
     /// Replaces the mirror's tables with placeholders. Fails if the query reads a view that has
     /// stopped or that could form a cycle.
-    fn resolve_tables(&self, statement: &Json) -> PlanResult<ResolvedQuery> {
+    fn resolve_tables(&self, statement: &Statement) -> PlanResult<ResolvedQuery> {
         let tables = tables_in(statement);
         let mut reads = Vec::new();
         let mut foreign = None;
@@ -366,11 +368,12 @@ impl Planner<'_> {
             self.target.schema.to_ascii_lowercase(),
             self.target.display_name().to_ascii_lowercase(),
         ];
-        rename_tables(&mut named, &mut |prefix, name, node| {
+        let root = NodeMut::Query(&mut named.node);
+        rename_tables(root, &mut |prefix, name, location| {
             // A reference that `tables_in` has not listed names a WITH query.
             if !tables
                 .iter()
-                .any(|table| table.table == name && node["query_location"] == table.offset)
+                .any(|table| table.table == name && location.offset() == Some(table.offset))
             {
                 return Ok(None);
             }
@@ -384,7 +387,7 @@ impl Planner<'_> {
             match relation {
                 Some(Relation { from: None, .. }) => Err(PlanError::invalid(
                     format!("it reads {name}, which has stopped"),
-                    node,
+                    location,
                 )),
                 Some(relation) => {
                     reads.push(relation.name);
@@ -405,10 +408,10 @@ impl Planner<'_> {
                             .iter()
                             .any(|view| view.eq_ignore_ascii_case(name))
                     {
-                        return Err(PlanError::invalid(reason, node));
+                        return Err(PlanError::invalid(reason, location));
                     }
                     if foreign.is_none() {
-                        foreign = Some(PlanError::not_incremental(reason, node));
+                        foreign = Some(PlanError::not_incremental(reason, location));
                     }
                     Ok(None)
                 }
@@ -440,7 +443,10 @@ impl Planner<'_> {
         )
     }
 
-    fn expressions<'t>(&self, trees: impl Iterator<Item = &'t Json>) -> Result<Vec<Sql>, Error> {
+    fn expressions<'t>(
+        &self,
+        trees: impl Iterator<Item = &'t Expression>,
+    ) -> Result<Vec<Sql>, Error> {
         trees.map(|tree| self.parser.expression(tree)).collect()
     }
 
@@ -482,7 +488,7 @@ impl Planner<'_> {
 
         // A joined row has the keys, and then the arguments of the calls.
         let arguments = calls.arguments.clone();
-        let row: Vec<&Json> = keys
+        let row: Vec<&Expression> = keys
             .iter()
             .map(|index| &select.items[*index].tree)
             .chain(&arguments)
@@ -549,24 +555,19 @@ fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {
     }
 }
 
-/// Collects the SELECTs of a union. Returns true if the union removes duplicates.
-fn parts_of<'n>(node: &'n Json, parts: &mut Vec<&'n Json>) -> PlanResult<bool> {
-    if text(node, "type") == "SELECT_NODE" {
+/// Collects the SELECTs of a union.
+fn parts_of<'n>(node: &'n Query, parts: &mut Vec<&'n Query>) -> PlanResult<Duplicates> {
+    if matches!(node.kind, QueryKind::Select(_)) {
         parts.push(node);
-        return Ok(false);
+        return Ok(Duplicates::Keep);
     }
-    if text(node, "setop_type") != "UNION"
-        || !items(node, "modifiers").is_empty()
-        || !items(&node["cte_map"], "map").is_empty()
-    {
-        return Err(PlanError::needs_steps());
-    }
-    let distinct = node["setop_all"] != Json::Bool(true);
-    for side in operands(node) {
+    let union = node.as_plain_union().ok_or_else(PlanError::needs_steps)?;
+    let duplicates = Duplicates::of(union);
+    for side in union.operands() {
         // A UNION within a UNION ALL removes the duplicates of some parts only, so it needs a step.
-        if parts_of(side, parts)? && !distinct {
+        if parts_of(side, parts)? == Duplicates::Remove && duplicates == Duplicates::Keep {
             return Err(PlanError::needs_steps());
         }
     }
-    Ok(distinct)
+    Ok(duplicates)
 }
