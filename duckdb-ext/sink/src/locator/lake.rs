@@ -96,6 +96,9 @@ struct IndexedTable {
     scope: Option<HistoryScope>,
     /// For a history table, has the same rowids as `index`, under the hashes of all their values.
     by_values: LakeIndex,
+    /// True if the table may have committed rows that have kept their temporary rowids. They are in
+    /// no index.
+    has_temporary_rowids: bool,
     /// The state up to which the index has all rows.
     indexed: TableSnapshot,
     /// The number of entries when the index last had none of deleted rows.
@@ -213,6 +216,7 @@ impl LakeLocator {
 
         self.with_index(&lookup, |indexed, current| {
             let mut unconfirmed = lookup.index_new_rows(indexed, current)?;
+            unconfirmed.extend(lookup.compare_temporary_rowids(indexed)?);
             let by_key = lookup.candidates(indexed)?;
             let mut sorted_hashes = Vec::from_iter(value_hashes.values().copied());
             sorted_hashes.sort_unstable();
@@ -407,10 +411,6 @@ impl Lookup<'_> {
             let snapshot = indexed.indexed.snapshot;
             // An uncommitted row has no snapshot id, and counts as new.
             condition = sql!("coalesce(t.snapshot_id > {snapshot}, true)");
-            if self.scope.is_some() {
-                // A committed row that has kept its temporary rowid never enters the index.
-                condition = sql!("({condition} OR t.rowid > {MAX_COMMITTED_ROWID})");
-            }
             if self.existence != Keys::MayBeNew
                 && let Some(partitions) = indexed.partitions.written_after(snapshot)
             {
@@ -422,11 +422,25 @@ impl Lookup<'_> {
 
         indexed.index.add(new_rows.entries);
         indexed.by_values.add(new_rows.value_entries);
+        indexed.has_temporary_rowids |= new_rows.has_temporary_rowids;
         indexed.indexed = current;
         if !is_continued {
             indexed.swept_len = indexed.index.len();
         }
         Ok(new_rows.matches)
+    }
+
+    /// Returns those rows with temporary rowids that have a wanted key.
+    fn compare_temporary_rowids(&self, indexed: &mut IndexedTable) -> Result<Vec<i64>> {
+        if !indexed.has_temporary_rowids {
+            return Ok(Vec::new());
+        }
+        // This needs a statement of its own. With a second condition after OR, DuckDB would read
+        // all columns before it filters.
+        let is_temporary = sql!("t.rowid > {MAX_COMMITTED_ROWID}");
+        let compared = self.scan(&is_temporary, Purpose::Compare)?;
+        indexed.has_temporary_rowids = compared.has_temporary_rowids;
+        Ok(compared.matches)
     }
 
     /// Removes the entries of the rows that the table no longer has.

@@ -28,6 +28,7 @@ pub(crate) struct ScannedRows {
     pub count: usize,
     /// The rows with wanted keys.
     pub matches: Vec<i64>,
+    pub has_temporary_rowids: bool,
     pub entries: NewEntries,
     /// For a history table, the same rows under the hashes of all their values.
     pub value_entries: NewEntries,
@@ -81,7 +82,9 @@ impl RowFilter for LakeScan {
         rows.matches.append(&mut matches);
         for (rowid, hash) in rowids.iter().zip(hashes) {
             // An uncommitted row has a temporary rowid, which must not enter the index.
-            if self.purpose == Purpose::Index && *rowid <= MAX_COMMITTED_ROWID {
+            if *rowid > MAX_COMMITTED_ROWID {
+                rows.has_temporary_rowids = true;
+            } else if self.purpose == Purpose::Index {
                 rows.entries.push(*rowid, KeyHash::new(hash));
             }
         }
