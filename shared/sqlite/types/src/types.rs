@@ -27,6 +27,10 @@ const GEOMETRIES: [&str; 14] = [
 ];
 
 /// Types that mirrors use. Every value of SQLite fits VARCHAR.
+///
+/// A new type must be added wherever `Uuid` or `"uuid"` occurs. A default applies to it without a
+/// warning in these files of duckdb-ext/: `host/src/vector_copy.rs`, `translate/src/table.rs`,
+/// `sink/src/native/in_place.rs` and `views/src/plan/affected_keys.rs`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "the variants are named after DuckDB's types")]
 pub enum ColumnType {
