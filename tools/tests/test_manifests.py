@@ -25,8 +25,13 @@ class Manifests(unittest.TestCase):
             if len(modules) > 1:
                 self.assertIn("autotests = false", manifest.read_text(), manifest)
                 declared = re.findall(r"^mod (\w+);", (tests / "main.rs").read_text(), re.MULTILINE)
+                targets = re.findall(
+                    r'^path = "tests/(\w+).rs"', manifest.read_text(), re.MULTILINE
+                )
                 self.assertEqual(
-                    modules - {"main"}, set(declared), f"declare each file in {tests}/main.rs"
+                    modules - {"main", *targets},
+                    set(declared),
+                    f"declare each file in {tests}/main.rs",
                 )
             for folder in tests.glob("*/mod.rs"):
                 declared = re.findall(r"^(?:pub )?mod (\w+);", folder.read_text(), re.MULTILINE)
