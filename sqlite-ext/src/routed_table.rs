@@ -1,7 +1,7 @@
 //! The virtual tables through which routed queries return their rows.
 //!
 //! Drivers convert values by their declared types, so a connection gets one table for each list of
-//! types. Its arguments are the query, the [signature](maniac_router::signature) that its columns
+//! types. Its arguments are the query, the [signature] that its columns
 //! had when it was rewritten, and its packed parameters.
 
 #![allow(unsafe_code)]

@@ -1,6 +1,6 @@
 //! Writes a mirror's tables to a DuckDB database, a DuckLake, or both.
 //!
-//! An applier calls [`open`] and then uses the [`Sink`] trait. A feature that only one kind of sink
+//! An applier calls [`open()`] and then uses the [`Sink`] trait. A feature that only one kind of sink
 //! has reaches it through [`downcast`] or [`sharing`]. docs/design/plans.md#add-a-sink lists
 //! the steps for a new kind.
 //!

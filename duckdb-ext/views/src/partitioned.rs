@@ -1,7 +1,7 @@
 //! Makes the result of a view a real, partitioned table of a lake.
 //!
 //! Users normally read a SQL view that projects the last step of a
-//! [`Graph`](crate::plan::graph::Graph), which is called `_t0` there. Partitions need a table
+//! [`Graph`], which is called `_t0` there. Partitions need a table
 //! instead.
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Shares the times of queries in SQLite among a process's connections. A web application opens
 //! one for each request, and would otherwise repeat each estimate that is too low.
 //!
-//! Each time is kept as a ratio to the estimate from the query's [`Work`](maniac_route::Work).
+//! Each time is kept as a ratio to the estimate from the query's [`Work`].
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};

@@ -61,7 +61,7 @@ pub(crate) fn print(
     view.finish()
 }
 
-/// Prints the numbers of changed rows by table, for the same kind of query as [`print`].
+/// Prints the numbers of changed rows by table, for the same kind of query as [`print()`].
 pub(crate) fn print_stat(
     output: Output,
     session: &Session,

@@ -87,7 +87,7 @@ impl MaintenanceState {
     }
 }
 
-/// Implements [`crate::Maintain::maintain`]. `views` names the auxiliary tables to compact, and
+/// Runs the requested steps of maintenance. `views` names the auxiliary tables to compact, and
 /// `version` is the applied version, with which new snapshots are labelled.
 pub(crate) fn run(
     lake: &mut LakeConnection,

@@ -11,7 +11,7 @@
 //! the same transaction that trims the delta. A reader therefore always sees a matching view and
 //! delta, however far the lake has advanced.
 //!
-//! This describes rowid tables. See [`marks`](super::marks) for other keys.
+//! This describes rowid tables. See [`marks`] for other keys.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Builds the statements that create and update the backing table of one view.
 //!
-//! Changes arrive as a delta of [`JoinedRows`](super::step_plan::JoinedRows). `DELTA` passes the
+//! Changes arrive as a delta of [`JoinedRows`]. `DELTA` passes the
 //! step's own change on to its readers.
 
 use super::affected_keys::{AffectedKeys, same};

@@ -20,7 +20,7 @@
 mod bases;
 mod diff;
 mod key;
-mod matching;
+pub(crate) mod matching;
 mod options;
 mod plan;
 mod relocation;

@@ -1,4 +1,4 @@
-//! Translates the lookups of a [`Query`](super::query::Query) into [`Link`](crate::link::Link)s
+//! Translates the lookups of a [`Query`] into [`Link`]s
 //! between rows of the source.
 
 use maniac_sql::sql;
