@@ -2,7 +2,7 @@
 //!
 //! The statements for SQLite and for DuckDB are both built by [`sql!`], and are run as [`AsSql`].
 //! The two dialects quote names and strings alike. Other values are left to the crates that know a
-//! dialect.
+//! dialect. A [`Name`] holds an unquoted name, and compares as SQL does.
 //!
 //! ```
 //! use maniac_sql::{Joined, ident, literal, sql};
@@ -26,11 +26,15 @@
 
 #![warn(missing_docs)]
 
+mod name;
+
 use std::borrow::{Borrow, Cow};
 use std::fmt::{self, Write};
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
+
+pub use name::Name;
 
 /// Builds [`Sql`] as `format!` builds a string. Every argument must be a [`SqlPart`].
 #[macro_export]
