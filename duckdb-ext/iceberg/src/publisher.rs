@@ -11,7 +11,7 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
-use maniac_sink::{Connection, Pins, state};
+use maniac_sink::{Connection, FilePins, state};
 
 use crate::commit::{Commit, TableState};
 use crate::contents::{Builder, Relation, Rows};
@@ -24,7 +24,7 @@ use crate::table::History;
 /// What a publication shows.
 ///
 /// A *publication* writes Iceberg metadata for the current state of a mirror's tables. It adds
-/// [`Pins`] for the files that it refers to, so that DuckLake's cleanup spares them.
+/// [`FilePins`] for the files that it refers to, so that DuckLake's cleanup spares them.
 pub struct Publication {
     /// The source's version that the lake has.
     pub version: Version,
@@ -70,7 +70,7 @@ impl Publisher {
             return Ok(None);
         };
         // A lake without a table of pins has never been published.
-        let was_published = match Pins::find(session, target) {
+        let was_published = match FilePins::find(session, target) {
             Some(catalog) => is_published(session, &catalog, &target.schema)?,
             None => false,
         };
@@ -124,7 +124,7 @@ impl Publisher {
         let state = self.state.insert(state);
 
         state.list(connection, &self.listing);
-        let pins = Pins {
+        let pins = FilePins {
             session: &connection.session,
             catalog: &state.lake.catalog,
         };
@@ -226,7 +226,7 @@ impl Published {
                 .chain(table.entries().map(|entry| &entry.file))
                 .chain(&table.history.metadata);
             needed
-                .map(FileLocation::pin)
+                .map(FileLocation::file_pin)
                 .any(|(path, is_own)| is_own && !files.contains(path))
         })
     }

@@ -1,9 +1,9 @@
 //! Keeps the publisher's state in three tables beside DuckLake's own, in the lake's catalog. One
 //! transaction therefore publishes all tables and pins their files. docs/format.md describes them.
 //!
-//! The `last_sequence` of a [pin](maniac_sink::Pins) is that of the last snapshot that needs the
-//! file, or NULL while later ones may share it. The pin of a current manifest also stores its
-//! contents.
+//! The `last_sequence` of a [file pin](maniac_sink::FilePins) is that of the last snapshot that
+//! needs the file, or NULL while later ones may share it. The pin of a current manifest also stores
+//! its contents.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use maniac_base::{Kind, Version};
 use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, literal, literals, sql};
-use maniac_sink::Pins;
+use maniac_sink::FilePins;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -51,8 +51,8 @@ pub(crate) fn is_published(session: &Session, catalog: &Sql, schema: &str) -> Re
 }
 
 impl Records<'_> {
-    fn pins(&self) -> Pins<'_> {
-        Pins {
+    fn pins(&self) -> FilePins<'_> {
+        FilePins {
             session: self.session,
             catalog: &self.lake.catalog,
         }
@@ -136,7 +136,7 @@ impl Records<'_> {
         }
         let manifests = select(
             "table_name, manifest",
-            Pins::TABLE,
+            FilePins::TABLE,
             " AND manifest IS NOT NULL",
         )?;
         for mut row in manifests {
@@ -187,7 +187,7 @@ impl Records<'_> {
         } = self.lake;
         let after = &commit.state;
         let name = literal(name);
-        let pins = sql!("{catalog}.{}", Pins::TABLE);
+        let pins = sql!("{catalog}.{}", FilePins::TABLE);
         let of_table = sql!("schema_id = {schema_id} AND table_name = {name}");
         let old = current_files(before, hint);
         let new = current_files(after, hint);
@@ -228,7 +228,7 @@ impl Records<'_> {
         }
         for file in &commit.snapshot_files {
             let last_sequence = sql!("{}", after.history.last_sequence);
-            rows.push(row(file.pin(), last_sequence, Sql::new("NULL")));
+            rows.push(row(file.file_pin(), last_sequence, Sql::new("NULL")));
         }
         if !rows.is_empty() {
             self.run(sql!(
@@ -267,7 +267,7 @@ impl Records<'_> {
         let tracked = self.session.query(&sql!(
             "SELECT path FROM {catalog}.{} WHERE schema_id = {schema_id} \
              UNION ALL SELECT path FROM {catalog}.ducklake_files_scheduled_for_deletion",
-            Pins::TABLE
+            FilePins::TABLE
         ))?;
         let tracked: HashSet<String> = tracked.into_iter().flatten().flatten().collect();
         files.retain(|file| !tracked.contains(file));
@@ -286,13 +286,13 @@ fn current_files<'s>(
 ) -> HashMap<(&'s str, bool), Option<&'s Manifest>> {
     let mut files = HashMap::new();
     for manifest in &state.manifests {
-        files.insert(manifest.file.pin(), Some(&**manifest));
+        files.insert(manifest.file.file_pin(), Some(&**manifest));
     }
     for entry in state.entries() {
-        files.insert(entry.file.pin(), None);
+        files.insert(entry.file.file_pin(), None);
     }
     if state.history.table.is_some() {
-        files.insert(hint.pin(), None);
+        files.insert(hint.file_pin(), None);
     }
     files
 }

@@ -38,7 +38,7 @@ pub(crate) enum FileLocation {
 
 impl FileLocation {
     /// Returns the path under which the file is pinned, and whether it is an own file.
-    pub(crate) fn pin(&self) -> (&str, bool) {
+    pub(crate) fn file_pin(&self) -> (&str, bool) {
         match self {
             FileLocation::Lake(path) => (path.rsplit('/').next().unwrap_or_default(), false),
             FileLocation::Own(path) => (path, true),

@@ -1,7 +1,7 @@
 //! Writes a mirror's tables to a DuckDB database, a DuckLake, or both.
 //!
-//! An applier calls [`open()`] and then uses the [`Sink`] trait. A feature that only one kind of sink
-//! has reaches it through [`downcast`] or [`sharing`]. docs/design/plans.md#add-a-sink lists
+//! An applier calls [`open()`] and then uses the [`Sink`] trait. A feature that only one kind of
+//! sink has reaches it through [`downcast`] or [`sharing`]. docs/design/plans.md#add-a-sink lists
 //! the steps for a new kind.
 //!
 //! A [`Target`] names the database and the schema, and a [`Connection`] is the session that writes
@@ -84,7 +84,7 @@ pub use catalog_location::CatalogLocation;
 pub use connection::{Connection, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    AUTHOR, CatalogFiles, DuckLakeSink, Pins, prepare_catalog, reuse, snapshot_at_version,
+    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, prepare_catalog, reuse, snapshot_at_version,
     starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};

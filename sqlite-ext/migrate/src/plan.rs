@@ -43,7 +43,7 @@ pub(crate) struct Plan {
     pub changed: BTreeSet<String>,
     pub links: Vec<Link>,
     /// The rows that take part in every run.
-    pub pinned: Vec<Selection>,
+    pub mandatory: Vec<Selection>,
     pub foreign_keys: Vec<CheckedKey>,
     /// An empty database in memory with the source's schema.
     pub scratch: Connection,
@@ -101,7 +101,7 @@ impl Plan {
             sources,
             detached: mut changed,
             links,
-            pinned,
+            mandatory,
             bounded,
             warnings,
             ..
@@ -124,7 +124,7 @@ impl Plan {
             outputs,
             changed,
             links,
-            pinned,
+            mandatory,
             foreign_keys,
             scratch,
             bounded,
@@ -184,7 +184,7 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
         let sources = table.sources();
         let is_whole = sources.iter().all(|source| {
             analysis
-                .pinned
+                .mandatory
                 .contains(&Selection::of(source, Extent::All))
         });
         // The rowids that SQLite assigns differ between runs, unless each run has all rows.

@@ -1,6 +1,6 @@
 //! Follows a plan's links through the source, from changed rows to the rows that are related.
 //!
-//! A *slice* is a set of rows that includes the plan's pinned rows, and all rows that its rows
+//! A *slice* is a set of rows that includes the plan's mandatory rows, and all rows that its rows
 //! need. The script's result on a slice is a part of its result on the whole source.
 
 use std::collections::BTreeMap;
@@ -80,9 +80,9 @@ pub(crate) fn slice<'p>(
     mut rows: RowSet<'p>,
 ) -> Result<RowSet<'p>> {
     for db in snapshots {
-        for pinned in &plan.pinned {
+        for mandatory in &plan.mandatory {
             // The condition "1" selects all of these rows, and needs no parameters.
-            select(plan, db, pinned, "1", &[], &mut rows)?;
+            select(plan, db, mandatory, "1", &[], &mut rows)?;
         }
     }
     close(plan, snapshots, rows, |link| (&link.from, &link.to))

@@ -42,7 +42,7 @@ pub struct ForkedMirror {
     views: MaterializedViews,
     tables: Vec<(MirrorTable, Fork)>,
     /// Keeps the forks alive until the overlays that read them exist.
-    _pin: Arc<()>,
+    _guard: Arc<()>,
 }
 
 /// Freezes a mirror's tables for the overlay that will be created in the schema `reader`. The
@@ -74,13 +74,13 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         .collect();
 
     // The forks stay alive while this token does, which is until their overlays exist.
-    let pin = Arc::new(());
+    let guard = Arc::new(());
     let forked = applier.transaction(|cx| {
         // Writing the unchanged version fails if another process has taken the mirror over.
         state::write_version(cx.sink.connection(), cx.state.version)?;
         let mut forks = Vec::new();
         for table in &tables {
-            let fork = sharing(cx.sink)?.fork(table, reader, &pin)?;
+            let fork = sharing(cx.sink)?.fork(table, reader, &guard)?;
             forks.push((table.clone(), fork));
         }
         cx.set_commit_message(&format!("forked for {reader}"))?;
@@ -103,7 +103,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
             .views
             .as_queries(&applier.connection().target),
         tables,
-        _pin: pin,
+        _guard: guard,
     })
 }
 

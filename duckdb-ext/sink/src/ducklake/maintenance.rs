@@ -14,10 +14,10 @@ use super::cold::move_file;
 use super::compaction::{self, Compaction, MANY_FILES};
 use super::connection::LakeConnection;
 use super::expiry::Expiry;
+use super::file_pins::FilePins;
 use super::file_size::FileSizes;
 use super::files::{current_files, key_of};
 use super::metadata::MetadataWriter;
-use super::pins::Pins;
 use super::reinsert::CompactedTable;
 use super::settings;
 use super::statistics;
@@ -361,8 +361,8 @@ impl MaintenanceRun<'_> {
         } = &self.lake.connection;
 
         // Keep the cleanup away from files that Iceberg snapshots or running queries need.
-        if let Some(catalog) = Pins::find(session, target) {
-            Pins {
+        if let Some(catalog) = FilePins::find(session, target) {
+            FilePins {
                 session,
                 catalog: &catalog,
             }

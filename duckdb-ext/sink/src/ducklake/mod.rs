@@ -9,7 +9,7 @@
 //!     file_size         decides the size of new files
 //!     cold              moves the old files of a tiered mirror
 //!     expiry            chooses the snapshots that expire
-//!     pins              keeps the files that Iceberg snapshots need
+//!     file_pins         keeps the files that Iceberg snapshots need
 //!     statistics        corrects row counts, and deletes the statistics of superseded files
 //!   layout              restores the partitions and the sort order of a mapping
 //!   reuse               reloads a table without replacing it
@@ -28,12 +28,12 @@ mod compaction;
 mod connection;
 mod contention;
 mod expiry;
+mod file_pins;
 mod file_size;
 mod files;
 mod layout;
 mod maintenance;
 pub(crate) mod metadata;
-mod pins;
 mod process_lock;
 mod reinsert;
 pub mod reuse;
@@ -45,9 +45,9 @@ mod statistics;
 pub mod upgrade;
 
 pub use contention::starvation_advice;
+pub use file_pins::FilePins;
 pub use files::CatalogFiles;
 pub use metadata::AUTHOR;
-pub use pins::Pins;
 pub use sink::DuckLakeSink;
 pub use snapshots::snapshot_at_version;
 pub use sqlite_catalog::prepare_catalog;

@@ -3,10 +3,11 @@
 //!
 //! ```text
 //!   statement ─ syntax, resolve ─▶ query ─ row_wise, actions, lookups ─▶ links, lineage
-//!                     └───────── not row by row ──────────┴─▶ its tables are pinned
+//!                     └───────── not row by row ──────────┴─▶ its tables are mandatory
 //! ```
 //!
-//! Pinned rows take part in every run of the script, so any statement on them has its exact result.
+//! *Mandatory* rows take part in every run of the script, so any statement on them has its exact
+//! result.
 
 mod actions;
 mod catalog;
@@ -75,10 +76,10 @@ pub(crate) struct Analysis {
     /// The tables that are written while foreign keys are enforced.
     pub enforced: BTreeSet<String>,
     pub links: Vec<Link>,
-    pub pinned: Vec<Selection>,
+    pub mandatory: Vec<Selection>,
     pub bounded: Vec<Bounded>,
     pub warnings: Vec<String>,
-    /// The tables that the previous statement has pinned, if it was an INSERT of constants.
+    /// The tables that the previous statement has made mandatory, if it was an INSERT of constants.
     last_insert: Option<BTreeSet<String>>,
 }
 
@@ -128,8 +129,8 @@ impl Analysis {
         }
     }
 
-    /// Pins the resulting tables whose rows cannot be found again without their random values.
-    /// `db` has the schema after the script.
+    /// Makes those resulting tables mandatory whose rows cannot be found again without their random
+    /// values. `db` has the schema after the script.
     pub(crate) fn finish(&mut self, db: &Connection) -> Result<()> {
         let keys = r#"SELECT i.name, lower(c.name), c."notnull" OR i.origin = 'pk'
             FROM pragma_index_list(?1) i, pragma_index_info(i.name) k LEFT JOIN pragma_table_info(?1) c ON c.name = k.name
@@ -169,7 +170,7 @@ impl Analysis {
             if !has_key && (table.rowid.is_none() || lineage.is_renumbered) {
                 let reason = "it stores random values in a table that has no other unique key";
                 for source in &lineage.sources() {
-                    self.pin(source, "the script".into(), reason, Usage::Data);
+                    self.make_mandatory(source, "the script".into(), reason, Usage::Data);
                 }
             }
         }
@@ -272,7 +273,7 @@ impl Analysis {
     }
 
     /// Analyzes a statement that writes rows of `table`. `last_insert` has the tables that the
-    /// previous statement has pinned, if that was an INSERT of constants.
+    /// previous statement has made mandatory, if that was an INSERT of constants.
     fn write(
         &mut self,
         db: &Connection,
@@ -293,7 +294,8 @@ impl Analysis {
         self.trace(db, statement, table, program, last_insert)
     }
 
-    /// Follows a write to `target` row by row if that is possible, and otherwise pins its tables.
+    /// Follows a write to `target` row by row if that is possible, and otherwise makes its tables
+    /// mandatory.
     fn trace(
         &mut self,
         db: &Connection,
@@ -314,8 +316,8 @@ impl Analysis {
             .any(|name| program.functions.contains(*name));
         if reads_last_write {
             let reason = "changes() and last_insert_rowid() can only follow an INSERT with VALUES";
-            let pinned_by_insert = last_insert.ok_or_else(|| statement.refuse(reason))?;
-            program.opened.extend(pinned_by_insert);
+            let mandatory_for_insert = last_insert.ok_or_else(|| statement.refuse(reason))?;
+            program.opened.extend(mandatory_for_insert);
         }
 
         let traced = if names.contains(COUNTERS) {
@@ -328,7 +330,9 @@ impl Analysis {
         };
         let (links, tables) = match traced {
             Ok(traced) => traced,
-            Err(reason) => return self.pin_tables(db, statement, target, program, reason),
+            Err(reason) => {
+                return self.make_tables_mandatory(db, statement, target, program, reason);
+            }
         };
 
         self.sources
@@ -354,9 +358,9 @@ impl Analysis {
         Ok(())
     }
 
-    /// Pins all rows that a statement reads or writes.
+    /// Makes all rows mandatory that a statement reads or writes.
     /// `reason` says why it cannot be traced row by row.
-    fn pin_tables(
+    fn make_tables_mandatory(
         &mut self,
         db: &Connection,
         statement: &Statement,
@@ -383,7 +387,7 @@ impl Analysis {
                 Usage::Data
             };
             for source in lineage.sources() {
-                self.pin(&source, statement.describe(), reason, usage);
+                self.make_mandatory(&source, statement.describe(), reason, usage);
                 sources.insert(source);
             }
         }
@@ -391,7 +395,8 @@ impl Analysis {
             return Err(statement.refuse(USES_RANDOM));
         }
 
-        // The rows of a written table may now depend on any of the pinned rows. So they are free.
+        // The rows of a written table may now depend on any of the mandatory rows. So they are
+        // free.
         let origins = Vec::from_iter(sources.into_iter().map(|source| Origin {
             source,
             ..Origin::default()
@@ -416,10 +421,10 @@ impl Analysis {
 
     /// Makes all rows of a table take part in every run. `statement` and `reason` are for the
     /// message if they are too many.
-    fn pin(&mut self, source: &str, statement: String, reason: Reason, usage: Usage) {
+    fn make_mandatory(&mut self, source: &str, statement: String, reason: Reason, usage: Usage) {
         let rows = Selection::of(source, Extent::All);
-        if !self.pinned.contains(&rows) {
-            self.pinned.push(rows.clone());
+        if !self.mandatory.contains(&rows) {
+            self.mandatory.push(rows.clone());
             self.bounded.push(Bounded {
                 rows,
                 statement,
@@ -446,9 +451,9 @@ impl Analysis {
                     && let Some(source_id) = origin.columns.get(&id.name)
                 {
                     let largest = Extent::Largest(source_id.clone());
-                    self.pinned.push(Selection::of(&origin.source, largest));
+                    self.mandatory.push(Selection::of(&origin.source, largest));
                 } else {
-                    self.pin(
+                    self.make_mandatory(
                         &origin.source,
                         statement.describe(),
                         USES_COUNTERS,

@@ -1,8 +1,8 @@
 //! Keeps the files that published Iceberg snapshots need from being deleted.
 //!
 //! DuckLake deletes a file some time after it was scheduled for deletion. To hold a pinned file,
-//! its time in that schedule is set to the far future. The [`Pins`] of all mirrors are in one table
-//! in the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
+//! its time in that schedule is set to the far future. The [`FilePins`] of all mirrors are in one
+//! table in the lake's catalog, because any mirror's `clean` step deletes files of the whole lake.
 
 use maniac_duckdb_host::{Session, columns};
 use maniac_model::error::Result;
@@ -16,30 +16,36 @@ const NEVER: &str = "TIMESTAMPTZ '9999-01-01 00:00:00+00'";
 
 /// The pins in a lake's catalog. Methods fail if DuckDB rejects a statement.
 ///
-/// A *pin* is a row which says that a mirror's Iceberg metadata refers to a file, and so keeps that
-/// file from being deleted. An *own* file (`is_own = 1`) is one that Maniac wrote for Iceberg, and
-/// that DuckLake does not know. A pin names an own file by its path relative to the lake's data
+/// A *file pin* is a row which says that a mirror's Iceberg metadata refers to a file, and so keeps
+/// that file from being deleted. An *own* file (`is_own = 1`) is one that Maniac wrote for Iceberg,
+/// and that DuckLake does not know. A pin names an own file by its path relative to the lake's data
 /// path, and a file of the lake by its base name.
-pub struct Pins<'p> {
+pub struct FilePins<'p> {
     /// The session on which statements run.
     pub session: &'p Session,
     /// The database that holds the catalog's tables.
     pub catalog: &'p Sql,
 }
 
-impl Pins<'_> {
+impl FilePins<'_> {
     /// The name of the table of pins. docs/format.md describes its columns.
     pub const TABLE: &'static str = "maniac_iceberg_files";
 
     /// Returns the database that holds a lake's catalog, if that has a table of pins.
     pub fn find(session: &Session, target: &Target) -> Option<Sql> {
         let location = target.location.as_ref()?;
-        let has_pins = columns(session, &location.catalog, &location.schema, Pins::TABLE).is_some();
+        let has_pins = columns(
+            session,
+            &location.catalog,
+            &location.schema,
+            FilePins::TABLE,
+        )
+        .is_some();
         has_pins.then(|| location.prefix())
     }
 
     fn table(&self) -> Sql {
-        sql!("{}.{}", self.catalog, Pins::TABLE)
+        sql!("{}.{}", self.catalog, FilePins::TABLE)
     }
 
     /// Creates the table if it does not exist.
