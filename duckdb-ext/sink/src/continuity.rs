@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!   snapshots   ..  s        s+1  s+2       s+3
-//!                   baseline      own mark  newest: the next baseline
+//!                   baseline      own token newest: the next baseline
 //! ```
 //!
 //! A catalog on a server can go back, and other clients can then reuse the snapshot ids. So a check
 //! looks for the *baseline*, the newest snapshot of the previous check, by its id and its time. It
-//! looks for the mirror's last commit by a unique mark in its `extra_info`. It reads no snapshot
+//! looks for the mirror's last commit by a unique *token* in its `extra_info`. It reads no snapshot
 //! before the baseline.
 //!
 //! A catalog in a file is replaced while the lake is detached, so its check looks for a new attach.
@@ -79,10 +79,10 @@ pub struct Continuity {
     transactions: u64,
     /// The start of the current transaction, in Unix milliseconds.
     began_ms: i64,
-    /// True if the current transaction has a mark, and so may create a snapshot.
+    /// True if the current transaction has a token, and so may create a snapshot.
     is_marked: bool,
-    /// The mark of a commit that no check has seen yet.
-    unseen_mark: Option<String>,
+    /// The token of a commit that no check has seen yet.
+    unseen_token: Option<String>,
     /// True after a failure, until the files have been checked.
     is_in_doubt: bool,
     discontinuity: Option<Discontinuity>,
@@ -94,8 +94,8 @@ pub struct Continuity {
 struct RecentSnapshots {
     /// The snapshots in the order of their ids.
     snapshots: Vec<Snapshot>,
-    /// True if a snapshot after the first requested id has the unseen mark.
-    has_mark: bool,
+    /// True if a snapshot after the first requested id has the unseen token.
+    has_token: bool,
 }
 
 impl Continuity {
@@ -119,7 +119,7 @@ impl Continuity {
             transactions: 0,
             began_ms: 0,
             is_marked: false,
-            unseen_mark: None,
+            unseen_token: None,
             is_in_doubt: false,
             discontinuity: None,
             has_lost_ids: false,
@@ -178,7 +178,7 @@ impl Continuity {
             self.baseline = self.newest(session)?;
             self.has_lost_ids = false;
         }
-        self.unseen_mark = None;
+        self.unseen_token = None;
         self.is_in_doubt = false;
         self.discontinuity = None;
         Ok(())
@@ -243,7 +243,7 @@ impl Continuity {
     }
 
     /// Returns true if an applier has written to the mirror that attached later than this one. A
-    /// catalog in a file has no marks that could rule that out, so the result is then true.
+    /// catalog in a file has no tokens that could rule that out, so the result is then true.
     ///
     /// # Errors
     /// Fails if the catalog cannot be read.
@@ -268,18 +268,18 @@ impl Continuity {
     }
 
     /// Returns the members to add to the current transaction's `extra_info`. A catalog in a file is
-    /// checked by its attach, and needs no mark.
-    pub(crate) fn mark_transaction(&mut self) -> String {
+    /// checked by its attach, and needs no token.
+    pub(crate) fn issue_token(&mut self) -> String {
         self.is_marked = true;
         if self.is_on_server {
-            self.mark()
+            self.token()
         } else {
             String::new()
         }
     }
 
     /// Returns the JSON members that identify the current transaction among those of all appliers.
-    fn mark(&self) -> String {
+    fn token(&self) -> String {
         format!(
             ", \"attached_ms\": {}, \"transaction\": \"{}\"",
             self.attached_ms, self.transactions
@@ -293,7 +293,7 @@ impl Continuity {
         session: &Session,
         commit: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        // Only a transaction with a mark may create a snapshot, so any other has nothing to prove.
+        // Only a transaction with a token may create a snapshot, so any other has nothing to prove.
         if !self.is_marked {
             return commit();
         }
@@ -313,9 +313,9 @@ impl Continuity {
             return Err(error);
         }
 
-        // A transaction without changes creates no snapshot, so there is no mark to look for.
+        // A transaction without changes creates no snapshot, so there is no token to look for.
         let is_empty = self.last_committed(session).ok() == Some(committed_before);
-        self.unseen_mark = if is_empty { None } else { Some(self.mark()) };
+        self.unseen_token = if is_empty { None } else { Some(self.token()) };
         Ok(())
     }
 
@@ -392,7 +392,7 @@ impl Continuity {
         let baseline = self.baseline;
         let RecentSnapshots {
             snapshots,
-            has_mark,
+            has_token,
         } = self.snapshots_from(session, baseline.id)?;
         let listed_baseline = snapshots.first().filter(|first| first.id == baseline.id);
 
@@ -404,11 +404,11 @@ impl Continuity {
             _ => return self.classify_set_back(session).map(Some),
         };
 
-        // The mark proves the last commit. If no commit is waiting for proof, the baseline is
+        // The token proves the last commit. If no commit is waiting for proof, the baseline is
         // enough.
-        if has_mark || (listed_baseline.is_some() && self.unseen_mark.is_none()) {
+        if has_token || (listed_baseline.is_some() && self.unseen_token.is_none()) {
             self.baseline = *newest;
-            self.unseen_mark = None;
+            self.unseen_token = None;
             return Ok(None);
         }
 
@@ -423,36 +423,36 @@ impl Continuity {
 
     /// Finds out whether the mirror's last commit has landed in a catalog that had gone back.
     fn classify_set_back(&self, session: &Session) -> Result<Discontinuity> {
-        if let Some(mark) = &self.unseen_mark
-            && self.has_label(session, mark, &Sql::new("true"))?
+        if let Some(token) = &self.unseen_token
+            && self.has_label(session, token, &Sql::new("true"))?
         {
             return Ok(Discontinuity::Spliced);
         }
         Ok(Discontinuity::SetBack)
     }
 
-    /// Returns the snapshots from `first` on in order, and whether one has the unseen mark.
+    /// Returns the snapshots from `first` on in order, and whether one has the unseen token.
     fn snapshots_from(&self, session: &Session, first: i64) -> Result<RecentSnapshots> {
         let catalog = &self.files.catalog;
-        // Without an unseen mark, the search for NULL matches no snapshot.
-        let mark = self
-            .unseen_mark
+        // Without an unseen token, the search for NULL matches no snapshot.
+        let token = self
+            .unseen_token
             .as_deref()
             .map_or(Sql::new("NULL"), literal);
         let rows = session.query(&sql!(
             "SELECT snapshot_id::VARCHAR, epoch_us(snapshot_time)::VARCHAR, schema_version::VARCHAR, \
              next_catalog_id::VARCHAR, next_file_id::VARCHAR FROM {catalog}.ducklake_snapshot WHERE snapshot_id >= {first} \
              UNION ALL SELECT NULL, NULL, NULL, NULL, NULL FROM {catalog}.ducklake_snapshot_changes \
-             WHERE snapshot_id > {first} AND instr(commit_extra_info, {mark}) > 0 AND instr(commit_extra_info, {}) > 0",
+             WHERE snapshot_id > {first} AND instr(commit_extra_info, {token}) > 0 AND instr(commit_extra_info, {}) > 0",
             literal(&self.label)
         ))?;
 
         let mut snapshots = Vec::new();
-        let mut has_mark = false;
+        let mut has_token = false;
         for mut row in rows.into_iter().map(Row::from) {
-            // The second half of the query reports the mark as a row of NULLs.
+            // The second half of the query reports the token as a row of NULLs.
             let Some(id) = row.optional()? else {
-                has_mark = true;
+                has_token = true;
                 continue;
             };
             snapshots.push(Snapshot {
@@ -466,7 +466,7 @@ impl Continuity {
         snapshots.sort_by_key(|snapshot| snapshot.id);
         Ok(RecentSnapshots {
             snapshots,
-            has_mark,
+            has_token,
         })
     }
 

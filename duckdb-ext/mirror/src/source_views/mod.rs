@@ -26,9 +26,9 @@ use crate::source_views::profiles::{ViewInputs, ViewProfiles};
 use crate::state::MirrorState;
 
 /// The prefix of a translated view's comment.
-const MARK: &str = "view of the source: ";
+const COMMENT_PREFIX: &str = "view of the source: ";
 /// The prefix of an alias's comment, before the name of its mirror.
-const ALIAS_MARK: &str = "table of the mirror ";
+const ALIAS_COMMENT_PREFIX: &str = "table of the mirror ";
 
 /// The status of a source view, or of an alias that could not be created. A *source view* is a view
 /// of the SQLite database, which the mirror translates to DuckDB's dialect.
@@ -59,7 +59,7 @@ impl SourceViews {
         // The query visits every table, so it is written to be shared by all tenants.
         let rows = session.catalog_query(&sql!(
             "SELECT schema_name, view_name, comment FROM duckdb_views() WHERE lower(database_name) = lower({}) \
-             AND (starts_with(comment, '{MARK}') OR starts_with(comment, '{ALIAS_MARK}'))",
+             AND (starts_with(comment, '{COMMENT_PREFIX}') OR starts_with(comment, '{ALIAS_COMMENT_PREFIX}'))",
             literal(&target.catalog)
         ))?;
         let mut views = SourceViews::default();
@@ -68,11 +68,11 @@ impl SourceViews {
             let schema: String = row.get()?;
             let name: String = row.get()?;
             let comment: String = row.get()?;
-            if comment.strip_prefix(ALIAS_MARK) == Some(target.schema.as_str()) {
+            if comment.strip_prefix(ALIAS_COMMENT_PREFIX) == Some(target.schema.as_str()) {
                 views
                     .aliases
                     .insert((schema.to_ascii_lowercase(), name.clone()));
-            } else if let Some(sql) = comment.strip_prefix(MARK)
+            } else if let Some(sql) = comment.strip_prefix(COMMENT_PREFIX)
                 && schema.eq_ignore_ascii_case(&target.schema)
             {
                 views
@@ -338,7 +338,7 @@ impl SourceViews {
         statements.push(sql!("CREATE VIEW {qualified} AS {query}"));
         statements.push(sql!(
             "COMMENT ON VIEW {qualified} IS {}",
-            literal(&format!("{MARK}{comment}"))
+            literal(&format!("{COMMENT_PREFIX}{comment}"))
         ));
         commit_ddl(sink, state.version, &format!("view {name}"), &statements)?;
         self.created.insert(key, (name.clone(), comment));
@@ -401,7 +401,7 @@ impl SourceViews {
                 sql!(
                     "COMMENT ON VIEW {} IS {}",
                     other.table(name),
-                    alias_mark(&target)
+                    alias_comment(&target)
                 ),
             ];
             let name = format!("{schema}.{name}");
@@ -452,8 +452,8 @@ fn alias_of(target: &Target, mapping: &Mapping, name: &str) -> Option<(String, S
 }
 
 /// Returns the comment of an alias as a literal.
-fn alias_mark(target: &Target) -> Sql {
-    literal(&format!("{ALIAS_MARK}{}", target.schema))
+fn alias_comment(target: &Target) -> Sql {
+    literal(&format!("{ALIAS_COMMENT_PREFIX}{}", target.schema))
 }
 
 fn drop_statement(target: &Target, name: &str) -> Sql {

@@ -17,7 +17,7 @@ use crate::tenants::common_type::common_type;
 
 const TENANT_COLUMN: &str = "tenant";
 /// The comment that distinguishes the views from a user's.
-const MARK: &str = "the rows of all tenants";
+const VIEW_COMMENT: &str = "the rows of all tenants";
 /// Longer unions are nested, so that they stay below DuckDB's `max_expression_depth`.
 const MAX_UNION_INPUTS: usize = 64;
 
@@ -232,7 +232,7 @@ impl CombinedViews {
             // In a lake, the pin keeps the cached schema alive while the DDL statements use it.
             SchemaPin::install(session, &self.target);
             session.run(&sql!("CREATE {replace} VIEW {view} AS {query}"))?;
-            session.run(&sql!("COMMENT ON VIEW {view} IS '{MARK}'"))
+            session.run(&sql!("COMMENT ON VIEW {view} IS '{VIEW_COMMENT}'"))
         });
         let with_view_name = |error: Error| {
             let schema = self.target.display_name();
@@ -387,7 +387,7 @@ impl CombinedViews {
 fn existing_views(session: &Session, target: &Target) -> Result<Vec<String>> {
     let views = target.listing("views");
     let rows = session.query(&sql!(
-        "SELECT view_name FROM {views} WHERE comment = '{MARK}'"
+        "SELECT view_name FROM {views} WHERE comment = '{VIEW_COMMENT}'"
     ))?;
     Ok(rows.into_iter().flatten().flatten().collect())
 }

@@ -150,7 +150,7 @@ impl LakeConnection {
         // has it.
         let mark = self
             .connection
-            .with_continuity(|continuity| continuity.mark_transaction())
+            .with_continuity(|continuity| continuity.issue_token())
             .unwrap_or_default();
         let extra = literal(&format!(
             "{{\"store\": \"{}\", \"branch_id\": {}, \"schema\": {}{version}{time}{mark}}}",

@@ -34,7 +34,7 @@ mod at {
     pub(crate) const PAGE_SIZE: usize = 28;
     /// Used only in encrypted packs.
     pub(crate) const SALT: usize = 32;
-    /// The `DataKey::mark` of the pack's key, or 0 if the pack is not encrypted.
+    /// The `DataKey::short_number` of the pack's key, or 0 if the pack is not encrypted.
     pub(crate) const KEY: usize = 48;
     /// Two bytes.
     pub(crate) const COMPRESSION: usize = 49;
@@ -68,7 +68,7 @@ pub struct Header {
     pub page_size: u32,
     /// `None` if the pack is not encrypted.
     pub salt: Option<Salt>,
-    /// The `DataKey::mark` of the pack's key, or 0.
+    /// The `DataKey::short_number` of the pack's key, or 0.
     pub key: u8,
     /// The setting that the pack was written with.
     pub compression: Compression,
@@ -128,7 +128,8 @@ pub(crate) fn cipher(key: &DataKey, number: u32, salt: Salt) -> Cipher {
     key.cipher(Purpose::Pack, &[&salt[..], &number.to_le_bytes()].concat())
 }
 
-/// Returns the salt and key mark in a pack's header, unverified, or `None` if it cannot be read.
+/// Returns the salt and the key's short number in a pack's header, unverified, or `None` if it
+/// cannot be read.
 pub fn salt_of(disk: &dyn Disk, dir: &Path, number: u32) -> Option<(Salt, u8)> {
     let mut header = [0; HEADER as usize];
     let file = disk.open(&pack_path(dir, number), Open::Read).ok()?;
@@ -251,7 +252,7 @@ impl Pack {
         }
 
         // Find the data key that the header names.
-        let key = match keys.map(|keys| keys.marked(header.key)) {
+        let key = match keys.map(|keys| keys.by_short_number(header.key)) {
             None => None,
             Some(Ok(key)) => Some(key),
             // The store does not have this key, so the file does not belong to it.

@@ -49,9 +49,9 @@ impl Packs {
 
         let replace = || {
             let write_error = || ChunkError::io(&partial, "write");
-            // The header names the data key by its mark, a one-byte form of its number.
+            // The header names the data key by its short number, which has one byte.
             let header = Header {
-                key: key.mark(),
+                key: key.short_number(),
                 ..*old.header()
             };
             let mut out = CoalescingWriter {

@@ -103,7 +103,7 @@ impl Writer {
                 number,
                 page_size: packs.page_size,
                 salt,
-                key: key.as_ref().map_or(0, DataKey::mark),
+                key: key.as_ref().map_or(0, DataKey::short_number),
                 compression,
                 has_dictionary: false,
                 pages: 0,

@@ -115,14 +115,14 @@ impl DataKey {
     }
 
     /// Returns the number reduced to one nonzero byte, for pack headers. A store never has two keys
-    /// with the same mark at the same time.
-    pub fn mark(&self) -> u8 {
-        mark_of(self.number)
+    /// with the same short number at the same time.
+    pub fn short_number(&self) -> u8 {
+        short_number_of(self.number)
     }
 }
 
-/// Maps a key number to 1 through 255. The mark 0 stands for a pack that is not encrypted.
-fn mark_of(number: u32) -> u8 {
+/// Maps a key number to 1 through 255. The short number 0 stands for a pack that is not encrypted.
+fn short_number_of(number: u32) -> u8 {
     1 + (number % u32::from(u8::MAX)) as u8
 }
 
@@ -147,13 +147,13 @@ pub trait DataKeys: Send + Sync {
             .ok_or(NoKey::Unknown(number))
     }
 
-    /// Returns the key with this [`DataKey::mark`].
+    /// Returns the key with this [`DataKey::short_number`].
     ///
     /// # Errors
     /// See [`NoKey`].
-    fn marked(&self, mark: u8) -> Result<DataKey, NoKey> {
-        self.find(&|number| mark_of(number) == mark)?
-            .ok_or(NoKey::Unknown(u32::from(mark) - 1))
+    fn by_short_number(&self, short_number: u8) -> Result<DataKey, NoKey> {
+        self.find(&|number| short_number_of(number) == short_number)?
+            .ok_or(NoKey::Unknown(u32::from(short_number) - 1))
     }
 }
 

@@ -204,11 +204,11 @@ impl<'a> KeyRotation<'a> {
         Ok(!segments.is_empty())
     }
 
-    /// Returns true if a pack's header has the mark of another data key than the newest. An
+    /// Returns true if a pack's header has the short number of another data key than the newest. An
     /// unreadable header counts as false.
     fn has_older_key(&self, keys: &Keys, pack: u32) -> bool {
         let salt = salt_of(&**self.log.disk(), &pack_directory(self.log), pack);
-        salt.is_some_and(|(_, mark)| mark != keys.newest().mark())
+        salt.is_some_and(|(_, short_number)| short_number != keys.newest().short_number())
     }
 
     /// Returns the checkpoints whose manifest, or its copy, uses an older data key.

@@ -342,8 +342,8 @@ fn decode(header: &[u8; HEADER], number: u32) -> Option<StoredPack> {
         number,
         length,
         checksum: sum,
-        // The mark matters only to uploads, so the table does not store it.
-        mark: 0,
+        // The fingerprint matters only to uploads, so the table does not store it.
+        fingerprint: 0,
         encoding,
     })
 }

@@ -33,7 +33,7 @@ fn begin(dir: &Path, bucket: &str, options: &str) -> (PathBuf, Arc<Bucket>, Stor
         number: 7,
         length: LENGTH,
         checksum: checksum(&content()),
-        mark: 0,
+        fingerprint: 0,
         encoding: Encoding::Plain,
     };
     let path = dir.join("00000007.pack");

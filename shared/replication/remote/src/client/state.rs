@@ -172,7 +172,7 @@ impl BucketState {
         self.index
             .checkpoints
             .last()
-            .filter(|newest| newest.packs.iter().any(|pack| pack.mark == FOREIGN))
+            .filter(|newest| newest.packs.iter().any(|pack| pack.fingerprint == FOREIGN))
     }
 
     /// Returns whether the store's log has the same bytes where the bucket's log ends, or `None` if
@@ -479,7 +479,7 @@ mod tests {
                 number: n as u32,
                 length: 1,
                 checksum: 2,
-                mark: 0,
+                fingerprint: 0,
                 encoding: Encoding::Plain,
             }];
             state.index.checkpoints.push(StoredCheckpoint {

@@ -57,7 +57,7 @@ impl Index {
                 out.put_u32_le(pack.number);
                 out.put_u64_le(pack.length);
                 out.put_u64_le(pack.checksum);
-                out.put_u64_le(pack.mark);
+                out.put_u64_le(pack.fingerprint);
                 out.push(pack.encoding as u8);
             }
         }
@@ -136,7 +136,7 @@ fn read_pack(fields: &mut Fields<'_>) -> Option<StoredPack> {
         number: fields.u32()?,
         length: fields.u64()?,
         checksum: fields.u64()?,
-        mark: fields.u64()?,
+        fingerprint: fields.u64()?,
         encoding: encoding(fields)?,
     })
 }

@@ -83,12 +83,13 @@ pub(crate) struct StoredPack {
     pub number: u32,
     pub length: u64,
     pub checksum: u64,
-    /// The fingerprint of the writer's local file (see `LocalFile::mark`), or `FOREIGN`.
-    pub mark: u64,
+    /// The fingerprint of the writer's local file (see `LocalFile::fingerprint`), or `FOREIGN`.
+    pub fingerprint: u64,
     pub encoding: Encoding,
 }
 
-/// The mark of a pack that the writer's store lacks: another node or a rebase has produced it.
+/// The fingerprint of a pack that the writer's store lacks: another node or a rebase has produced
+/// it.
 pub(crate) const FOREIGN: u64 = 0;
 
 impl StoredPack {

@@ -23,7 +23,7 @@ fn example() -> (Root, Index) {
         number: 1,
         length: 96,
         checksum: 5,
-        mark: 6,
+        fingerprint: 6,
         encoding: Encoding::Zstd,
     };
     let checkpoint = StoredCheckpoint {

@@ -25,7 +25,7 @@ const MAX_REBASE_ATTEMPTS: u32 = 3;
 
 #[derive(Default)]
 pub(crate) struct CheckpointSender {
-    /// Caches the checksums of local packs by mark, to avoid reading them again.
+    /// Caches the checksums of local packs by fingerprint, to avoid reading them again.
     sums: BTreeMap<u64, u64>,
     /// Rebases that have failed in a row.
     failures: u32,
@@ -42,8 +42,8 @@ struct Outgoing {
 /// A pack that the bucket lacks.
 struct NewPack {
     number: u32,
-    /// See `StoredPack::mark`.
-    mark: u64,
+    /// See `StoredPack::fingerprint`.
+    fingerprint: u64,
     file: LocalFile,
 }
 
@@ -122,27 +122,36 @@ impl CheckpointSender {
             pack_files.push((number, file));
         }
 
-        // Recognize an uploaded pack by its mark, or else by its checksum, which is slower.
+        // Recognize an uploaded pack by its fingerprint, or else by its checksum, which is slower.
         // Start a new cache, so that it keeps only the packs that are still in use.
         let sums = std::mem::take(&mut self.sums);
         for (number, file) in pack_files {
-            let mark = file.mark(writer)?;
+            let fingerprint = file.fingerprint(writer)?;
             let candidates = uploaded.iter().flat_map(|at| &at.packs);
             let mut candidates = candidates
                 .filter(|pack| pack.number == number && pack.length == file.length)
                 .peekable();
-            let mut same = candidates.clone().find(|pack| pack.mark == mark);
+            let mut same = candidates
+                .clone()
+                .find(|pack| pack.fingerprint == fingerprint);
             if same.is_none() && candidates.peek().is_some() {
-                let checksum = match sums.get(&mark) {
+                let checksum = match sums.get(&fingerprint) {
                     Some(cached) => *cached,
                     None => file.checksum()?,
                 };
-                self.sums.insert(mark, checksum);
+                self.sums.insert(fingerprint, checksum);
                 same = candidates.find(|pack| pack.checksum == checksum);
             }
             match same {
-                Some(same) => outgoing.uploaded.push(StoredPack { mark, ..*same }),
-                None => outgoing.new.push(NewPack { number, mark, file }),
+                Some(same) => outgoing.uploaded.push(StoredPack {
+                    fingerprint,
+                    ..*same
+                }),
+                None => outgoing.new.push(NewPack {
+                    number,
+                    fingerprint,
+                    file,
+                }),
             }
         }
         Ok(outgoing)
@@ -183,7 +192,7 @@ impl Outgoing {
                 Some(pack) => rebased.uploaded.push(*pack),
                 None => rebased.new.push(NewPack {
                     number,
-                    mark: FOREIGN,
+                    fingerprint: FOREIGN,
                     file: LocalFile::open(store, pack_path(&directory, number))?,
                 }),
             }
@@ -219,14 +228,19 @@ impl Outgoing {
             uploaded: mut packs,
             new,
         } = self;
-        for NewPack { number, mark, file } in new {
+        for NewPack {
+            number,
+            fingerprint,
+            file,
+        } in new
+        {
             let read = |at: u64, bytes: &mut [u8]| file.read(at, bytes);
             let content = Content::compressible(file.length, &read)?;
             let pack = StoredPack {
                 number,
                 length: content.length,
                 checksum: file.checksum()?,
-                mark,
+                fingerprint,
                 encoding: content.encoding,
             };
             bucket.put_file(&pack.name(), content, should_continue)?;

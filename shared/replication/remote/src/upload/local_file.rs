@@ -54,7 +54,7 @@ impl LocalFile {
 
     /// Returns a cheap fingerprint that distinguishes packs with the same number. It is valid for
     /// one `writer`, and is never `FOREIGN`.
-    pub(crate) fn mark(&self, writer: u128) -> Result<u64, RemoteError> {
+    pub(crate) fn fingerprint(&self, writer: u128) -> Result<u64, RemoteError> {
         // The trailing CRCs are excluded, since they would cancel out the bytes that they cover.
         let mut header = [0; PACK_HEADER_BYTES - CHECKSUM_BYTES];
         let mut footer = [0; PACK_FOOTER_BYTES - CHECKSUM_BYTES];
@@ -64,13 +64,13 @@ impl LocalFile {
             &mut footer,
         )?;
 
-        let fingerprint = [
+        let identity = [
             &writer.to_le_bytes()[..],
             &self.inode.to_le_bytes(),
             &header,
             &footer,
         ]
         .concat();
-        Ok(checksum(&fingerprint).max(1))
+        Ok(checksum(&identity).max(1))
     }
 }

@@ -17,7 +17,8 @@ pub(crate) fn next_generation(writer: u128) -> u128 {
 }
 
 /// Returns the writer id of a node that takes over at root number `since`. The id changes with each
-/// takeover, so that replicas and pack marks from the node's earlier leadership become invalid.
+/// takeover, so that replicas and pack fingerprints from the node's earlier leadership become
+/// invalid.
 fn as_node(writer: u128, since: u64) -> u128 {
     // From the top: the tag `NODE`, 32 bits of `since`, and the low 64 bits of the directory's id.
     (NODE << 96) | (u128::from(since as u32) << 64) | u128::from(writer as u64)
@@ -57,7 +58,7 @@ impl WriterId {
             state.root.writer = as_node(self.0, state.root.number);
             if let Some(newest) = state.index.checkpoints.last_mut() {
                 for pack in &mut newest.packs {
-                    pack.mark = FOREIGN;
+                    pack.fingerprint = FOREIGN;
                 }
             }
         } else if !is_node(state.root.writer) {
