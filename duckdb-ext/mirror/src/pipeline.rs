@@ -86,7 +86,7 @@ impl Pipeline {
     pub fn sync_tiers(&mut self) -> Result<()> {
         self.applier.reconcile()?;
         let Some(lake_tier) = &mut self.lake_tier else {
-            return tiers::make_move(&mut self.applier);
+            return tiers::make_tier_move(&mut self.applier);
         };
         let synced = lake_tier.sync(&mut self.applier);
         if let Some(iceberg) = &mut self.iceberg

@@ -8,7 +8,7 @@ use maniac_mirror::InventoryTrigger;
 use maniac_model::error::{Error, Result};
 use maniac_sink::{MaintenanceRequest, MaintenanceStep};
 
-use super::tiers::finish_moves;
+use super::tiers::finish_tier_moves;
 use crate::instance::Instance;
 
 pub(crate) static MAINTAIN: Function<Instance> = Function {
@@ -71,7 +71,7 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     lake.update(|report| report.record_maintenance(&request));
     // The new inventory may let rows leave the hot tier, so wait until they have.
     if mirror.tiers().is_some() {
-        finish_moves(&mirror)?;
+        finish_tier_moves(&mirror)?;
     }
 
     let rows = reports.into_iter().map(|report| {

@@ -142,7 +142,7 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         .ok_or_else(|| Error::input("the lake's inventory is not available yet"))?;
     // The hot tier can give up rows only once it has the inventory's version itself.
     mirror.wait(inventory.version, TIMEOUT)?;
-    finish_moves(&mirror)?;
+    finish_tier_moves(&mirror)?;
     let row = vec![
         Field::text(mirror.name.clone()),
         Field::Integer(inventory.version.0 as i64),
@@ -152,13 +152,13 @@ fn flush(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Runs the pending moves of rows into and out of the hot tier. Batches continue between moves.
-pub(crate) fn finish_moves(mirror: &Mirror) -> Result<()> {
+pub(crate) fn finish_tier_moves(mirror: &Mirror) -> Result<()> {
     loop {
-        let has_move = mirror.with_pipeline(|pipeline| {
+        let has_tier_move = mirror.with_pipeline(|pipeline| {
             pipeline.sync_tiers()?;
-            Ok(maniac_mirror::tiers::has_move(&pipeline.applier))
+            Ok(maniac_mirror::tiers::has_tier_move(&pipeline.applier))
         })?;
-        if !has_move {
+        if !has_tier_move {
             return Ok(());
         }
     }

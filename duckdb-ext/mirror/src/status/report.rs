@@ -56,7 +56,7 @@ pub enum OverdueWork {
     /// The refresh of a materialized view.
     Refresh,
     /// A move of rows between the tiers.
-    Move,
+    TierMove,
     /// The comparison of a large table or a view with the source.
     Comparison,
 }
@@ -67,7 +67,7 @@ impl fmt::Display for OverdueWork {
             OverdueWork::CatchUp => "applying commits",
             OverdueWork::Maintenance => "maintaining the lake",
             OverdueWork::Refresh => "refreshing materialized views",
-            OverdueWork::Move => "moving rows between the tiers",
+            OverdueWork::TierMove => "moving rows between the tiers",
             OverdueWork::Comparison => "comparing tables with the source",
         })
     }

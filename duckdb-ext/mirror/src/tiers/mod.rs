@@ -19,14 +19,14 @@ use crate::applier::Applier;
 use crate::execute::context::Context;
 
 /// Returns true if the hot tier may have rows to move to or from the lake now.
-pub fn has_move(applier: &Applier) -> bool {
+pub fn has_tier_move(applier: &Applier) -> bool {
     applier
         .hot_tier()
-        .is_some_and(|tier| tier.has_unchecked_loss() || tier.has_move(applier.version()))
+        .is_some_and(|tier| tier.has_unchecked_loss() || tier.has_tier_move(applier.version()))
 }
 
 /// Makes one move of rows between the tiers, if the applier is that of a hot tier.
-pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
+pub(crate) fn make_tier_move(applier: &mut Applier) -> Result<()> {
     // The lake has lost commits or files, so the hot tables that read them must be repaired first.
     if applier
         .hot_tier()
@@ -43,7 +43,7 @@ pub(crate) fn make_move(applier: &mut Applier) -> Result<()> {
     let Some(tier) = downcast_mut::<TieredSink>(sink) else {
         return Ok(());
     };
-    let moved = tier.make_move(&state.tables, source, state.version);
+    let moved = tier.make_tier_move(&state.tables, source, state.version);
     if moved.is_err() {
         // A failed move may have committed, so make the sink read its tables again.
         sink.refresh(&state.tables)?;

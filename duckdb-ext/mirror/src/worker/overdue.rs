@@ -112,8 +112,8 @@ pub(crate) fn schedule(applier: &mut Applier) -> Result<Duration> {
 pub(crate) fn remaining(Pipeline { applier, audit, .. }: &Pipeline) -> Option<OverdueWork> {
     if applier.state().views.has_overdue_refresh() {
         Some(OverdueWork::Refresh)
-    } else if tiers::has_move(applier) {
-        Some(OverdueWork::Move)
+    } else if tiers::has_tier_move(applier) {
+        Some(OverdueWork::TierMove)
     } else if audit.has_overdue_comparison() {
         Some(OverdueWork::Comparison)
     } else {

@@ -495,7 +495,7 @@ impl Worker {
         let applier = &self.pipeline.applier;
         // A request, or rows to move between tiers, end the wait early.
         let head = mirror.source.wait(after, timeout, &|| {
-            mirror.has_request() || tiers::has_move(applier)
+            mirror.has_request() || tiers::has_tier_move(applier)
         })?;
         if mirror.has_request() {
             return Ok(());
@@ -513,7 +513,7 @@ impl Worker {
             .batch_deadline(state, interval, Instant::now())
         {
             // Evolutions and moves between tiers use the time until the next batch.
-            if (Evolver::is_due(applier) || tiers::has_move(applier)) && !mirror.is_urgent() {
+            if (Evolver::is_due(applier) || tiers::has_tier_move(applier)) && !mirror.is_urgent() {
                 return Ok(());
             }
             // So does overdue work, for which an attach may be waiting.

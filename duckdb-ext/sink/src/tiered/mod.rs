@@ -9,7 +9,7 @@
 //!   a *flush*.
 //! - *Cold storage* is a directory or a bucket that the user has named for the lake's old files.
 //! - The hot tier *evicts* rows when it deletes them and leaves them to the lake, and *fetches*
-//!   them when it copies them back. Both *move* rows, one [slice](TieringKey) at a time.
+//!   them when it copies them back. Each is a *tier move*, of one [slice](TieringKey) at a time.
 //! - A *merged table* is a view of a native *hot table*, of some [`Ranges`](crate::Ranges) of rows
 //!   at a fixed snapshot of the lake, and of a [delta](crate::delta) with later changes to those
 //!   ranges.

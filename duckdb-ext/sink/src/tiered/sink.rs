@@ -29,7 +29,7 @@ use maniac_model::sql::{Sql, sql};
 
 /// Says whether a table needs another step of moving rows.
 #[derive(Clone, Copy, PartialEq)]
-enum MoveProgress {
+enum TierMoveProgress {
     Finished,
     MayHaveMore,
 }
@@ -221,7 +221,7 @@ impl TieredSink {
         table: &MirrorTable,
         source: &dyn Source,
         at: Version,
-    ) -> Result<MoveProgress> {
+    ) -> Result<TierMoveProgress> {
         let before = self.merged.get(&table.name).cloned();
         // If the keys that changed after the lake's version are unknown, no row can move safely, so
         // only reclaim the space of evicted rows.
@@ -245,11 +245,11 @@ impl TieredSink {
 
         let mut merged = match &before {
             Some(before) => before.clone(),
-            None if !stays_merged => return Ok(MoveProgress::Finished),
+            None if !stays_merged => return Ok(TierMoveProgress::Finished),
             None => {
                 // A table cannot be merged if its keys may collide in the mirror's column types.
                 let Some(merged) = self.begin_merged(table, source, at)? else {
-                    return Ok(MoveProgress::Finished);
+                    return Ok(TierMoveProgress::Finished);
                 };
                 self.native.alter(&Step::RenameTable {
                     from: table.name.clone(),
@@ -276,7 +276,7 @@ impl TieredSink {
         if before.is_none() && !table.key_is_rowid && !changed.is_empty() {
             self.recent.forget(&table.name);
             self.create_view(&table.name, Some(&table.source), merged)?;
-            return Ok(MoveProgress::Finished);
+            return Ok(TierMoveProgress::Finished);
         }
 
         // Move one slice towards the desired ranges.
@@ -299,7 +299,7 @@ impl TieredSink {
                 to: table.name.clone(),
             })?;
             // The next step may merge the table again with another tiering key.
-            return Ok(MoveProgress::MayHaveMore);
+            return Ok(TierMoveProgress::MayHaveMore);
         }
 
         // Nothing has changed, so the table has reached its desired ranges.
@@ -307,18 +307,18 @@ impl TieredSink {
             return self.shrink(table);
         }
         self.create_view(&table.name, Some(&table.source), merged)?;
-        Ok(MoveProgress::MayHaveMore)
+        Ok(TierMoveProgress::MayHaveMore)
     }
 
     /// Reclaims the space of evicted rows. This is a table's last step.
-    fn shrink(&mut self, table: &MirrorTable) -> Result<MoveProgress> {
+    fn shrink(&mut self, table: &MirrorTable) -> Result<TierMoveProgress> {
         if let Some(merged) = self.merged.get(&table.name) {
             let was_bloated = self.bloated.remove(&table.name);
             if was_bloated {
                 self.native.shrink(&merged.hot_table(table))?;
             }
         }
-        Ok(MoveProgress::Finished)
+        Ok(TierMoveProgress::Finished)
     }
 
     /// Records the changed keys, and updates the access statistics.
@@ -801,8 +801,8 @@ impl TieredSink {
         self.checked_at.unwrap_or(0) != self.link.losses().0
     }
 
-    /// Returns true if `make_move` may have work to do for a mirror at `version`.
-    pub fn has_move(&self, version: Version) -> bool {
+    /// Returns true if `make_tier_move` may have work to do for a mirror at `version`.
+    pub fn has_tier_move(&self, version: Version) -> bool {
         !self.has_unchecked_loss()
             && (!self.due.is_empty() || self.new_inventory(version).is_some())
     }
@@ -812,7 +812,7 @@ impl TieredSink {
     ///
     /// # Errors
     /// Fails if the lake or the source cannot be read, or if the transaction fails.
-    pub fn make_move(
+    pub fn make_tier_move(
         &mut self,
         tables: &Tables,
         source: &dyn Source,
@@ -856,7 +856,7 @@ impl TieredSink {
         self.connection().session.forget_plans();
         let progress = stepped?;
         ended?;
-        if progress == MoveProgress::MayHaveMore {
+        if progress == TierMoveProgress::MayHaveMore {
             self.due.push_back(tables[index].source.clone());
         }
         Ok(())

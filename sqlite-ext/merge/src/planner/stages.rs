@@ -13,8 +13,8 @@ use super::options::MergeOptions;
 use super::plan::{MergePlan, Omitted};
 use super::rowids::Rowids;
 use super::rows;
-use super::rows::moves::{self, Moves};
 use super::rows::renumbering::{self, Renumbering};
+use super::rows::rowid_moves::{self, RowidMoves};
 use super::rows::ruled_tables::LocalTables;
 use super::rows::searches::{SearchInputs, Searches};
 use super::rows::virtual_tables;
@@ -432,7 +432,7 @@ impl<'s> Decided<'s> {
         replaced: &Replacements,
         options: MergeOptions<'_>,
         plan: &mut MergePlan,
-    ) -> Result<Moves> {
+    ) -> Result<RowidMoves> {
         let here =
             replaced.rewritten(std::mem::take(&mut self.diff.ours), &replaced.base_to_ours)?;
         let there = replaced.rewritten(
@@ -463,19 +463,19 @@ impl<'s> Decided<'s> {
 
         // Take the moves out of the changes of keyless tables and of full-text documents.
         let documents = Pair::from_fn(|side| self.documents(side, replaced));
-        let here = moves::MergeSide {
+        let here = rowid_moves::MergeSide {
             snapshot: snapshots.ours,
             changeset: here,
             present: Lineage::ours,
             documents: &documents.ours,
         };
-        let there = moves::MergeSide {
+        let there = rowid_moves::MergeSide {
             snapshot: snapshots.theirs,
             changeset: there,
             present: Lineage::theirs,
             documents: &documents.theirs,
         };
-        let mut moves = moves::extract(lineages, here, there)?;
+        let mut moves = rowid_moves::extract(lineages, here, there)?;
         if !plan.renumbered.is_empty() {
             moves.base_to_ours = renumbering.rewrite(&moves.base_to_ours)?.changes;
         }
@@ -485,7 +485,7 @@ impl<'s> Decided<'s> {
     }
 
     /// Returns the full-text tables of a side whose documents only their rowids identify.
-    fn documents(&self, side: Side, replaced: &Replacements) -> moves::Documents {
+    fn documents(&self, side: Side, replaced: &Replacements) -> rowid_moves::Documents {
         let base = self.diff.snapshots.base;
         let snapshot = self.diff.snapshots[side];
         let schema = &self.diff.schemas[side];
@@ -504,7 +504,7 @@ impl<'s> Decided<'s> {
         // merge, since that renumbers them.
         let may_have_moved =
             !content.is_empty() && (base.is_draft() || snapshot.merge_of(base).is_some());
-        moves::Documents {
+        rowid_moves::Documents {
             may_have_moved,
             content,
         }
@@ -513,7 +513,7 @@ impl<'s> Decided<'s> {
     /// Lists the tables with moved rows in the plan, and adds their conflicts.
     fn report_moves(
         &self,
-        moves: &Moves,
+        moves: &RowidMoves,
         replaced: &Replacements,
         policy: Policy,
         plan: &mut MergePlan,

@@ -3,9 +3,9 @@
 //! Each [`Part`] of a table is merged on its own, in its [`Shape`]. The results are the changesets
 //! of the [`MergePlan`].
 
-pub(crate) mod moves;
 pub(crate) mod renumbering;
 pub(crate) mod reused_keys;
+pub(crate) mod rowid_moves;
 pub(crate) mod ruled_tables;
 pub(crate) mod searches;
 mod sequences;
@@ -19,7 +19,7 @@ use std::collections::{HashMap, HashSet};
 use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
 
-use self::moves::{InsertedRowids, Moves, Part};
+use self::rowid_moves::{InsertedRowids, Part, RowidMoves};
 use self::shape::{ChangeWriter, Shape, bytes, take};
 use self::values::{MergedValues, RuleContext, ValueRules};
 use super::diff::Schemas;
@@ -44,7 +44,7 @@ pub(crate) struct Sides<'m> {
     pub lineages: &'m [Lineage],
     pub decisions: &'m [Decision],
     /// The changes of both sides since the ancestor.
-    pub moves: &'m Moves,
+    pub moves: &'m RowidMoves,
     /// Inserts of all their rows, for the tables that are refilled from their side.
     pub whole: &'m Spool,
     /// The virtual tables that are merged by their documents or entries, instead of their shadow
@@ -228,7 +228,7 @@ impl<'m> Rows<'m> {
 
     /// Returns our changes of the rows that they may have changed too.
     fn contended(&self) -> Result<Vec<u8>> {
-        let Moves {
+        let RowidMoves {
             base_to_ours,
             base_to_theirs,
             ..

@@ -64,7 +64,7 @@ impl RowImages {
 type Moved = HashMap<i64, i64>;
 
 /// The rowid changes (moves) of both sides, and each side's changes without those moves.
-pub(crate) struct Moves {
+pub(crate) struct RowidMoves {
     pub base_to_ours: Spool,
     pub base_to_theirs: Spool,
     /// Has an entry for each table in which at least one side has moved rows.
@@ -128,7 +128,7 @@ pub(crate) fn extract(
     lineages: &[Lineage],
     here: MergeSide<'_>,
     there: MergeSide<'_>,
-) -> Result<Moves, MergeError> {
+) -> Result<RowidMoves, MergeError> {
     let mut moved_here = HashMap::new();
     let mut moved_there = HashMap::new();
     let mut free = HashMap::new();
@@ -197,7 +197,7 @@ pub(crate) fn extract(
         moved_there.insert(part, their_edits.moved);
         free.insert(part, next);
     }
-    Ok(Moves {
+    Ok(RowidMoves {
         base_to_ours: here.rewritten(lineages, &our_parts)?,
         base_to_theirs: there.rewritten(lineages, &their_parts)?,
         ours: moved_here,
@@ -207,7 +207,7 @@ pub(crate) fn extract(
     })
 }
 
-impl Moves {
+impl RowidMoves {
     /// Returns true if either side has moved rows of a lineage.
     pub(crate) fn has(&self, lineage: usize) -> bool {
         // A table has up to two parts: its rows without, and those with, a NULL in their key.
