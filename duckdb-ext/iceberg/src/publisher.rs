@@ -17,7 +17,7 @@ use crate::commit::{Commit, TableState};
 use crate::contents::{Builder, Relation, Rows};
 use crate::lake::{Lake, LakeTable};
 use crate::listing::{Listing, PublishedTable};
-use crate::records::{Head, Records, is_published};
+use crate::records::{LastPublication, Records, is_published};
 use crate::storage::{FileLocation, Storage, list_own_files};
 use crate::table::History;
 
@@ -46,7 +46,7 @@ pub struct Publisher {
 
 struct Published {
     lake: Lake,
-    head: Head,
+    last_publication: LastPublication,
     tables: BTreeMap<String, TableState>,
     /// The tables whose version hints may be outdated.
     stale_hints: BTreeSet<String>,
@@ -182,11 +182,11 @@ status.errors += 1;
             session,
             lake: &lake,
         };
-        let (head, tables) = in_transaction(connection, || records.read())?;
+        let (last_publication, tables) = in_transaction(connection, || records.read())?;
         let mut state = Published {
             stale_hints: current(&tables).cloned().collect(),
             lake,
-            head,
+            last_publication,
             tables,
         };
         state.list(connection, &self.listing);
@@ -207,7 +207,7 @@ status.errors += 1;
                 records.remove()?;
                 records.create()
             })?;
-            state.head = Head::default();
+            state.last_publication = LastPublication::default();
             state.tables = BTreeMap::new();
         }
         in_transaction(connection, || records.discard(files))?;
@@ -240,7 +240,7 @@ impl Published {
         let Connection { session, .. } = connection;
         let lake_tables = self.lake.tables(session)?;
         // The time must rise with each publication, because it also detects a concurrent one.
-        let time_ms = now_ms().max(self.head.time_ms + 1);
+        let time_ms = now_ms().max(self.last_publication.time_ms + 1);
         let run = PublicationRun {
             connection,
             publication,
@@ -283,9 +283,9 @@ impl Published {
         let version = if failures.is_empty() {
             Some(publication.version)
         } else {
-            self.head.version
+            self.last_publication.version
         };
-        if commits.is_empty() && garbage.is_empty() && version == self.head.version {
+        if commits.is_empty() && garbage.is_empty() && version == self.last_publication.version {
             return Ok(failures);
         }
 
@@ -296,9 +296,9 @@ impl Published {
             session,
             lake: &self.lake,
         };
-        let head = Head { version, time_ms };
+        let last_publication = LastPublication { version, time_ms };
         in_transaction(connection, || {
-            records.advance(self.head, head)?;
+            records.advance(self.last_publication, last_publication)?;
             for (name, hint, commit) in &commits {
                 records.write(name, hint, self.tables.get(name).unwrap_or(&empty), commit)?;
             }
@@ -311,7 +311,7 @@ impl Published {
         );
 
         // Adopt the committed state.
-        self.head = head;
+        self.last_publication = last_publication;
         for (name, _, commit) in commits {
             // A dropped table's hint must be rewritten too.
             let has_hint = |state: &TableState| state.history.metadata.is_some();
@@ -356,8 +356,8 @@ impl Published {
         let tables = Arc::new(tables);
         listing.update(|status| {
             status.tables = tables;
-            status.version = self.head.version;
-            status.published_ms = self.head.time_ms;
+            status.version = self.last_publication.version;
+            status.published_ms = self.last_publication.time_ms;
         });
     }
 

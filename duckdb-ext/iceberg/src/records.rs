@@ -27,7 +27,7 @@ const TABLES: &str = "maniac_iceberg_tables";
 
 /// The row of a published schema, with the version and the time of its last publication.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(crate) struct Head {
+pub(crate) struct LastPublication {
     /// The source's version at the last publication in which no table failed.
     pub version: Option<Version>,
     /// The time of the last publication, in Unix milliseconds. It grows with each one.
@@ -100,7 +100,7 @@ impl Records<'_> {
     }
 
     /// Reads the schema's row, and the history and the current manifests of each table.
-    pub(crate) fn read(&self) -> Result<(Head, BTreeMap<String, TableState>)> {
+    pub(crate) fn read(&self) -> Result<(LastPublication, BTreeMap<String, TableState>)> {
         let Lake {
             catalog,
             schema_id,
@@ -124,7 +124,7 @@ impl Records<'_> {
                 format!("a newer version of Maniac has published {schema}"),
             ));
         }
-        let head = Head {
+        let last_publication = LastPublication {
             version: row.optional()?.map(Version),
             time_ms: row.get()?,
         };
@@ -144,11 +144,11 @@ impl Records<'_> {
             let manifest = parse(&row.get::<String>()?)?;
             table.manifests.push(Arc::new(manifest));
         }
-        Ok((head, tables))
+        Ok((last_publication, tables))
     }
 
     /// Replaces the schema's row. Fails if another process has published since `before` was read.
-    pub(crate) fn advance(&self, before: Head, after: Head) -> Result<()> {
+    pub(crate) fn advance(&self, before: LastPublication, after: LastPublication) -> Result<()> {
         let Lake {
             catalog,
             schema_id,

@@ -5,7 +5,7 @@
 use maniac_base::{BranchId, Version};
 use maniac_chunk::Root;
 
-use super::frames::Heads;
+use super::frames::NewestFrames;
 use crate::manifests::manifest::BranchRecord;
 
 /// A branch at a version.
@@ -28,7 +28,7 @@ pub(crate) struct BranchState {
     /// The commits since the index's checkpoint that have replaced all pages by those of a source.
     pub(super) fast_forwards: Vec<(Version, FastForward)>,
     /// The newest copy in the log of each page that the branch has written since the checkpoint.
-    pub(super) heads: Heads,
+    pub(super) newest_frames: NewestFrames,
 }
 
 /// The pages that a fast-forward takes. A *fast-forward* is a commit that takes all pages of
@@ -63,7 +63,7 @@ impl BranchState {
             commits: Vec::new(),
             merges: Vec::new(),
             fast_forwards: Vec::new(),
-            heads: Heads::default(),
+            newest_frames: NewestFrames::default(),
         }
     }
 

@@ -168,39 +168,39 @@ pub(crate) type FrameChain = Vec<FrameLocation>;
 /// The newest frame of each page, as a table of tables, because a branch may write few of many
 /// pages.
 #[derive(Default)]
-pub(crate) struct Heads(Vec<Option<Box<HeadLeaf>>>);
+pub(crate) struct NewestFrames(Vec<Option<Box<NewestFramesLeaf>>>);
 
 /// The newest frames of consecutive pages. `newest` lets a scan skip an unchanged leaf.
-struct HeadLeaf {
+struct NewestFramesLeaf {
     newest: u32,
-    slots: [u32; Heads::LEAF],
+    slots: [u32; NewestFrames::LEAF],
 }
 
-impl Heads {
+impl NewestFrames {
     const LEAF: usize = 1024;
     const BLOCK: usize = 32;
 
     pub(crate) fn get(&self, page: PageNo) -> Option<FrameId> {
         let at = page.0 as usize;
-        let leaf = self.0.get(at / Heads::LEAF)?.as_ref()?;
-        FrameId::some(leaf.slots[at % Heads::LEAF])
+        let leaf = self.0.get(at / NewestFrames::LEAF)?.as_ref()?;
+        FrameId::some(leaf.slots[at % NewestFrames::LEAF])
     }
 
     /// Sets the newest frame of a page. Frames must be set in log order.
     pub(crate) fn set(&mut self, page: PageNo, FrameId(frame): FrameId) {
         let at = page.0 as usize;
-        if self.0.len() <= at / Heads::LEAF {
-            self.0.resize_with(at / Heads::LEAF + 1, || None);
+        if self.0.len() <= at / NewestFrames::LEAF {
+            self.0.resize_with(at / NewestFrames::LEAF + 1, || None);
         }
         let empty = || {
-            Box::new(HeadLeaf {
+            Box::new(NewestFramesLeaf {
                 newest: NONE,
-                slots: [NONE; Heads::LEAF],
+                slots: [NONE; NewestFrames::LEAF],
             })
         };
-        let leaf = self.0[at / Heads::LEAF].get_or_insert_with(empty);
+        let leaf = self.0[at / NewestFrames::LEAF].get_or_insert_with(empty);
         leaf.newest = frame;
-        leaf.slots[at % Heads::LEAF] = frame;
+        leaf.slots[at % NewestFrames::LEAF] = frame;
     }
 
     /// Returns the pages whose newest frame is `first` or later.
@@ -215,9 +215,9 @@ impl Heads {
             .flat_map(move |(n, leaf)| {
                 // `NONE` wraps to 0. Few slots qualify, so a vectorized test skips whole blocks.
                 let is_recent = move |frame: &u32| frame.wrapping_add(1) > first;
-                let blocks = (n * Heads::LEAF..)
-                    .step_by(Heads::BLOCK)
-                    .zip(leaf.slots.as_chunks::<{ Heads::BLOCK }>().0);
+                let blocks = (n * NewestFrames::LEAF..)
+                    .step_by(NewestFrames::BLOCK)
+                    .zip(leaf.slots.as_chunks::<{ NewestFrames::BLOCK }>().0);
                 let blocks = blocks.filter(move |(_, block)| {
                     block
                         .iter()
@@ -237,6 +237,6 @@ impl Heads {
 
     /// Returns the memory used, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.0.iter().flatten().count() * size_of::<HeadLeaf>() + self.0.capacity() * 8
+        self.0.iter().flatten().count() * size_of::<NewestFramesLeaf>() + self.0.capacity() * 8
     }
 }

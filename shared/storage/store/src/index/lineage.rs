@@ -233,11 +233,11 @@ impl Index {
                 }
                 _ => Version(0),
             };
-            // `heads` has each page's newest frame. Frames are numbered in log order, so this takes
-            // the pages that were written after `shared`.
+            // `newest_frames` has each page's newest frame. Frames are numbered in log order, so
+            // this takes the pages that were written after `shared`.
             pages.extend(
                 state
-                    .heads
+                    .newest_frames
                     .since(self.frames.first_after(self.entries_to(shared))),
             );
         }
@@ -322,7 +322,7 @@ impl Index {
     pub(crate) fn touched(&self, lineage: &[(BranchId, Version)]) -> Vec<PageNo> {
         lineage
             .iter()
-            .flat_map(|(branch, _)| self.branches[*branch].heads.pages())
+            .flat_map(|(branch, _)| self.branches[*branch].newest_frames.pages())
             .collect()
     }
 }

@@ -298,7 +298,8 @@ impl Index {
 
     /// Returns the memory used, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        let branch = |state: &BranchState| state.heads.memory() + state.commits.capacity() * 8;
+        let branch =
+            |state: &BranchState| state.newest_frames.memory() + state.commits.capacity() * 8;
         self.entries.capacity() * size_of::<EntryMeta>()
             + self.frames.memory()
             + self
@@ -601,7 +602,7 @@ impl Index {
             return Err("more than 2^32 page images".into());
         }
         for frame in entry.frames() {
-            let head = branch.heads.get(frame.page);
+            let head = branch.newest_frames.get(frame.page);
             let offset = u32::try_from(frame.offset / OFFSET_UNIT)
                 .map_err(|_| "an entry of more than 32 GiB")?;
             // A difference can also apply to the branch's page in the checkpoint.
@@ -617,7 +618,7 @@ impl Index {
                 ));
             }
             let id = frames.push(head, ordinal, offset, frame.stored);
-            branch.heads.set(frame.page, id);
+            branch.newest_frames.set(frame.page, id);
         }
         branch.commits.push(header.version);
         if let Some((from, version)) = merged {
@@ -641,7 +642,7 @@ impl Index {
             let state = &self.branches[*branch];
             let frame = self
                 .frames
-                .newest(state.heads.get(page)?, self.entries_to(*at))?;
+                .newest(state.newest_frames.get(page)?, self.entries_to(*at))?;
             // A fast-forward replaces all pages, so a frame from before it does not count.
             if let Some((since, _)) = state.fast_forward_at(*at)
                 && u64::from(self.frames.get(frame).entry) + 1 < self.entries_to(since)
@@ -654,7 +655,7 @@ impl Index {
 
     /// Returns the newest frame of a page on the branch itself.
     pub(crate) fn find_own(&self, branch: BranchId, page: PageNo) -> Option<FrameId> {
-        self.branches[branch].heads.get(page)
+        self.branches[branch].newest_frames.get(page)
     }
 
     pub(crate) fn location(&self, id: FrameId) -> FrameLocation {

@@ -12,7 +12,7 @@ use std::ops::Range;
 use maniac_log::Defect;
 
 /// The bytes of a run's offset and length.
-const HEAD: usize = 4;
+const RUN_HEADER_BYTES: usize = 4;
 /// The bytes compared at a time. This many equal bytes end a run.
 const WORD: usize = 8;
 
@@ -43,7 +43,7 @@ pub(crate) fn compare(before: &[u8], now: &[u8], limit: usize) -> Comparison {
                 bits => end += WORD - bits.leading_zeros() as usize / 8,
             }
         }
-        if out.len() + HEAD + (end - start) > limit {
+        if out.len() + RUN_HEADER_BYTES + (end - start) > limit {
             return Comparison::Far;
         }
         if out.is_empty() {
@@ -96,9 +96,9 @@ fn equal_steps<const STEP: usize>(before: &[u8], now: &[u8], from: usize) -> usi
 }
 
 /// Returns the offset and the length of a run.
-fn decode_head(head: &[u8; HEAD]) -> (usize, usize) {
-    let start = u16::from_le_bytes([head[0], head[1]]);
-    let length = u16::from_le_bytes([head[2], head[3]]);
+fn decode_run_header(header: &[u8; RUN_HEADER_BYTES]) -> (usize, usize) {
+    let start = u16::from_le_bytes([header[0], header[1]]);
+    let length = u16::from_le_bytes([header[2], header[3]]);
     (usize::from(start), usize::from(length))
 }
 
@@ -107,8 +107,8 @@ fn decode_head(head: &[u8; HEAD]) -> (usize, usize) {
 pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
     let mut reach: Option<Range<usize>> = None;
     let mut rest = difference;
-    while let Some((head, payload)) = rest.split_first_chunk::<HEAD>() {
-        let (start, length) = decode_head(head);
+    while let Some((header, payload)) = rest.split_first_chunk::<RUN_HEADER_BYTES>() {
+        let (start, length) = decode_run_header(header);
         let first_start = reach.map_or(start, |reach| reach.start);
         reach = Some(first_start..start + length);
         rest = payload.get(length..)?;
@@ -119,8 +119,8 @@ pub(crate) fn reach(difference: &[u8]) -> Option<Range<usize>> {
 /// Applies a difference to a page in place.
 pub(crate) fn apply(difference: &[u8], page: &mut [u8]) -> Result<(), Defect> {
     let mut rest = difference;
-    while let Some((head, payload)) = rest.split_first_chunk::<HEAD>() {
-        let (start, length) = decode_head(head);
+    while let Some((header, payload)) = rest.split_first_chunk::<RUN_HEADER_BYTES>() {
+        let (start, length) = decode_run_header(header);
         let target = page
             .get_mut(start..start + length)
             .ok_or(Defect::Corrupt("a difference reaches beyond its page"))?;
