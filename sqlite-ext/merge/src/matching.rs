@@ -25,7 +25,7 @@ use crate::planner::{MergePlan, Renumbered, SameRows};
 use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 use crate::three_way::{Pair, Side, ThreeWay};
-use crate::virtual_base::Base;
+use crate::virtual_base::MergeBase;
 use crate::virtual_base::disputes::Disputes;
 
 /// What a merge shares with the merges of its bases.
@@ -94,7 +94,7 @@ impl Identities {
 /// The versions of a merge as they are stored, and how their rows must move.
 pub(crate) struct Matching {
     pub identities: Rc<Identities>,
-    base: Base,
+    base: MergeBase,
     pub sides: Pair<Node>,
     pub alignment: Alignment,
     pub same_rows: SameRows,
@@ -106,7 +106,7 @@ impl Matching {
     /// `lookup_ids` are further moves of the mover's rows, which an upgrade of the schema needs.
     pub(crate) fn new(
         identities: &Rc<Identities>,
-        base: &Base,
+        base: &MergeBase,
         sides: Pair<&Node>,
         keeper: Side,
         lookup_ids: &NewIds,

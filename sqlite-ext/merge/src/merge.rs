@@ -25,7 +25,7 @@ use crate::outcome::{Applied, Merged};
 use crate::schema_cache::schema_of;
 use crate::sides::{Incoming, Sides};
 use crate::three_way::Pair;
-use crate::virtual_base::Base;
+use crate::virtual_base::MergeBase;
 
 /// Merges the branch named `source`, by a fast-forward if possible.
 ///
@@ -276,7 +276,7 @@ fn merge_drafts(
     vfs: &dyn Vfs,
     options: &Options,
     identities: &Rc<Identities>,
-    base: &Base,
+    base: &MergeBase,
     nodes: Pair<&Node>,
     policy: Policy,
 ) -> Result<(Node, Vec<Conflict>)> {

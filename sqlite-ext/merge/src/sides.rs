@@ -34,7 +34,7 @@ use crate::undo::moved_rows;
 use crate::undo::repetition::{self, AppliedRange};
 use crate::undo::reused_ids::ReusedIds;
 use crate::upgrade::{UpgradeOptions, UpgradeOutcome};
-use crate::virtual_base::{self, Base};
+use crate::virtual_base::{self, MergeBase};
 use crate::virtual_tables::content::{undeclared_index, undeclared_indexes};
 
 /// The changes that a merge brings into the branch.
@@ -82,7 +82,7 @@ impl Incoming<'_> {
 
 /// Merges two nodes into a draft, and also returns their conflicts.
 type MergeBasesWith<'m> =
-    &'m dyn Fn(&Rc<Identities>, &Base, Pair<&Node>, Policy) -> Result<(Node, Vec<Conflict>)>;
+    &'m dyn Fn(&Rc<Identities>, &MergeBase, Pair<&Node>, Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// The inputs of a merge.
 pub(crate) struct Sides<'m> {
@@ -195,7 +195,7 @@ impl<'m> Sides<'m> {
         db: &Connection,
         options: &Options,
         identities: &Rc<Identities>,
-        base: &Base,
+        base: &MergeBase,
         nodes: Pair<&Node>,
     ) -> Result<Sides<'m>> {
         // Our side keeps its ids, and no upgrade asks for further moves.
@@ -266,7 +266,7 @@ impl<'m> Sides<'m> {
                 self.bases.others.clear();
                 base
             }
-            None => Base::stored(&self.bases.newest),
+            None => MergeBase::stored(&self.bases.newest),
         };
 
         // If the sides have upgraded their schema, derive a base that has the upgrade too.

@@ -147,7 +147,7 @@ impl Packs {
                     outcome = self.retry_if_evicted(|| self.slot_page(&slot).map(|_| true));
                     true
                 }
-                Visit::Page(_) | Visit::Base { .. } => true,
+                Visit::Page(_) | Visit::BaseChunk { .. } => true,
             })?;
         }
         if matches!(outcome, Ok(true)) {
@@ -172,7 +172,7 @@ impl Packs {
             // The walk itself fails on a missing node, chunk or base.
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, .. } | Visit::Chunk { address, .. } => seen.insert(address),
-                Visit::Base { .. } => true,
+                Visit::BaseChunk { .. } => true,
                 Visit::Page(slot) => needed.insert((slot.address.pack(), slot.dictionary)),
             })?;
         }

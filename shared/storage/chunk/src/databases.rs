@@ -75,7 +75,7 @@ impl Packs {
         for root in roots {
             root.walk(self, &mut |visit| match visit {
                 Visit::Node { address, bytes } => count(address, u64::from(bytes), true),
-                Visit::Base { address, bytes } => {
+                Visit::BaseChunk { address, bytes } => {
                     count(address, u64::from(bytes) + NAME as u64, true)
                 }
                 Visit::Chunk { address, bytes } => {

@@ -134,7 +134,7 @@ impl Packs {
                     }
                     is_new
                 }
-                Visit::Chunk { address, bytes } | Visit::Base { address, bytes } => {
+                Visit::Chunk { address, bytes } | Visit::BaseChunk { address, bytes } => {
                     if is_in_pack(address) {
                         needed.push(LiveItem {
                             is_chunk: true,

@@ -41,7 +41,7 @@ pub enum Visit {
         bytes: u32,
     },
     /// The base of the preceding chunk. Pages that the chunk overrides are not visited.
-    Base {
+    BaseChunk {
         /// The item's location.
         address: PackAddress,
         /// The item's length, excluding encryption overhead.
@@ -184,7 +184,7 @@ fn walk_chunk(
     if let Some(base) = base {
         // Only the length of the base is needed.
         let (_, bytes) = packs.base(base)?;
-        visit(Visit::Base {
+        visit(Visit::BaseChunk {
             address: base,
             bytes: bytes as u32,
         });

@@ -109,7 +109,7 @@ fn packs_of(packs: &Packs, root: &Root) -> BTreeSet<u32> {
         numbers.insert(match visit {
             Visit::Node { address, .. }
             | Visit::Chunk { address, .. }
-            | Visit::Base { address, .. } => address.pack(),
+            | Visit::BaseChunk { address, .. } => address.pack(),
             Visit::Page(slot) => slot.address.pack(),
         });
         true

@@ -20,16 +20,16 @@ use crate::three_way::Pair;
 
 /// A stored or a virtual merge base.
 #[derive(Clone)]
-pub(crate) struct Base {
+pub(crate) struct MergeBase {
     pub node: Node,
     /// The result under the other policy, if the bases conflict.
     pub rival: Option<Node>,
     pub collisions: Collisions,
 }
 
-impl Base {
-    pub(crate) fn stored(snapshot: &Snapshot) -> Base {
-        Base {
+impl MergeBase {
+    pub(crate) fn stored(snapshot: &Snapshot) -> MergeBase {
+        MergeBase {
             node: Node::stored(snapshot),
             rival: None,
             collisions: Collisions::new(),
@@ -39,11 +39,11 @@ impl Base {
 
 /// Merges two nodes into a draft, and also returns their conflicts.
 pub(crate) type MergeDrafts<'m> =
-    &'m dyn Fn(&Base, Pair<&Node>, Policy) -> Result<(Node, Vec<Conflict>)>;
+    &'m dyn Fn(&MergeBase, Pair<&Node>, Policy) -> Result<(Node, Vec<Conflict>)>;
 
 /// Returns the one base for a merge. Returns `None` if a needed version is pruned, or if the bases
 /// cannot be merged without the user or without the application's functions.
-pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<Base>> {
+pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option<MergeBase>> {
     let mut builder = Builder {
         merge,
         built: HashMap::new(),
@@ -62,12 +62,12 @@ pub(crate) fn build(bases: &MergeBases, merge: MergeDrafts<'_>) -> Result<Option
 struct Builder<'m> {
     merge: MergeDrafts<'m>,
     /// The virtual bases so far, by the versions that they were merged from.
-    built: HashMap<Vec<Version>, Base>,
+    built: HashMap<Vec<Version>, MergeBase>,
 }
 
 impl Builder<'_> {
     /// Merges `bases` into one, or returns `None` as [`build`] does. `depth` counts the recursion.
-    fn build(&mut self, bases: &MergeBases, depth: usize) -> Result<Option<Base>> {
+    fn build(&mut self, bases: &MergeBases, depth: usize) -> Result<Option<MergeBase>> {
         if !bases.pruned.is_empty() || depth > MAX_BASE_DEPTH {
             return Ok(None);
         }
@@ -79,7 +79,7 @@ impl Builder<'_> {
 
         // Merge the bases in the order of the list. Checkpoints keep the bases that this order
         // needs.
-        let mut merged = Base::stored(&bases.newest);
+        let mut merged = MergeBase::stored(&bases.newest);
         for (n, next) in all.iter().enumerate().skip(1) {
             // Merging two bases needs their own merge bases, which may be several again.
             let below = match next.merge_bases_with(&all[..n]) {
@@ -105,7 +105,7 @@ impl Builder<'_> {
     }
 
     /// Merges one more base into `merged`. `below` is the base of that merge.
-    fn add_base(&self, merged: Base, next: &Node, below: &Base) -> Result<Base> {
+    fn add_base(&self, merged: MergeBase, next: &Node, below: &MergeBase) -> Result<MergeBase> {
         let (node, conflicts) = (self.merge)(
             below,
             Pair {
@@ -141,7 +141,7 @@ impl Builder<'_> {
                 collisions.insert((conflict.table, conflict.key));
             }
         }
-        Ok(Base {
+        Ok(MergeBase {
             node,
             rival,
             collisions,
