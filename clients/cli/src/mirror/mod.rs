@@ -9,7 +9,6 @@
 
 mod cache;
 mod cached;
-pub(crate) mod claim;
 pub(crate) mod client;
 pub(crate) mod duckdb;
 pub(crate) mod files;
@@ -17,6 +16,7 @@ mod fingerprint;
 mod progress;
 mod quack;
 mod query;
+pub(crate) mod serving_lock;
 pub(crate) mod settings;
 pub(crate) mod socket;
 pub(crate) mod sql;

@@ -14,10 +14,10 @@ use rustix::fs::{Access, access};
 use sqlite_maniac::{default_store, store_of};
 
 use super::cached;
-use super::claim::Claim;
 use super::client::{Mirror, served};
 use super::duckdb::find_program;
 use super::progress::with_progress;
+use super::serving_lock::ServingLock;
 use super::socket::POLL_INTERVAL;
 use crate::args::Query;
 use crate::context::{Context, Session, source_name, utf8};
@@ -112,7 +112,7 @@ fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
         if selected.is_some() || args.mirror.is_some() {
             return Ok(selected);
         }
-        if !Claim::exists(store.as_deref().unwrap_or(path), branch) {
+        if !ServingLock::exists(store.as_deref().unwrap_or(path), branch) {
             return Ok(None);
         }
 

@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 use super::supervisor::Supervised;
 use crate::context::{Context, is_url, utf8};
 use crate::failure::{Failure, FailureKind, Result, at_path};
-use crate::mirror::claim::Claim;
 use crate::mirror::client::Label;
 use crate::mirror::duckdb::DuckDb;
 use crate::mirror::files::{create_private, database_name, directory_of, is_encrypted, resolved};
+use crate::mirror::serving_lock::ServingLock;
 use crate::mirror::settings::{LAKE_ALIAS, MirrorSettings};
 use crate::mirror::socket::{MAX_MIRRORS, Socket, parse_answer};
 use crate::mirror::sql::{call, invocation, literal};
@@ -51,7 +51,7 @@ pub(crate) struct MirrorService {
     observer: Arc<MirrorObserver>,
     log: ProblemLog,
     /// It outlasts the restarts of the mirror's process.
-    claim: Option<Claim>,
+    serving_lock: Option<ServingLock>,
 }
 
 impl MirrorService {
@@ -69,17 +69,17 @@ impl MirrorService {
             settings,
             observer,
             log,
-            claim: None,
+            serving_lock: None,
         }
     }
 
     /// Keeps `maniac query` from using its own cache while this mirror is down.
-    fn claim_branch(&mut self) {
+    fn take_serving_lock(&mut self) {
         let settings = &self.settings;
-        if self.claim.is_none() && settings.is_local() && !settings.has_tenants {
+        if self.serving_lock.is_none() && settings.is_local() && !settings.has_tenants {
             // The mirror may lie elsewhere because the store's directory is read-only. It must then
             // run without a claim.
-            self.claim = Claim::take(&settings.store, settings.branch()).ok();
+            self.serving_lock = ServingLock::take(&settings.store, settings.branch()).ok();
         }
     }
 
@@ -122,7 +122,7 @@ impl MirrorService {
     fn start_process(&mut self) -> Result<DuckDb> {
         let database = self.database();
         // The store may have been created only during that call.
-        self.claim_branch();
+        self.take_serving_lock();
         // `None` keeps DuckDB's default block size.
         DuckDb::start(database?.as_deref(), None, |command| {
             command.current_dir(&self.settings.directory);

@@ -91,13 +91,18 @@ impl Heat {
     }
 
     /// Takes the slice out of the hot tier, and returns its claim to a place there, if it has one.
-    fn claim(&mut self, policy: &TemperaturePolicy, bytes: f64, now_ms: i64) -> Option<Claim> {
+    fn claim(
+        &mut self,
+        policy: &TemperaturePolicy,
+        bytes: f64,
+        now_ms: i64,
+    ) -> Option<HotTierClaim> {
         let temperature = self.temperature(policy, bytes, now_ms);
         let is_above = temperature > PROMOTE_ABOVE;
         let was_above = std::mem::replace(&mut self.was_above, is_above);
         // A slice that is not hot yet needs a high temperature in two consecutive evaluations.
         let Some(hot_since_ms) = self.hot_since_ms.take() else {
-            return (was_above && is_above).then_some(Claim {
+            return (was_above && is_above).then_some(HotTierClaim {
                 rank: temperature,
                 hot_since_ms: now_ms,
             });
@@ -112,7 +117,7 @@ impl Heat {
         } else {
             return None;
         };
-        Some(Claim { rank, hot_since_ms })
+        Some(HotTierClaim { rank, hot_since_ms })
     }
 
     fn temperature(&self, policy: &TemperaturePolicy, bytes: f64, now_ms: i64) -> f64 {
@@ -126,7 +131,7 @@ impl Heat {
 }
 
 /// A slice's claim to be hot. Claims with higher ranks are granted first.
-struct Claim {
+struct HotTierClaim {
     rank: f64,
     hot_since_ms: i64,
 }
@@ -268,7 +273,7 @@ impl AccessTracker {
     /// Chooses the hot slices among those for which `is_old` returns true.
     pub fn evaluate(&mut self, is_old: impl Fn(&str, (i64, i64)) -> bool, now_ms: i64) {
         let policy = self.policy;
-        let mut candidates: Vec<(Claim, u64, &mut Heat)> = Vec::new();
+        let mut candidates: Vec<(HotTierClaim, u64, &mut Heat)> = Vec::new();
         for (name, table) in &mut self.tables {
             let slicing = table.slicing;
             for (slice, heat) in &mut table.slices {

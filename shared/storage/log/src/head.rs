@@ -31,8 +31,8 @@ use maniac_disk::{
     CUTS, Disk, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, Open, SLOTS, Slot, Words,
 };
 
-use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
+use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::open_mode::OpenMode;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"MANIHEAD");
@@ -244,7 +244,7 @@ impl Head {
         &self,
         dir: &Path,
         store: StoreId,
-        claims: &Claims,
+        claims: &InodeClaims,
     ) -> Result<(), LogError> {
         // There is nothing to do if the file was mapped from the start, or is attached already.
         if !self.private || self.shared.get().is_some() {
@@ -263,7 +263,7 @@ impl Head {
     }
 
     /// Prevents other processes from opening the store with another `HEAD` than this one.
-    pub(crate) fn claim(&self, claims: &Claims) -> Result<(), LogError> {
+    pub(crate) fn claim(&self, claims: &InodeClaims) -> Result<(), LogError> {
         claims.claim(SharedFile::Head, self.inode())
     }
 

@@ -14,7 +14,6 @@
 mod append_lock;
 mod appender;
 mod cipher;
-mod claims;
 mod compress;
 mod compressed;
 mod copy;
@@ -23,6 +22,7 @@ mod entry;
 mod error;
 mod files;
 mod head;
+mod inode_claims;
 mod inspect;
 mod key;
 mod lock;

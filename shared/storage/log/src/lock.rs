@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use maniac_disk::{Disk, Locks};
 
-use crate::claims::{Claims, SharedFile};
 use crate::error::LogError;
+use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::segment::log_dir;
 
 /// The locks of a store, each of which is one byte of the `LOCK` file.
@@ -90,7 +90,7 @@ impl LockFile {
         let path = store.join("LOCK");
         let locks = open(&path).map_err(LogError::io(&path, "open the lock file"))?;
         let file = LockFile { locks, path };
-        match Claims::open(disk, &log_dir(store)) {
+        match InodeClaims::open(disk, &log_dir(store)) {
             // The store is being created, so there are no claims to check yet.
             Err(error) if error.is_missing_file() => (),
             claims => claims?.check(SharedFile::Lock, file.inode()?)?,

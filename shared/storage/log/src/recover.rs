@@ -12,10 +12,10 @@ use maniac_base::{StoreId, Version};
 use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
 
-use crate::claims::{Claims, SharedFile};
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::{Committed, Head, LogEnd, is_of_another_build, read_stale_head};
+use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::lock::{LockFile, LockName};
 use crate::new_segment::remove_temporary;
 use crate::open_mode::OpenMode;
@@ -28,7 +28,7 @@ pub(crate) fn open_head(
     path: &Path,
     id: StoreId,
     lock: Option<&LockFile>,
-    claims: &Claims,
+    claims: &InodeClaims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Head, LogError> {
     // A read-only process uses a valid file if there is one. Otherwise it scans the log without
@@ -54,7 +54,7 @@ fn open_or_rebuild_head(
     path: &Path,
     id: StoreId,
     lock: &LockFile,
-    claims: &Claims,
+    claims: &InodeClaims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Head, LogError> {
     if let Some(head) = existing_head(disk, path, id, OpenMode::ReadWrite, claims, keys)? {
@@ -88,7 +88,7 @@ fn existing_head(
     path: &Path,
     id: StoreId,
     mode: OpenMode,
-    claims: &Claims,
+    claims: &InodeClaims,
     keys: Option<&dyn DataKeys>,
 ) -> Result<Option<Head>, LogError> {
     let in_use = claims.is_in_use(SharedFile::Head)?;

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use maniac_base::Version;
 
 use crate::cipher::EntryCipher;
-use crate::claims::{Claims, SharedFile};
 use crate::entry::Header;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
+use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::new_entry::{Assigned, NewEntry, Prepared};
 use crate::recover::has_entry_after;
 use crate::segment::{self, Segment, TARGET_BYTES};
@@ -70,7 +70,7 @@ pub struct AppendedRange {
 pub(crate) struct TailWriter {
     files: Arc<LogFiles>,
     head: Arc<Head>,
-    claims: Arc<Claims>,
+    claims: Arc<InodeClaims>,
     syncer: Arc<Syncer>,
 }
 
@@ -78,7 +78,7 @@ impl TailWriter {
     pub(crate) fn new(
         files: Arc<LogFiles>,
         head: Arc<Head>,
-        claims: Arc<Claims>,
+        claims: Arc<InodeClaims>,
         syncer: Arc<Syncer>,
     ) -> Self {
         TailWriter {

@@ -14,11 +14,11 @@ use maniac_disk::{Disk, File, Open};
 
 use crate::appender::{Appender, BusyHandler};
 use crate::cipher::EntryCipher;
-use crate::claims::Claims;
 use crate::compress::SegmentCompressor;
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd, TruncationCount};
+use crate::inode_claims::InodeClaims;
 use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
 use crate::new_entry::{Assigned, NewEntry, Prepared};
@@ -88,7 +88,7 @@ const PURGE_BATCH: usize = 16;
 pub struct Log {
     files: Arc<LogFiles>,
     head: Arc<Head>,
-    claims: Arc<Claims>,
+    claims: Arc<InodeClaims>,
     syncer: Arc<Syncer>,
     appender: Appender,
     /// The segments' directory. It stays open so that a replacement cannot get the same inode.

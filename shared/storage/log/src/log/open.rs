@@ -9,11 +9,11 @@ use maniac_disk::{Disk, Open};
 
 use crate::append_lock::AppendLock;
 use crate::appender::Appender;
-use crate::claims::{Claims, SharedFile};
 use crate::create::{create_with, lock_recovery, put_keys};
 use crate::error::LogError;
 use crate::files::LogFiles;
 use crate::head::{Head, LogEnd};
+use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::key::{self, Keys};
 use crate::lock::{LockFile, LockName};
 use crate::log::Log;
@@ -73,7 +73,7 @@ impl Log {
         } else {
             None
         };
-        let claims = Claims::open(&*disk, &segment::log_dir(&path))?;
+        let claims = InodeClaims::open(&*disk, &segment::log_dir(&path))?;
         if let Some(lock) = &lock {
             claims.claim(SharedFile::Lock, lock.inode()?)?;
             // This lock shows other builds that the store is open for writing.
@@ -98,7 +98,7 @@ impl Log {
     /// # Errors
     /// Fails like [`Log::open`].
     pub fn open_backup(&self, path: &Path) -> Result<Log, LogError> {
-        let claims = Claims::open(&**self.disk(), &segment::log_dir(path))?;
+        let claims = InodeClaims::open(&**self.disk(), &segment::log_dir(path))?;
         // Without a lock file, the backup is opened read-only.
         Log::open_with_keys(
             self.disk().clone(),
@@ -114,7 +114,7 @@ impl Log {
         disk: Arc<dyn Disk>,
         path: PathBuf,
         lock: Option<LockFile>,
-        claims: Claims,
+        claims: InodeClaims,
         keys: Option<Arc<Keys>>,
     ) -> Result<Log, LogError> {
         let data_keys = keys.as_deref().map(|keys| keys as &dyn DataKeys);

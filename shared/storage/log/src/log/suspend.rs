@@ -1,8 +1,8 @@
 //! Keeps the files of an unused log open, so that it can be resumed cheaply.
 //!
 //! To other processes, a suspended log looks closed: it is synced, and has no
-//! [claims](crate::claims::Claims). Its files may therefore be deleted, replaced or overwritten,
-//! and nothing reads their mappings until `resume` has validated them.
+//! [claims](crate::inode_claims::InodeClaims). Its files may therefore be deleted, replaced or
+//! overwritten, and nothing reads their mappings until `resume` has validated them.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use maniac_base::Version;
 use maniac_crypto::GivenKey;
 use maniac_disk::{HEAD_BYTES, Stat};
 
-use crate::claims::SharedFile;
 use crate::error::LogError;
+use crate::inode_claims::SharedFile;
 use crate::key;
 use crate::lock::LockName;
 use crate::log::Log;

@@ -2,7 +2,7 @@
 //!
 //! The command's own cache has none of a served mirror's mappings, so it must not answer in that
 //! mirror's place. While the mirror's process restarts, no socket shows that there is one. The
-//! service therefore holds a [`Claim`].
+//! service therefore holds a [`ServingLock`].
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -12,17 +12,17 @@ use super::files::{create_private, database_name, directory_of};
 
 /// A shared lock on a file beside a local store. It says that this user's service mirrors a branch
 /// of that store, until it is dropped.
-pub(crate) struct Claim {
+pub(crate) struct ServingLock {
     _lock: File,
 }
 
-impl Claim {
-    pub(crate) fn take(store: &Path, branch: &str) -> io::Result<Claim> {
+impl ServingLock {
+    pub(crate) fn take(store: &Path, branch: &str) -> io::Result<ServingLock> {
         let directory = directory_of(store)?;
         create_private(&directory)?;
         let lock = File::create(lock_path(&directory, branch))?;
         lock.lock_shared()?;
-        Ok(Claim { _lock: lock })
+        Ok(ServingLock { _lock: lock })
     }
 
     /// Returns true if a service holds a claim. It can also be true for a moment because another

@@ -35,20 +35,20 @@ impl SharedFile {
 
 /// The claims of one open log. They end when it is dropped, or with the process.
 ///
-/// A *claim* is a shared lock by which an open log announces the inode of its `LOCK` or `HEAD`, so
-/// that a replaced file is detected.
-pub(crate) struct Claims {
+/// An *inode claim* is a shared lock by which an open log announces the inode of its `LOCK` or
+/// `HEAD`, so that a replaced file is detected.
+pub(crate) struct InodeClaims {
     locks: Box<dyn Locks>,
     directory: PathBuf,
 }
 
-impl Claims {
+impl InodeClaims {
     /// `directory` is the log directory of the store.
-    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Claims, LogError> {
+    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<InodeClaims, LogError> {
         let locks = disk
             .shared_locks(directory)
             .map_err(LogError::io(directory, "open"))?;
-        Ok(Claims {
+        Ok(InodeClaims {
             locks,
             directory: directory.to_owned(),
         })
