@@ -1,4 +1,4 @@
-//! Writes the metadata files for a table's next state. No reader sees them until `records` has
+//! Writes the metadata files for a table's next state. No reader sees them until `catalog_rows` has
 //! committed that state.
 
 use std::collections::{BTreeMap, HashSet};

@@ -11,7 +11,7 @@
 //!
 //! - The *version hint* is a file with the number of a table's current metadata file, for readers
 //!   that use no catalog.
-//! - "Format 1" is an earlier format of the publisher's own records, and not a version of Iceberg.
+//! - "Format 1" is an earlier format of the publisher's own state, and not a version of Iceberg.
 //!
 //! ```text
 //!   publisher          runs a publication, and commits it for all tables at once
@@ -21,7 +21,7 @@
 //!       manifest, avro the entries, and their Avro files
 //!       table, schema  the snapshots and columns of a table, and their JSON
 //!     storage          names and writes files
-//!     records          keeps the publisher's state in the lake's catalog
+//!     catalog_rows     keeps the publisher's state in the lake's catalog
 //!   listing, rest      the published tables, and the REST catalog's answers about them
 //! ```
 
@@ -29,6 +29,7 @@
 
 mod avro;
 mod bounds;
+mod catalog_rows;
 mod commit;
 mod contents;
 mod footer;
@@ -36,7 +37,6 @@ mod lake;
 mod listing;
 mod manifest;
 mod publisher;
-mod records;
 pub mod rest;
 mod schema;
 mod sql_type;

@@ -13,11 +13,11 @@ use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_sink::{Connection, FilePins, state};
 
+use crate::catalog_rows::{CatalogRows, LastPublication, is_published};
 use crate::commit::{Commit, TableState};
 use crate::contents::{Builder, Relation, Rows};
 use crate::lake::{Lake, LakeTable};
 use crate::listing::{Listing, PublishedTable};
-use crate::records::{LastPublication, Records, is_published};
 use crate::storage::{FileLocation, Storage, list_own_files};
 use crate::table::History;
 
@@ -78,15 +78,15 @@ impl Publisher {
 
         if publishes != was_published {
             let lake = Lake::find(session, lake)?;
-            let records = Records {
+            let catalog_rows = CatalogRows {
                 session,
                 lake: &lake,
             };
             if publishes {
-                in_transaction(connection, || records.create())?;
+                in_transaction(connection, || catalog_rows.create())?;
             } else {
-                let (_, tables) = in_transaction(connection, || records.read())?;
-                in_transaction(connection, || records.remove())?;
+                let (_, tables) = in_transaction(connection, || catalog_rows.read())?;
+                in_transaction(connection, || catalog_rows.remove())?;
                 // Without a history, the hint is made to name no file, so that readers get no stale
                 // rows.
                 for name in current(&tables) {
@@ -178,11 +178,11 @@ status.errors += 1;
     ) -> Result<Published> {
         let in_lake = target.as_lake().expect("only a lake has a publisher");
         let lake = Lake::find(session, in_lake)?;
-        let records = Records {
+        let catalog_rows = CatalogRows {
             session,
             lake: &lake,
         };
-        let (last_publication, tables) = in_transaction(connection, || records.read())?;
+        let (last_publication, tables) = in_transaction(connection, || catalog_rows.read())?;
         let mut state = Published {
             stale_hints: current(&tables).cloned().collect(),
             lake,
@@ -195,22 +195,22 @@ status.errors += 1;
         // new owner's files, which would then be discarded as orphans.
         let files = list_own_files(session, &state.lake)?;
         state::check_owner(connection)?;
-        let records = Records {
+        let catalog_rows = CatalogRows {
             session,
             lake: &state.lake,
         };
-        // If a published file is missing, all records are reset, so that the next publication
-        // starts over.
+        // If a published file is missing, the catalog's rows are reset, so that the next
+        // publication starts over.
         if state.lacks_files(&files) {
             tracing::warn!("published files are missing; publishing all tables again");
             in_transaction(connection, || {
-                records.remove()?;
-                records.create()
+                catalog_rows.remove()?;
+                catalog_rows.create()
             })?;
             state.last_publication = LastPublication::default();
             state.tables = BTreeMap::new();
         }
-        in_transaction(connection, || records.discard(files))?;
+        in_transaction(connection, || catalog_rows.discard(files))?;
         Ok(state)
     }
 }
@@ -292,17 +292,17 @@ impl Published {
         // Commit all tables at once. The files that were read have the mirror's version only if no
         // other process has taken over, so check that first.
         state::check_owner(connection)?;
-        let records = Records {
+        let catalog_rows = CatalogRows {
             session,
             lake: &self.lake,
         };
         let last_publication = LastPublication { version, time_ms };
         in_transaction(connection, || {
-            records.advance(self.last_publication, last_publication)?;
+            catalog_rows.advance(self.last_publication, last_publication)?;
             for (name, hint, commit) in &commits {
-                records.write(name, hint, self.tables.get(name).unwrap_or(&empty), commit)?;
+                catalog_rows.write(name, hint, self.tables.get(name).unwrap_or(&empty), commit)?;
             }
-            records.discard(garbage)
+            catalog_rows.discard(garbage)
         })?;
         tracing::info!(
             version = publication.version.0,

@@ -255,7 +255,7 @@ fn read(
     let newer = schema.as_ref().map(|schema| &*schema.after);
     // If a table has stored generated columns, the changeset is replaced by one that has them.
     if let Some(changeset) = source
-        .records
+        .generated_columns
         .changeset(&entry, newer, |at| source.snapshot(at))?
     {
         entry.changeset = changeset;

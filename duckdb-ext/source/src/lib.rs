@@ -29,9 +29,9 @@
 
 mod commits;
 mod follow;
+mod generated_columns;
 mod key;
 mod local;
-mod records;
 mod scan;
 mod store;
 mod tables;

@@ -19,7 +19,7 @@ use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
 use parking_lot::RwLock;
 
 use super::follow::{CAPTURE_TIMEOUT, of_capture};
-use super::records::Records;
+use super::generated_columns::GeneratedColumns;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
 use maniac_model::sql::literal;
@@ -58,7 +58,7 @@ pub struct LocalSource {
     link: Option<Arc<Path>>,
     pub(super) branch: BranchId,
     pub(super) identity: Identity,
-    pub(super) records: Arc<Records>,
+    pub(super) generated_columns: Arc<GeneratedColumns>,
     /// Set if the source was attached as a plain file, which is followed while the source exists.
     pub(super) capture: Option<Arc<FileCapture>>,
     /// The time in ms since 1970 at which the history of a cluster's replica began, when that was
@@ -102,7 +102,7 @@ impl LocalSource {
             link,
             branch: branch.id,
             identity,
-            records: Arc::default(),
+            generated_columns: Arc::default(),
             capture: None,
             history_start_ms: Arc::default(),
         })
@@ -119,7 +119,7 @@ impl LocalSource {
             opened,
             branch,
             identity,
-            records: Arc::default(),
+            generated_columns: Arc::default(),
             ..self
         }
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind, Version};
 use maniac_connection::BranchWriter;
-use maniac_history::migration::{MigrationState, Record, Role, find_branch};
+use maniac_history::migration::{MigrationRecord, MigrationState, Role, find_branch};
 use maniac_history::schema_of;
 use maniac_sql::sql;
 use maniac_sqlite_host::private_connection::{in_memory, to_branch, to_snapshot};
@@ -15,8 +15,8 @@ use crate::changes::ChangeFinder;
 use crate::clock::StoppedClock;
 use crate::effect::{Effect, effect};
 use crate::error::{MigrateError, Result};
+use crate::migration_record::save;
 use crate::plan::Plan;
-use crate::record::save;
 use crate::replay::Replay;
 use crate::script::{self, Statement};
 use crate::undo::Undo;
@@ -42,7 +42,7 @@ pub struct Observer<'o> {
 
 /// A migration, with the lock that excludes the steps of all other migrations of the store.
 pub struct Migration<'o> {
-    record: Record,
+    record: MigrationRecord,
     vfs: &'static dyn Vfs,
     observer: Observer<'o>,
     _lock: TaskLock,
@@ -65,7 +65,7 @@ impl<'o> Migration<'o> {
     /// `NotFound`, or `Host` if the store cannot be read.
     pub fn open(branch: &Branch, name: &str, observer: Observer<'o>) -> Result<Migration<'o>> {
         let _lock = TaskLock::wait(branch.store.log(), Task::Migrate, observer.should_continue)?;
-        let record = Record::read(&branch.store, branch.id, name)?
+        let record = MigrationRecord::read(&branch.store, branch.id, name)?
             .ok_or_else(|| MigrateError::NotFound { name: name.into() })?;
         Ok(Migration {
             record,
@@ -116,7 +116,7 @@ impl<'o> Migration<'o> {
         }
 
         // Analyze the script before anything is stored, so that a refused one leaves no trace.
-        let mut record = Record {
+        let mut record = MigrationRecord {
             store: store.clone(),
             name: name.to_owned(),
             source: source.branch(),
@@ -523,10 +523,10 @@ impl<'o> Migration<'o> {
 
 /// Returns the newest migration with this name: the branch's own, or one whose cutover the branch
 /// has inherited. Fails if the record of an inherited cutover is gone.
-fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
+fn latest(head: &Snapshot, name: &str) -> Result<Option<MigrationRecord>> {
     let store = head.store();
     let has_role = |role: Role, branch: &str| role.migration_of(branch) == Some(name);
-    let local_record = Record::read(store, head.branch(), name)?;
+    let local_record = MigrationRecord::read(store, head.branch(), name)?;
     let state_branch = match &local_record {
         Some(record) => Some(store.refs().branch(&record.branch(Role::State))?),
         None => None,
@@ -552,7 +552,7 @@ fn latest(head: &Snapshot, name: &str) -> Result<Option<Record>> {
 }
 
 /// Returns the completed migration of a work branch, unless it was dropped or replaced.
-fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
+fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<MigrationRecord>> {
     let exists = find_branch(head.store(), &work.name)?.is_some_and(|branch| branch.id == work.id);
     if !exists {
         return Ok(None);
@@ -560,13 +560,13 @@ fn record_of(head: &Snapshot, work: &MergedBranch) -> Result<Option<Record>> {
     let Some(name) = Role::Work.migration_of(&work.name) else {
         return Ok(None);
     };
-    Ok(Record::read(head.store(), work.parent, name)?
+    Ok(MigrationRecord::read(head.store(), work.parent, name)?
         .filter(|record| record.state == MigrationState::Completed))
 }
 
 /// Returns true if the migration was completed and `head` lacks its effect. Fails if the history
 /// does not show that.
-fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result<bool> {
+fn is_undone(record: &MigrationRecord, head: &Snapshot, observer: Observer<'_>) -> Result<bool> {
     // No comparison is needed if nothing has been committed since the cutover.
     if record.state != MigrationState::Completed
         || record.cutover_version()? == Some(head.version())
@@ -609,7 +609,7 @@ fn is_undone(record: &Record, head: &Snapshot, observer: Observer<'_>) -> Result
 }
 
 /// Analyzes the migration's script against the schema of `source`.
-fn plan(record: &Record, source: &Snapshot) -> Result<Plan> {
+fn plan(record: &MigrationRecord, source: &Snapshot) -> Result<Plan> {
     let statements = script::parse(&record.script, record.foreign_keys)?;
     Plan::new(
         statements,

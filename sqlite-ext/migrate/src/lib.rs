@@ -32,7 +32,7 @@
 //!   memory, and `replay` moves the result to the branch. `clock` gives all runs the same time.
 //! - `foreign_keys` checks the replayed rows against the keys that the script adds or enforces.
 //! - `undo` carries writes back across a cutover. `effect` finds out whether one was undone.
-//! - `record` stores the state, and `driver` advances it.
+//! - `migration_record` stores the state, and `driver` advances it.
 //!
 //! See docs/design/migrations.md.
 
@@ -47,8 +47,8 @@ mod error;
 mod foreign_keys;
 mod layout;
 mod link;
+mod migration_record;
 mod plan;
-mod record;
 mod replay;
 mod scratch;
 mod script;

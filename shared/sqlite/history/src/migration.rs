@@ -91,7 +91,7 @@ impl MigrationState {
 }
 
 /// The stored state of one migration.
-pub struct Record {
+pub struct MigrationRecord {
     /// The store that is migrated.
     pub store: Arc<Store>,
     /// The name that the user gave.
@@ -114,15 +114,15 @@ pub struct Record {
     pub warnings: Vec<String>,
 }
 
-impl Record {
+impl MigrationRecord {
     /// Returns the migrations of all branches.
     ///
     /// # Errors
     /// `MigrationRecord` if a record is invalid. `Store` or `Schema` if its branch cannot be read.
-    pub fn all(store: &Arc<Store>) -> Result<Vec<Record>, HistoryError> {
+    pub fn all(store: &Arc<Store>) -> Result<Vec<MigrationRecord>, HistoryError> {
         let mut records = Vec::new();
         for branch in &store.refs().all_branches()? {
-            records.extend(Record::of_branch(store, branch)?);
+            records.extend(MigrationRecord::of_branch(store, branch)?);
         }
         Ok(records)
     }
@@ -137,15 +137,18 @@ impl Record {
         store: &Arc<Store>,
         source: BranchId,
         name: &str,
-    ) -> Result<Option<Record>, HistoryError> {
+    ) -> Result<Option<MigrationRecord>, HistoryError> {
         match find_branch(store, &Role::State.branch(source, name))? {
-            Some(branch) => Record::of_branch(store, &branch),
+            Some(branch) => MigrationRecord::of_branch(store, &branch),
             None => Ok(None),
         }
     }
 
     /// Returns `None` unless the branch holds the record of a migration.
-    fn of_branch(store: &Arc<Store>, branch: &Branch) -> Result<Option<Record>, HistoryError> {
+    fn of_branch(
+        store: &Arc<Store>,
+        branch: &Branch,
+    ) -> Result<Option<MigrationRecord>, HistoryError> {
         let Some(name) = Role::State.migration_of(&branch.name) else {
             return Ok(None);
         };
@@ -158,7 +161,7 @@ impl Record {
         let mut stored = None;
         if let Some(table) = sound_schema_of(&snapshot)?.table("maniac_migration") {
             each_row(&snapshot, table, &mut |_, values| {
-                stored = Record::of_row(store, name, &values)
+                stored = MigrationRecord::of_row(store, name, &values)
             })?;
         }
         let mut record = stored.ok_or_else(|| HistoryError::MigrationRecord {
@@ -172,7 +175,7 @@ impl Record {
     }
 
     /// Decodes the record's row. Returns `None` if a value is missing or has the wrong type.
-    fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<Record> {
+    fn of_row(store: &Arc<Store>, name: &str, values: &[Value<'_>]) -> Option<MigrationRecord> {
         let [
             _,
             source,
@@ -190,7 +193,7 @@ impl Record {
         };
         let text = |value: &Value<'_>| value.as_str().map(str::to_owned);
         let state = text(state)?;
-        Some(Record {
+        Some(MigrationRecord {
             store: store.clone(),
             name: name.to_owned(),
             source: BranchId(source.as_integer()?.try_into().ok()?),

@@ -6,7 +6,7 @@ use maniac_status::MigrationRow;
 use maniac_store::{Snapshot, Store};
 
 use super::{Relation, Row, Rows, Type};
-use crate::migration::{MigrationState, Record};
+use crate::migration::{MigrationRecord, MigrationState};
 use crate::{HistoryError, Stream};
 
 /// The declaration of `maniac_migrations`.
@@ -32,7 +32,7 @@ pub const MIGRATIONS: Relation = Relation {
 /// # Errors
 /// Fails if the store or a migration's record cannot be read.
 pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
-    let rows = Record::all(store)?
+    let rows = MigrationRecord::all(store)?
         .into_iter()
         .map(row)
         .collect::<Result<Vec<_>, _>>()?;
@@ -41,14 +41,14 @@ pub fn migrations(store: &Arc<Store>) -> Result<Rows, HistoryError> {
 
 /// Returns the number of the source's transactions that `work` lacks, and the time of the first.
 /// They are unknown if a part of the source's log has been pruned.
-fn lag_of(record: &Record, work: &Snapshot) -> Option<(usize, Option<i64>)> {
+fn lag_of(record: &MigrationRecord, work: &Snapshot) -> Option<(usize, Option<i64>)> {
     let replayed = record.replayed(work).ok()?;
     let stream = Stream::new(&record.store, record.source);
     // `usize::MAX` counts all of them.
     stream.pending(replayed.version(), usize::MAX).ok()
 }
 
-fn row(record: Record) -> Result<Row, HistoryError> {
+fn row(record: MigrationRecord) -> Result<Row, HistoryError> {
     let lag = match record.migrated()? {
         Some(work) if record.state < MigrationState::Completed => lag_of(&record, &work),
         _ => None,

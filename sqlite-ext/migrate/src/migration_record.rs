@@ -2,7 +2,7 @@
 //!
 //! The record has a branch of its own, so that it never reaches the migrated branch.
 
-use maniac_history::migration::{Record, Role};
+use maniac_history::migration::{MigrationRecord, Role};
 use maniac_sql::sql;
 use maniac_sqlite_host::private_connection;
 
@@ -13,11 +13,11 @@ const CREATE: &str = "DROP TABLE IF EXISTS maniac_migration; CREATE TABLE maniac
                       started_ms INTEGER, warnings TEXT)";
 
 /// Replaces the record on the migration's state branch, in one transaction.
-pub(crate) fn save(record: &Record) -> Result<()> {
+pub(crate) fn save(record: &MigrationRecord) -> Result<()> {
     let branch = record.store.refs().branch(&record.branch(Role::State))?;
     let db = private_connection::to_branch(&record.store, branch.id)?;
     db.execute_batch(&sql!("BEGIN IMMEDIATE; {CREATE}"))?;
-    let Record {
+    let MigrationRecord {
         source,
         script,
         state,

@@ -17,21 +17,22 @@ use parking_lot::Mutex;
 use super::tables::is_mirrored;
 use maniac_model::error::{Error, Result};
 
-/// Caches facts about the most recently read commits. The cache affects only speed.
+/// Adds stored generated columns to changesets. It caches facts about the most recently read
+/// commits, which affects only speed.
 #[derive(Default)]
-pub(crate) struct Records {
-    cache: Mutex<RecordsCache>,
+pub(crate) struct GeneratedColumns {
+    cache: Mutex<Cache>,
 }
 
 #[derive(Default)]
-struct RecordsCache {
+struct Cache {
     /// An inclusive range of versions in which no table has a stored generated column.
     without: Option<(Version, Version)>,
     /// A tracker of records, and the version that it is at.
     tracker: Option<(Version, Tracker)>,
 }
 
-impl Records {
+impl GeneratedColumns {
     /// Returns an entry's changeset with stored generated columns, or `None` if no table has any.
     /// `newer` is the new schema, if the entry has changed it.
     pub(crate) fn changeset(
@@ -73,7 +74,7 @@ impl Records {
                 Some((first, last)) => (first, last.max(entry.version)),
                 None => (entry.version, entry.version),
             };
-            *cache = RecordsCache {
+            *cache = Cache {
                 without: Some(range),
                 tracker: None,
             };

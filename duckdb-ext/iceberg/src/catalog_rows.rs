@@ -35,7 +35,7 @@ pub(crate) struct LastPublication {
 }
 
 /// The rows of one schema. The methods that write need a transaction of the caller.
-pub(crate) struct Records<'r> {
+pub(crate) struct CatalogRows<'r> {
     pub session: &'r Session,
     pub lake: &'r Lake,
 }
@@ -50,7 +50,7 @@ pub(crate) fn is_published(session: &Session, catalog: &Sql, schema: &str) -> Re
     Ok(first_match.is_some())
 }
 
-impl Records<'_> {
+impl CatalogRows<'_> {
     fn pins(&self) -> FilePins<'_> {
         FilePins {
             session: self.session,
@@ -62,7 +62,7 @@ impl Records<'_> {
         self.session.run(&statement)
     }
 
-    /// Records the schema as published, and forgets the schemas that were dropped.
+    /// CatalogRows the schema as published, and forgets the schemas that were dropped.
     pub(crate) fn create(&self) -> Result<()> {
         let Lake {
             catalog, schema_id, ..
