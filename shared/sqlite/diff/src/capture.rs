@@ -15,7 +15,7 @@ use crate::DiffError;
 use crate::leaves;
 use crate::overflow::{ChainHead, Chains, OverflowMap, explain_by_freelist, owner_by_ptrmap};
 use crate::page_hints::PageHints;
-use crate::page_map::MapDelta;
+use crate::page_map::MapChanges;
 use crate::references::RowReferences;
 use crate::row_counts::RowCounts;
 use crate::row_diff::{RowDiffer, TableShape};
@@ -44,7 +44,7 @@ struct Tree {
     /// The runs of cells that may differ.
     diff: TreeDiff,
     /// The changes to the page map.
-    delta: MapDelta,
+    map_changes: MapChanges,
 }
 
 /// The general path of a capture, which handles changes of the schema and of the b-trees' shapes.
@@ -309,9 +309,9 @@ impl Capture<'_, '_> {
         let mut unknown = self.unknown_pages();
         // If no dirty page can be an overflow page, an unchanged cell implies an unchanged row.
         self.chains.untouched = unknown.is_empty();
-        let (schema, schema_delta, schema_tree) = self.schema_change(&unknown)?;
+        let (schema, schema_map_changes, schema_tree) = self.schema_change(&unknown)?;
         // A page that has joined the b-tree of `sqlite_schema` is no overflow page.
-        for (page, _) in &schema_delta.set {
+        for (page, _) in &schema_map_changes.set {
             unknown.remove(page);
         }
         let step = match self.newer.take() {
@@ -352,13 +352,13 @@ impl Capture<'_, '_> {
         let references = if schema.is_empty() { references } else { None };
         let changeset = self.compare_rows(&trees, filter, references)?;
 
-        let mut delta = schema_delta;
+        let mut map_changes = schema_map_changes;
         for tree in trees {
-            delta.removed.extend(tree.delta.removed);
-            delta.set.extend(tree.delta.set);
+            map_changes.removed.extend(tree.map_changes.removed);
+            map_changes.set.extend(tree.map_changes.set);
         }
         let step = TrackerStep {
-            delta,
+            map_changes,
             page_count: self.new.page_count(),
             header: *self.new.header(),
             schema: step,
@@ -430,7 +430,7 @@ impl Capture<'_, '_> {
     fn schema_change(
         &mut self,
         unknown: &FxHashSet<PageNo>,
-    ) -> Result<(Vec<u8>, MapDelta, TreeDiff), DiffError> {
+    ) -> Result<(Vec<u8>, MapChanges, TreeDiff), DiffError> {
         // If a long definition was overwritten in place, its leaf is clean but must be compared.
         let owners: Vec<PageNo> = unknown
             .iter()
@@ -439,10 +439,10 @@ impl Capture<'_, '_> {
         for &leaf in &owners {
             self.touched.add(&self.tracker.map, leaf);
         }
-        let mut delta = MapDelta::default();
+        let mut map_changes = MapChanges::default();
         let root = Some(PageNo(1));
         // `false` limits the comparison to the touched pages.
-        let tree = self.differ(false).run(root, root, &mut delta)?;
+        let tree = self.differ(false).run(root, root, &mut map_changes)?;
         // Page 1 is always dirty because of its header, but the rest of it rarely changes. Skip the
         // rows if it has not.
         let page_1 = [Segment {
@@ -454,7 +454,7 @@ impl Capture<'_, '_> {
             && tree.new == page_1
             && same_schema_page(self.old, self.new)?
         {
-            return Ok((Vec::new(), delta, TreeDiff::default()));
+            return Ok((Vec::new(), map_changes, TreeDiff::default()));
         }
         let shape = TableShape::of_schema(Some(self.old), Some(self.new));
         let dirty = self.chains.dirty.clone();
@@ -467,7 +467,7 @@ impl Capture<'_, '_> {
         };
         let mut schema = Vec::new();
         RowDiffer::new(&shape, Some(self.old), Some(self.new), &chains).run(&tree, &mut schema)?;
-        Ok((schema, delta, tree))
+        Ok((schema, map_changes, tree))
     }
 
     /// Returns a comparer of b-trees. With `all`, it treats every page as dirty.
@@ -490,7 +490,9 @@ impl Capture<'_, '_> {
                 .rows
                 .as_ref()
                 .is_some_and(|rows| tree.old.is_some() && !rows.shape.raw_comparable);
-            tree.diff = self.differ(all).run(tree.old, tree.new, &mut tree.delta)?;
+            tree.diff = self
+                .differ(all)
+                .run(tree.old, tree.new, &mut tree.map_changes)?;
         }
         Ok(trees)
     }
@@ -504,7 +506,7 @@ impl Capture<'_, '_> {
             rows,
             tracked,
             diff: TreeDiff::default(),
-            delta: MapDelta::default(),
+            map_changes: MapChanges::default(),
         };
         let pairs = match_changes(&changes.tables);
         // Collect the old and the new roots of the changed objects. Views, triggers and virtual
@@ -598,7 +600,7 @@ impl Capture<'_, '_> {
     ) -> Result<(Option<OverflowMap>, Vec<PageNo>), DiffError> {
         // Rule out the pages that have joined a b-tree, and the chains that were rewritten.
         for tree in trees {
-            for (page, _) in &tree.delta.set {
+            for (page, _) in &tree.map_changes.set {
                 unknown.remove(page);
             }
         }

@@ -32,7 +32,7 @@ pub(crate) enum Parent {
 
 /// The changes that a transaction makes to a `PageMap`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MapDelta {
+pub(crate) struct MapChanges {
     /// Pages that left their b-tree. They are removed before `set` is applied.
     pub removed: Vec<PageNo>,
     /// Pages that have joined a b-tree or have another parent.
@@ -221,13 +221,13 @@ impl PageMap {
     }
 
     /// Applies a transaction's changes. `page_count` is the database's new size.
-    pub(crate) fn apply(&mut self, delta: MapDelta, page_count: u32) {
+    pub(crate) fn apply(&mut self, map_changes: MapChanges, page_count: u32) {
         self.parents.resize(page_count as usize + 1, NONE);
-        for page in delta.removed {
+        for page in map_changes.removed {
             self.remove(page);
             self.expanded.remove(&page);
         }
-        for (page, parent) in delta.set {
+        for (page, parent) in map_changes.set {
             if let Some(slot) = self.parents.get_mut(page.0 as usize) {
                 *slot = match parent {
                     Parent::Root => ROOT,

@@ -8,7 +8,7 @@ use maniac_sqlite_format::{Database, Schema, Selection, Table};
 use crate::DiffError;
 use crate::extent::Extent;
 use crate::overflow::Chains;
-use crate::page_map::{MapDelta, PageMap};
+use crate::page_map::{MapChanges, PageMap};
 use crate::row_diff::{RowDiffer, TableShape};
 use crate::row_list::RowList;
 use crate::schema_match::{TableMatch, match_tables};
@@ -146,7 +146,7 @@ pub(crate) fn rows_of_pair(
         ..Chains::default()
     };
     let before = pair.old.as_ref().map(|table| table.root);
-    let tree = differ.run(before, Some(table.root), &mut MapDelta::default())?;
+    let tree = differ.run(before, Some(table.root), &mut MapChanges::default())?;
     let shape = &Arc::new(TableShape::new(pair, table, selection, (old, new)));
     let old = SnapshotTree {
         db: old,
@@ -222,7 +222,7 @@ pub(crate) fn schema_rows<'s>(
     };
     // The root of `sqlite_schema` is page 1.
     let root = |db: Option<&Database<'_>>| db.map(|_| maniac_base::PageNo(1));
-    let tree = differ.run(root(old), root(new), &mut MapDelta::default())?;
+    let tree = differ.run(root(old), root(new), &mut MapChanges::default())?;
     let mut schema = Vec::new();
     RowDiffer::new(&TableShape::of_schema(old, new), old, new, &chains).run(&tree, &mut schema)?;
     Ok(schema)

@@ -7,7 +7,7 @@ use maniac_sqlite_format::{Database, FormatError, Header, Schema, Selection, Tre
 
 use crate::DiffError;
 use crate::overflow::OverflowMap;
-use crate::page_map::{MapDelta, PageMap};
+use crate::page_map::{MapChanges, PageMap};
 use crate::tracked_schema::{SchemaStep, TrackedSchema};
 
 /// Captures the changes of one branch, snapshot by snapshot.
@@ -58,7 +58,7 @@ pub(crate) enum Update {
 /// The changes that one transaction makes to a tracker's maps and schema.
 #[derive(Debug)]
 pub(crate) struct TrackerStep {
-    pub delta: MapDelta,
+    pub map_changes: MapChanges,
     pub page_count: u32,
     pub header: Header,
     pub schema: SchemaStep,
@@ -193,7 +193,7 @@ impl Tracker {
             Update::InPlace => {}
             Update::Rebuilt(tracker) => *self = *tracker,
             Update::Step(step) => {
-                self.map.apply(step.delta, step.page_count);
+                self.map.apply(step.map_changes, step.page_count);
                 self.header = Some(step.header);
                 self.schema_chains.merge(step.schema_chains);
                 if !step.schema.is_none() {

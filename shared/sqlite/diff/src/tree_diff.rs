@@ -20,7 +20,7 @@ use maniac_sqlite_format::{Database, FormatError, TreePage};
 use rustc_hash::FxHashSet;
 
 use crate::DiffError;
-use crate::page_map::{MAX_DEPTH, MapDelta, PageMap, Parent};
+use crate::page_map::{MAX_DEPTH, MapChanges, PageMap, Parent};
 use crate::touched::Touched;
 
 /// A run of rows: all cells of a leaf, or one cell of an interior page of an index or a WITHOUT
@@ -70,27 +70,27 @@ struct Walk<'a, 's, 'd> {
     /// Pages that visited pages of the newer tree refer to.
     referenced: FxHashSet<PageNo>,
     result: TreeDiff,
-    delta: &'d mut MapDelta,
+    map_changes: &'d mut MapChanges,
     visits: u64,
     /// True if the walk needed the children of a page that the map has not expanded.
     is_beyond_map: bool,
 }
 
 impl<'s> TreeDiffer<'_, 's> {
-    /// Compares the old and new versions of a b-tree, and adds the page map changes to `delta`. A
-    /// root is `None` if the tree does not exist in that snapshot.
+    /// Compares the old and new versions of a b-tree, and adds the page map changes to
+    /// `map_changes`. A root is `None` if the tree does not exist in that snapshot.
     pub(crate) fn run(
         &self,
         old_root: Option<PageNo>,
         new_root: Option<PageNo>,
-        delta: &mut MapDelta,
+        map_changes: &mut MapChanges,
     ) -> Result<TreeDiff, DiffError> {
         let mut walk = Walk {
             differ: self,
             old_root,
             referenced: FxHashSet::default(),
             result: TreeDiff::default(),
-            delta,
+            map_changes,
             visits: 0,
             is_beyond_map: false,
         };
@@ -98,7 +98,7 @@ impl<'s> TreeDiffer<'_, 's> {
             // The root is fresh if it was not a page of the old tree.
             let fresh = old_root.is_none() || self.map.root_of(root) != old_root;
             if fresh || self.map.parent(root) != Some(Parent::Root) {
-                walk.delta.set.push((root, Parent::Root));
+                walk.map_changes.set.push((root, Parent::Root));
             }
             // The root is at depth 0, the tree's kind is not known yet, and it has no sibling.
             walk.newer(db, root, fresh, 0, None, false)
@@ -197,7 +197,7 @@ impl<'s> Walk<'_, 's, '_> {
                     && self.differ.map.root_of(child) == self.old_root
                     && self.old_root.is_some());
             if !was_in_tree || !has_same_parent {
-                self.delta.set.push((child, Parent::Page(no)));
+                self.map_changes.set.push((child, Parent::Page(no)));
             }
             // Any other child is an unchanged subtree.
             if !was_in_tree || self.differ.is_dirty(child) || self.differ.touched.is_touched(child)
@@ -243,7 +243,7 @@ impl<'s> Walk<'_, 's, '_> {
             return Ok(false);
         }
         if !retained {
-            self.delta.removed.push(no);
+            self.map_changes.removed.push(no);
         }
         if has_leaf_sibling {
             self.result.old.push(Segment::leaf(no));

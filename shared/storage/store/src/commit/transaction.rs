@@ -18,8 +18,8 @@ use parking_lot::RwLock;
 use crate::checkpoint::dictionary::MAX_SAMPLE_BYTES;
 use crate::commit::bulk::{BulkCheckpoint, BulkWrite};
 use crate::error::StoreError;
-use crate::snapshot::delta::Comparison;
-use crate::snapshot::{Snapshot, StoredPage, delta};
+use crate::snapshot::page_difference::Comparison;
+use crate::snapshot::{Snapshot, StoredPage, page_difference};
 use crate::spill::SpillFile;
 
 /// The most bytes of pages that a [`Transaction::in_background`] keeps in memory.
@@ -420,7 +420,7 @@ impl Transaction {
             // `None` is a page that was never written, and reads as zeroes. `Far` means that the
             // page is stored as a full image.
             let comparison = match before.bytes() {
-                Some(page) => delta::compare(page, &now, limit),
+                Some(page) => page_difference::compare(page, &now, limit),
                 None if now.iter().all(|byte| *byte == 0) => Comparison::Same,
                 None => Comparison::Far,
             };
@@ -577,7 +577,7 @@ impl PageSource for Transaction {
         // `reach` is the range from the first changed byte to the last. Without a difference, any
         // byte may have changed.
         self.difference(no)
-            .and_then(delta::reach)
+            .and_then(page_difference::reach)
             .unwrap_or(0..self.page_size as usize)
     }
 

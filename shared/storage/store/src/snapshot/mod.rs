@@ -6,9 +6,9 @@
 //! tree, or from a snapshot in an earlier epoch.
 
 mod ancestry;
-pub(crate) mod delta;
 mod draft;
 pub(crate) mod overlay;
+pub(crate) mod page_difference;
 mod pages;
 
 use std::collections::BTreeMap;

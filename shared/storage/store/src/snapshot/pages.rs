@@ -13,7 +13,7 @@ use super::{Backing, HEADER_BYTES, Snapshot};
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::index::{FrameId, FrameLocation, Index};
-use crate::snapshot::delta;
+use crate::snapshot::page_difference;
 
 impl PageSource for Snapshot {
     fn page_size(&self) -> usize {
@@ -328,7 +328,7 @@ impl Snapshot {
     ) -> Result<(), PageError> {
         for location in differences.iter().rev() {
             let difference = self.stored(epoch, no, location)?;
-            if let Err(defect) = delta::apply(&difference, page) {
+            if let Err(defect) = page_difference::apply(&difference, page) {
                 let path = epoch.log_reader.segment(location.segment).path();
                 let error = defect.at(path, location.entry + location.frame(no).offset);
                 return Err(self.page_error(no, &error.into()));
