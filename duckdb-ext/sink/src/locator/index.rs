@@ -1,10 +1,10 @@
 //! A hash index from keys to the rowids that their rows had when they were last seen.
 //!
 //! ```text
-//!   entry   [ the key's hash: 32 bits | tombstone: 1 bit | the lower 31 bits of the rowid ]
+//!   entry   [ the key's hash: 32 bits | deleted: 1 bit | the lower 31 bits of the rowid ]
 //! ```
 //!
-//! It lets a batch find the changed rows of a native table without scanning its keys. The tombstone
+//! It lets a batch find the changed rows of a native table without scanning its keys. The deleted
 //! bit is set in the entry of a deleted row.
 
 /// One indexed row in this many becomes an anchor. Fewer rows than this stay unindexed.
@@ -14,8 +14,8 @@ const MAX_RUN: usize = 1 << 20;
 /// An entry has this many bits of its rowid. The run has the others.
 const LOW_BITS: u32 = 31;
 /// The bit of an entry that marks a deleted row.
-const TOMBSTONE: u64 = 1 << LOW_BITS;
-const LOW_MASK: u64 = TOMBSTONE - 1;
+const DELETED_BIT: u64 = 1 << LOW_BITS;
+const LOW_MASK: u64 = DELETED_BIT - 1;
 /// The position of the hash in an entry.
 const HASH_SHIFT: u32 = 32;
 
@@ -37,7 +37,7 @@ struct Run {
     entries: Vec<u64>,
     /// No entry has a larger rowid, and all have the same upper bits.
     last: i64,
-    tombstones: usize,
+    deleted_entries: usize,
 }
 
 impl Run {
@@ -54,16 +54,16 @@ impl Run {
             .partition_point(|entry| entry >> HASH_SHIFT < u64::from(hash));
         let same = (first..self.entries.len())
             .take_while(move |at| self.entries[*at] >> HASH_SHIFT == u64::from(hash));
-        same.filter(|at| self.entries[*at] & TOMBSTONE == 0)
+        same.filter(|at| self.entries[*at] & DELETED_BIT == 0)
     }
 
-    /// Removes the tombstones, and the entries from the rowid `end` on.
+    /// Removes the deleted entries, and the entries from the rowid `end` on.
     fn compact(&mut self, end: i64) {
         self.entries
-            .retain(|entry| entry & TOMBSTONE == 0 && Run::rowid(self.last, *entry) < end);
+            .retain(|entry| entry & DELETED_BIT == 0 && Run::rowid(self.last, *entry) < end);
         self.entries.shrink_to_fit();
         self.last = self.last.min(end - 1);
-        self.tombstones = 0;
+        self.deleted_entries = 0;
     }
 
     /// Returns true if `newer` is at least as large as this run, and both fit into one. Merging
@@ -146,10 +146,10 @@ impl RowIndex {
                 .find(row.hash)
                 .find(|at| Run::rowid(run.last, run.entries[*at]) == row.rowid);
             let Some(at) = position else { continue };
-            run.entries[at] |= TOMBSTONE;
-            run.tombstones += 1;
-            if run.tombstones > run.entries.len() / 2 {
-                // The limit `i64::MAX` removes only the tombstones.
+            run.entries[at] |= DELETED_BIT;
+            run.deleted_entries += 1;
+            if run.deleted_entries > run.entries.len() / 2 {
+                // The limit `i64::MAX` removes only the deleted entries.
                 run.compact(i64::MAX);
             }
         }
@@ -185,7 +185,7 @@ impl RowIndex {
             let mut run = Run {
                 entries,
                 last,
-                tombstones: 0,
+                deleted_entries: 0,
             };
             run.entries.sort_unstable();
             // Merge with the preceding runs that are no larger, which keeps their number small.
