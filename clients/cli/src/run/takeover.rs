@@ -37,7 +37,7 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of `maniac_remote_probe`.
 #[derive(Deserialize)]
-struct Probe {
+struct ProbeResult {
     warnings: Vec<String>,
 }
 
@@ -98,7 +98,8 @@ impl Takeover {
 
         let Ownership { url, options, .. } = &self.ownership;
         let probe = |session: &Session| {
-            let result: Probe = session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
+            let result: ProbeResult =
+                session.json("SELECT maniac_remote_probe(?, ?)", (url, options))?;
             // The probe makes no request to a folder, so read from one to see whether it answers.
             if url.starts_with("file://")
                 && let Err(failure) = self.current_history(session)

@@ -4,12 +4,12 @@
 //! ```text
 //!   lake     the tables that a client's snapshot has written ──┐
 //!   native   small tables ─────────────────────────────────────┼─> compare ── repair
-//!            large tables, views ── Probe, in the background ──┘
+//!            large tables, views ── BackgroundComparison ──────┘
 //! ```
 
+mod background;
 pub(crate) mod compare;
 mod lake_writes;
-mod probe;
 pub(crate) mod verify;
 
 use std::collections::{BTreeMap, HashMap};
@@ -19,8 +19,8 @@ use maniac_model::error::Result;
 use maniac_model::schema::COMPARISONS_TABLE;
 use maniac_sink::{Connection, state};
 
+use self::background::{BackgroundComparison, Slot};
 use self::compare::Subject;
-use self::probe::{Probe, Slot};
 use crate::applier::Applier;
 use crate::execute::stats::LoadedTable;
 
@@ -28,7 +28,7 @@ use crate::execute::stats::LoadedTable;
 const ATTACH_VALUES: u64 = 200_000;
 /// The fixed cost of comparing a table, in values.
 const TABLE_VALUES: u64 = 10_000;
-/// The bounds of the interval at which the worker looks for a probe's end or a free slot.
+/// The bounds of the interval at which the worker looks for a comparison's end or a free slot.
 const MIN_POLL: Duration = Duration::from_millis(10);
 const MAX_POLL: Duration = Duration::from_secs(30);
 
@@ -46,8 +46,8 @@ pub(crate) struct Audit {
     /// For each pending subject, the number of earlier attaches that have ended without comparing
     /// it. The mirror stores this, with the subjects' descriptions as keys.
     postponements: BTreeMap<String, u32>,
-    probe: Option<Probe>,
-    /// The present wait for a probe's end or a free slot.
+    background: Option<BackgroundComparison>,
+    /// The present wait for a comparison's end or a free slot.
     wait: Option<Wait>,
     /// The repairs that no verification has reported yet.
     pub repairs: Repairs,
@@ -183,27 +183,31 @@ impl Audit {
         }
     }
 
-    /// Starts or ends one probe, between two batches. Returns true after a repair.
+    /// Starts or ends one background comparison, between two batches. Returns true after a repair.
     pub(crate) fn step(&mut self, applier: &mut Applier) -> Result<bool> {
         let Some(subject) = self.pending.last() else {
             return Ok(false);
         };
 
-        // This stays `None` until the subject's probe has ended or has turned out to be impossible.
+        // This stays `None` until the subject's comparison has ended or has turned out to be
+        // impossible.
         let mut is_suspect = None;
-        if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
-            is_suspect = Some(probe.has_failed());
+        if let Some(background) = self
+            .background
+            .take_if(|background| background.is_finished())
+        {
+            is_suspect = Some(background.has_failed());
         }
-        // A running probe holds the slot, so this starts none while one is running.
+        // A running comparison holds the slot, so this starts none while one is running.
         if is_suspect.is_none()
             && let Some(slot) = Slot::take(&applier.connection().session)
         {
             self.wait = None;
-            match Probe::start(slot, applier, subject) {
-                Ok(Some(probe)) => self.probe = Some(probe),
+            match BackgroundComparison::start(slot, applier, subject) {
+                Ok(Some(background)) => self.background = Some(background),
                 // The subject is gone, or cannot be compared.
                 Ok(None) => is_suspect = Some(false),
-                // The probe could not start, so the subject is compared on the mirror's own
+                // The comparison could not start, so the subject is compared on the mirror's own
                 // connection below.
                 Err(_) => is_suspect = Some(true),
             }
@@ -219,7 +223,8 @@ impl Audit {
             return Ok(false);
         };
 
-        // A probe also fails for other reasons than a difference, so compare again before a repair.
+        // A background comparison also fails for other reasons than a difference, so compare again
+        // before a repair.
         let is_repaired = is_suspect && check(applier, subject, &mut self.repairs)?;
         self.postponements.remove(&subject.to_string());
         self.pending.pop();
@@ -234,9 +239,10 @@ impl Audit {
         Ok(is_repaired)
     }
 
-    /// Cancels the running probe, so that other mirrors can have its slot. It starts again later.
+    /// Cancels the running comparison, so that other mirrors can have its slot. It starts again
+    /// later.
     pub(crate) fn suspend(&mut self) {
-        self.probe = None;
+        self.background = None;
         self.wait = None;
     }
 }

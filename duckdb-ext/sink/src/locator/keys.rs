@@ -13,15 +13,15 @@ use maniac_model::source::Value;
 use maniac_model::sql::{Joined, Sql, ident, sql};
 
 use super::lake_scan::LakeScan;
-use super::probe::{KeyCollector, Probe, WantedKeys};
+use super::native_scan::{KeyCollector, NativeScan, WantedKeys};
 use crate::rows_job::register_rows;
 
-/// The SQL function that evaluates a `Probe`, a `LakeScan` or a `KeyCollector`.
+/// The SQL function that evaluates a `NativeScan`, a `LakeScan` or a `KeyCollector`.
 pub static ROW_FILTER: FilterFunction<dyn RowFilter> = FilterFunction {
     name: "_maniac_locate",
     filter: |handles, number| {
-        if let Some(probe) = handles.get::<Probe>(number) {
-            return Some(probe);
+        if let Some(native_scan) = handles.get::<NativeScan>(number) {
+            return Some(native_scan);
         }
         if let Some(scan) = handles.get::<LakeScan>(number) {
             return Some(scan);

@@ -26,8 +26,8 @@ use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 use super::keys::{ROW_FILTER, encode_keys, encoded, encoded_key};
 use super::lake_index::{KeyHash, LakeIndex, RowidSet};
 use super::lake_scan::{LakeScan, Purpose, ScannedRows};
+use super::native_scan::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 use super::partitions::{Partitions, SNAPSHOT_COLUMN};
-use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 
 use crate::lake_snapshots::{ForeignChanges, current_snapshot, foreign_changes};
 use crate::{KeyFilter, Target};

@@ -9,7 +9,7 @@ use maniac_duckdb_host::RowFilter;
 use parking_lot::Mutex;
 
 use super::lake_index::{KeyHash, NewEntries, RowidSet};
-use super::probe::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
+use super::native_scan::{MAX_COMMITTED_ROWID, WantedKeys, wide_hash};
 
 /// The reason for which a statement reads rows.
 #[derive(Clone, Copy, PartialEq)]

@@ -22,8 +22,8 @@ mod keys;
 mod lake;
 mod lake_index;
 mod lake_scan;
+mod native_scan;
 mod partitions;
-mod probe;
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -42,8 +42,8 @@ pub use keys::ROW_FILTER;
 use keys::{encode_keys, encoded_key};
 use lake::LakeLocator;
 pub(crate) use lake::{EXPECTED_NUMBER, HistoryScope, Keys};
-pub(crate) use probe::MAX_COMMITTED_ROWID;
-use probe::Probe;
+pub(crate) use native_scan::MAX_COMMITTED_ROWID;
+use native_scan::NativeScan;
 
 /// The temporary table that holds the result of `Locators::select`.
 const LOCATED: &str = "temp.main._maniac_located";
@@ -228,8 +228,8 @@ impl Locators {
                 expected.iter().map(|row| row.rowid).collect(),
                 index.end(),
             );
-            let probe = Arc::new(Probe::new(wanted.clone(), expected, index.end()));
-            let handle = session.register_reusable(probe.clone());
+            let native_scan = Arc::new(NativeScan::new(wanted.clone(), expected, index.end()));
+            let handle = session.register_reusable(native_scan.clone());
             let matches = sql!(
                 "{}(t.rowid, {}, {})",
                 ROW_FILTER.name,
@@ -243,7 +243,7 @@ impl Locators {
 
             // Extend the index if its rows were in place. Otherwise keep only the part that is
             // proven, which the second attempt finds with more anchors.
-            let seen = probe.finish();
+            let seen = native_scan.finish();
             // The index was right if every candidate and the last anchor were at their rowids.
             let missing = candidates
                 .iter()

@@ -1,7 +1,7 @@
 //! Compares a native table or a view on another connection, while batches continue.
 //!
 //! The comparison finds rows that other clients have written. Its statements raise an error if the
-//! rows differ, so a [`Probe`] only succeeds or fails.
+//! rows differ, so a [`BackgroundComparison`] only succeeds or fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,8 @@ const DIGEST: &str = "temp.main._maniac_digest";
 
 static IS_PROBING: AtomicBool = AtomicBool::new(false);
 
-/// The right to run a probe. A process has one, however many mirrors it attaches.
+/// The right to run a [`BackgroundComparison`]. A process has one, however many mirrors it
+/// attaches.
 pub(crate) struct Slot(());
 
 impl Slot {
@@ -44,20 +45,20 @@ impl Drop for Slot {
 }
 
 /// A running comparison of one [`Subject`] on another connection. Dropping it cancels it.
-pub(crate) struct Probe {
+pub(crate) struct BackgroundComparison {
     statement: BackgroundStatement,
     /// Keeps the source's rows available to the statement.
     _rows: Option<Handle>,
     _slot: Slot,
 }
 
-impl Probe {
+impl BackgroundComparison {
     /// Starts to compare at the applier's version. Returns `None` if there is nothing to compare.
     pub(crate) fn start(
         (slot, session): (Slot, Lease),
         applier: &Applier,
         subject: &Subject,
-    ) -> Result<Option<Probe>> {
+    ) -> Result<Option<BackgroundComparison>> {
         let target = &applier.connection().target;
         let fail_if_any = |rows: Sql| {
             sql!("SELECT CASE WHEN count(*) > 0 THEN error('rows differ') END FROM {rows}")
@@ -111,7 +112,7 @@ impl Probe {
         }
         let cleanup = sql!("DROP TABLE IF EXISTS {DIGEST}");
         let statement = BackgroundStatement::start(session, statements, cleanup)?;
-        Ok(Some(Probe {
+        Ok(Some(BackgroundComparison {
             statement,
             _rows: rows,
             _slot: slot,

@@ -73,7 +73,7 @@ impl RowFilter for KeyCollector {
 }
 
 /// Matches the rows with wanted keys, verifies the index, and collects the rows that it lacks.
-pub(crate) struct Probe {
+pub(crate) struct NativeScan {
     wanted: Arc<WantedKeys>,
     /// The candidates and anchors that the index predicts, sorted.
     expected: Vec<HashedRow>,
@@ -82,7 +82,7 @@ pub(crate) struct Probe {
     seen: Mutex<SeenRows>,
 }
 
-/// The rows that a statement has passed to a probe.
+/// The rows that a statement has passed to a [`NativeScan`].
 #[derive(Default)]
 pub(crate) struct SeenRows {
     /// The rows with wanted keys.
@@ -100,10 +100,14 @@ impl SeenRows {
     }
 }
 
-impl Probe {
-    pub(crate) fn new(wanted: Arc<WantedKeys>, mut expected: Vec<HashedRow>, end: i64) -> Probe {
+impl NativeScan {
+    pub(crate) fn new(
+        wanted: Arc<WantedKeys>,
+        mut expected: Vec<HashedRow>,
+        end: i64,
+    ) -> NativeScan {
         expected.sort_unstable();
-        Probe {
+        NativeScan {
             wanted,
             expected,
             end,
@@ -123,7 +127,7 @@ impl Probe {
     }
 }
 
-impl RowFilter for Probe {
+impl RowFilter for NativeScan {
     /// Receives one vector of rowids and encoded keys, and marks the rows with wanted keys.
     fn mark(&self, rowids: &[i64], keys: &[&[u8]], marks: &mut [bool]) {
         let rows: Vec<HashedRow> = rowids
