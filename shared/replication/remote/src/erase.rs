@@ -97,7 +97,7 @@ fn erase_both(
     let plan = store.eraser(first).erase(should_continue)?;
 
     // Upload what is left, and record how far the new generation reaches.
-    uploader.start_generation(store, should_continue)?;
+    uploader.start_bucket_generation(store, should_continue)?;
     let state = uploader.read_owned(should_continue)?;
     let LogPosition {
         version,

@@ -204,7 +204,7 @@ impl WalFile {
     pub(crate) fn recover(&self, known: End) -> Result<Recovery> {
         loop {
             let header = self.file.read_array(0)?;
-            let recovery = self.recover_generation(header.unwrap_or_default(), known)?;
+            let recovery = self.recover_wal_generation(header.unwrap_or_default(), known)?;
             // A restart during the search hides commits that are already in the database file, so
             // search again if the header has changed.
             if self.file.read_array(0)? == header {
@@ -214,7 +214,7 @@ impl WalFile {
     }
 
     /// Finds the last valid commit of the generation that has this file `header`.
-    fn recover_generation(&self, header: [u8; HEADER], known: End) -> Result<Recovery> {
+    fn recover_wal_generation(&self, header: [u8; HEADER], known: End) -> Result<Recovery> {
         let salt = header[header_at::SALT..header_at::CHECKSUM]
             .try_into()
             .expect("eight bytes");

@@ -2,7 +2,7 @@
 //!
 //! # Terms
 //! - A WAL *restarts* when SQLite writes it again from its first frame, with a new *salt*.
-//! - A *generation* is the content of the WAL between two restarts.
+//! - A *WAL generation* is the content of the WAL between two restarts.
 //! - Frames are *backfilled* once a checkpoint has copied them to the database.
 
 mod cursor;

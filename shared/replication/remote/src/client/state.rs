@@ -249,10 +249,10 @@ impl BucketState {
             .is_some_and(|(_, local_ms)| local_ms != newest.time_ms))
     }
 
-    /// Identifies the store, writer and key. A *generation* lasts while these stay the same, and
-    /// within it a file name determines the bytes. An erasure starts a new one by changing the
+    /// Identifies the store, writer and key. A *bucket generation* lasts while these stay the same,
+    /// and within it a file name determines the bytes. An erasure starts a new one by changing the
     /// writer id.
-    pub(crate) fn generation(&self) -> String {
+    pub(crate) fn bucket_generation(&self) -> String {
         let Root {
             store, writer, key, ..
         } = &self.root;

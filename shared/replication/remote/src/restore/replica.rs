@@ -34,7 +34,7 @@ use crate::files::{self, host_disk};
 use crate::format::{StoredCheckpoint, StoredPack, StoredSlice};
 use crate::restore::freshness::{record_current, record_failure};
 use crate::restore::plan::check_offsets;
-use crate::restore::staging::{GENERATION, restore_from};
+use crate::restore::staging::{BUCKET_GENERATION_FILE, restore_from};
 
 /// The interval at which the bucket's root is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -287,7 +287,9 @@ impl ReplicaUpdater {
                 });
             }
         };
-        if files::read_text(disk, &self.path.join(GENERATION)).ok() != Some(state.generation()) {
+        if files::read_text(disk, &self.path.join(BUCKET_GENERATION_FILE)).ok()
+            != Some(state.bucket_generation())
+        {
             return Ok(PollOutcome::Outdated);
         }
 

@@ -30,8 +30,8 @@ use crate::error::{RemoteError, io};
 use crate::files;
 use crate::format::{ROOT_NAME, StoredCheckpoint, StoredPack};
 
-/// The file in which a read replica stores its `BucketState::generation`.
-pub(crate) const GENERATION: &str = "GENERATION";
+/// The file in which a read replica stores its `BucketState::bucket_generation`.
+pub(crate) const BUCKET_GENERATION_FILE: &str = "GENERATION";
 /// The directories of a store that a restore fills.
 const DIRECTORIES: [&str; 3] = ["log", "chunks", "catalog"];
 
@@ -549,8 +549,8 @@ fn assemble(
     if purpose == Purpose::Replica {
         files::write(
             disk,
-            &staging.join(GENERATION),
-            state.generation().as_bytes(),
+            &staging.join(BUCKET_GENERATION_FILE),
+            state.bucket_generation().as_bytes(),
         )?;
     }
 

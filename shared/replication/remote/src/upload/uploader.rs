@@ -20,7 +20,7 @@ use maniac_store::{CheckpointFiles, LogPosition, LogSlice, Store, StoreError};
 use super::plan::{
     CheckpointChoice, LogChange, UploadPlan, choose_checkpoint, is_checkpoint_due_at_close,
 };
-use super::writer::{WriterId, is_node, next_generation};
+use super::writer::{WriterId, is_node, next_bucket_generation};
 use crate::client::bucket::{Bucket, ObjectVersion, ShouldContinue};
 use crate::client::content::read_from;
 use crate::client::salvage::{Salvaged, salvage};
@@ -317,7 +317,7 @@ impl Uploader {
     }
 
     /// Uploads the whole store in place of its own history, of which no copy is kept.
-    pub(crate) fn start_generation(
+    pub(crate) fn start_bucket_generation(
         &mut self,
         store: &Arc<Store>,
         should_continue: ShouldContinue<'_>,
@@ -325,7 +325,7 @@ impl Uploader {
         self.state = None;
         let mut state = self.read_writable(store, should_continue)?;
         // A changed writer id makes read replicas discard their cached files.
-        state.root.writer = next_generation(state.root.writer);
+        state.root.writer = next_bucket_generation(state.root.writer);
         self.replace_all(store, state, should_continue)
     }
 

@@ -9,11 +9,11 @@ use crate::format::FOREIGN;
 const NODE: u128 = u32::from_be_bytes(*b"NODE") as u128;
 
 /// The bits of a standalone writer id that each erasure increments.
-const GENERATION: u128 = 0xffff << 64;
+const BUCKET_GENERATION_BITS: u128 = 0xffff << 64;
 
 /// Returns another id of the same standalone writer, which makes replicas discard their files.
-pub(crate) fn next_generation(writer: u128) -> u128 {
-    (writer & !GENERATION) | (writer.wrapping_add(1 << 64) & GENERATION)
+pub(crate) fn next_bucket_generation(writer: u128) -> u128 {
+    (writer & !BUCKET_GENERATION_BITS) | (writer.wrapping_add(1 << 64) & BUCKET_GENERATION_BITS)
 }
 
 /// Returns the writer id of a node that takes over at root number `since`. The id changes with each
@@ -38,7 +38,7 @@ pub(crate) struct WriterId(pub u128);
 impl WriterId {
     /// Returns true if a root's `writer` is this directory outside a cluster, in any generation.
     pub(crate) fn is_standalone(self, writer: u128) -> bool {
-        (writer ^ self.0) & !GENERATION == 0
+        (writer ^ self.0) & !BUCKET_GENERATION_BITS == 0
     }
 
     /// Returns true if a root's `writer` is this directory, standalone or as a node.
