@@ -23,22 +23,22 @@ static IS_PROBING: AtomicBool = AtomicBool::new(false);
 
 /// The right to run a [`BackgroundComparison`]. A process has one, however many mirrors it
 /// attaches.
-pub(crate) struct Slot(());
+pub(crate) struct ComparisonPermit(());
 
-impl Slot {
-    /// Returns the slot and another connection, if both are free.
-    pub(crate) fn take(session: &Lease) -> Option<(Slot, Lease)> {
+impl ComparisonPermit {
+    /// Returns the permit and another connection, if both are free.
+    pub(crate) fn take(session: &Lease) -> Option<(ComparisonPermit, Lease)> {
         if IS_PROBING.swap(true, Ordering::AcqRel) {
             return None;
         }
-        // If no connection is free, dropping the slot releases it again.
-        let slot = Slot(());
+        // If no connection is free, dropping the permit releases it again.
+        let permit = ComparisonPermit(());
         let other_session = session.another()?;
-        Some((slot, other_session))
+        Some((permit, other_session))
     }
 }
 
-impl Drop for Slot {
+impl Drop for ComparisonPermit {
     fn drop(&mut self) {
         IS_PROBING.store(false, Ordering::Release);
     }
@@ -49,13 +49,13 @@ pub(crate) struct BackgroundComparison {
     statement: BackgroundStatement,
     /// Keeps the source's rows available to the statement.
     _rows: Option<Handle>,
-    _slot: Slot,
+    _permit: ComparisonPermit,
 }
 
 impl BackgroundComparison {
     /// Starts to compare at the applier's version. Returns `None` if there is nothing to compare.
     pub(crate) fn start(
-        (slot, session): (Slot, Lease),
+        (permit, session): (ComparisonPermit, Lease),
         applier: &Applier,
         subject: &Subject,
     ) -> Result<Option<BackgroundComparison>> {
@@ -115,7 +115,7 @@ impl BackgroundComparison {
         Ok(Some(BackgroundComparison {
             statement,
             _rows: rows,
-            _slot: slot,
+            _permit: permit,
         }))
     }
 

@@ -19,7 +19,7 @@ use maniac_model::error::Result;
 use maniac_model::schema::COMPARISONS_TABLE;
 use maniac_sink::{Connection, state};
 
-use self::background::{BackgroundComparison, Slot};
+use self::background::{BackgroundComparison, ComparisonPermit};
 use self::compare::Subject;
 use crate::applier::Applier;
 use crate::execute::stats::LoadedTable;
@@ -28,7 +28,7 @@ use crate::execute::stats::LoadedTable;
 const ATTACH_VALUES: u64 = 200_000;
 /// The fixed cost of comparing a table, in values.
 const TABLE_VALUES: u64 = 10_000;
-/// The bounds of the interval at which the worker looks for a comparison's end or a free slot.
+/// The bounds of the interval at which the worker looks for a comparison's end or a free permit.
 const MIN_POLL: Duration = Duration::from_millis(10);
 const MAX_POLL: Duration = Duration::from_secs(30);
 
@@ -47,7 +47,7 @@ pub(crate) struct Audit {
     /// it. The mirror stores this, with the subjects' descriptions as keys.
     postponements: BTreeMap<String, u32>,
     background: Option<BackgroundComparison>,
-    /// The present wait for a comparison's end or a free slot.
+    /// The present wait for a comparison's end or a free permit.
     wait: Option<Wait>,
     /// The repairs that no verification has reported yet.
     pub repairs: Repairs,
@@ -198,12 +198,12 @@ impl Audit {
         {
             is_suspect = Some(background.has_failed());
         }
-        // A running comparison holds the slot, so this starts none while one is running.
+        // A running comparison holds the permit, so this starts none while one is running.
         if is_suspect.is_none()
-            && let Some(slot) = Slot::take(&applier.connection().session)
+            && let Some(permit) = ComparisonPermit::take(&applier.connection().session)
         {
             self.wait = None;
-            match BackgroundComparison::start(slot, applier, subject) {
+            match BackgroundComparison::start(permit, applier, subject) {
                 Ok(Some(background)) => self.background = Some(background),
                 // The subject is gone, or cannot be compared.
                 Ok(None) => is_suspect = Some(false),
@@ -239,7 +239,7 @@ impl Audit {
         Ok(is_repaired)
     }
 
-    /// Cancels the running comparison, so that other mirrors can have its slot. It starts again
+    /// Cancels the running comparison, so that other mirrors can have its permit. It starts again
     /// later.
     pub(crate) fn suspend(&mut self) {
         self.background = None;

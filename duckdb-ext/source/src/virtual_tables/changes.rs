@@ -14,7 +14,7 @@ use maniac_model::source::{Commit, Extent, Row, RowChange, TableChange, TableCha
 use maniac_sqlite_format::{Database, FormatError, Schema, Table, TableKind};
 use maniac_store::Snapshot;
 
-use super::definition::{ColumnStorage, Slot, VirtualTable, node_entries};
+use super::definition::{ColumnStorage, VecEncoding, VirtualTable, node_entries};
 use super::modules::define;
 use super::rows::{RowReader, last_blob};
 
@@ -267,7 +267,7 @@ fn candidates(
                     }
                 }
                 // A text that is longer than its slot is in a table of its own, by rowid.
-                if let Slot::Text(texts) = slot {
+                if let VecEncoding::Text(texts) = slot {
                     rowids.extend(keys(texts));
                 }
             }
@@ -309,7 +309,7 @@ fn changes_of<'c>(
 }
 
 /// Returns false if the change of a chunk leaves the bytes of one slot as they were.
-fn may_differ(chunk: &RowChange, slot: &Slot, index: usize) -> bool {
+fn may_differ(chunk: &RowChange, slot: &VecEncoding, index: usize) -> bool {
     let RowChange::Update { old, new } = chunk else {
         return true;
     };

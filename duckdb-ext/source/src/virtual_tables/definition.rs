@@ -35,7 +35,7 @@ pub(crate) enum ColumnStorage {
     Slot {
         chunks: Arc<Table>,
         table: Arc<Table>,
-        slot: Slot,
+        slot: VecEncoding,
     },
     /// Coordinate `index` of the `count` in the row's entry in an R*Tree node.
     Coordinate {
@@ -47,7 +47,7 @@ pub(crate) enum ColumnStorage {
 }
 
 /// The encoding of a value in a chunk of sqlite-vec. Numbers are little-endian.
-pub(crate) enum Slot {
+pub(crate) enum VecEncoding {
     /// A vector of this many bytes.
     Vector(usize),
     /// One bit, starting with the lowest of each byte.
@@ -58,14 +58,14 @@ pub(crate) enum Slot {
     Text(Arc<Table>),
 }
 
-impl Slot {
+impl VecEncoding {
     /// Returns the bytes of a chunk that contain the slot with this index.
     pub(crate) fn range(&self, index: usize) -> Range<usize> {
         let size = match self {
-            Slot::Boolean => return index / 8..index / 8 + 1,
-            Slot::Vector(size) => *size,
-            Slot::Integer | Slot::Real => 8,
-            Slot::Text(_) => 16,
+            VecEncoding::Boolean => return index / 8..index / 8 + 1,
+            VecEncoding::Vector(size) => *size,
+            VecEncoding::Integer | VecEncoding::Real => 8,
+            VecEncoding::Text(_) => 16,
         };
         index.saturating_mul(size)..index.saturating_add(1).saturating_mul(size)
     }

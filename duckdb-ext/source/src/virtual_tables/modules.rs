@@ -11,7 +11,7 @@ use maniac_sqlite_format::{
     quote_identifier, tokens,
 };
 
-use super::definition::{ColumnStorage, Slot, VirtualTable};
+use super::definition::{ColumnStorage, VecEncoding, VirtualTable};
 
 const COPY_IT: &str = "keep the data in an ordinary table, and mirror that";
 
@@ -256,7 +256,7 @@ impl DefinitionBuilder<'_> {
                 matches!(
                     location,
                     ColumnStorage::Slot {
-                        slot: Slot::Vector(_),
+                        slot: VecEncoding::Vector(_),
                         ..
                     }
                 )
@@ -265,7 +265,7 @@ impl DefinitionBuilder<'_> {
                 name,
                 &declared,
                 &format!("vector_chunks{number:02}"),
-                Slot::Vector(size),
+                VecEncoding::Vector(size),
             );
         }
 
@@ -313,12 +313,12 @@ impl DefinitionBuilder<'_> {
             _ => {
                 // Any other column is a metadata column.
                 let number =
-                    self.count(|location| matches!(location, ColumnStorage::Slot { slot, .. } if !matches!(slot, Slot::Vector(_))));
+                    self.count(|location| matches!(location, ColumnStorage::Slot { slot, .. } if !matches!(slot, VecEncoding::Vector(_))));
                 let slot = match declared {
-                    "BOOLEAN" => Slot::Boolean,
-                    "INTEGER" => Slot::Integer,
-                    "REAL" => Slot::Real,
-                    _ => Slot::Text(self.shadow(&format!("metadatatext{number:02}"), 2)?),
+                    "BOOLEAN" => VecEncoding::Boolean,
+                    "INTEGER" => VecEncoding::Integer,
+                    "REAL" => VecEncoding::Real,
+                    _ => VecEncoding::Text(self.shadow(&format!("metadatatext{number:02}"), 2)?),
                 };
                 self.add_slot(name, declared, &format!("metadatachunks{number:02}"), slot)?;
             }
@@ -332,7 +332,7 @@ impl DefinitionBuilder<'_> {
         name: &str,
         declared: &str,
         suffix: &str,
-        slot: Slot,
+        slot: VecEncoding,
     ) -> Result<(), String> {
         // The table of chunks has at least `(chunk_id, size, validity, rowids)`, and the other
         // `(rowid, blob)`.

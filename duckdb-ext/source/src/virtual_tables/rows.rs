@@ -12,7 +12,7 @@ use maniac_sqlite_format::{
     chain, full_payload,
 };
 
-use super::definition::{ColumnStorage, Slot, VirtualTable, node_entries};
+use super::definition::{ColumnStorage, VecEncoding, VirtualTable, node_entries};
 
 type Result<T> = std::result::Result<T, FormatError>;
 
@@ -112,17 +112,17 @@ impl RowReader {
                 let range = within_last_field(&cell, slot.range(index)).ok_or_else(corrupt)?;
                 let bytes = self.payload_part(db, &cell, range)?;
                 match slot {
-                    Slot::Vector(_) => Some(Value::Blob(bytes.into())),
-                    Slot::Boolean => bytes
+                    VecEncoding::Vector(_) => Some(Value::Blob(bytes.into())),
+                    VecEncoding::Boolean => bytes
                         .first()
                         .map(|byte| Value::Integer(((byte >> (index % 8)) & 1).into())),
-                    Slot::Integer => bytes
+                    VecEncoding::Integer => bytes
                         .first_chunk()
                         .map(|bytes| Value::Integer(i64::from_le_bytes(*bytes))),
-                    Slot::Real => bytes
+                    VecEncoding::Real => bytes
                         .first_chunk()
                         .map(|bytes| real(f64::from_le_bytes(*bytes))),
-                    Slot::Text(texts) => {
+                    VecEncoding::Text(texts) => {
                         let (length, prefix) = bytes.split_first_chunk().ok_or_else(corrupt)?;
                         match prefix.get(..u32::from_le_bytes(*length) as usize) {
                             Some(text) => Some(Value::Text(text.to_vec().into())),

@@ -53,7 +53,9 @@ use std::time::Duration;
 pub use access::Access;
 pub use condvar::Condvar;
 pub use whole::{discard_temporary, read_whole, replace_whole};
-pub use words::{CUTS, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, SLOTS, Slot, Slots};
+pub use words::{
+    CUTS, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, WAITER_SLOTS, WaiterSlot, WaiterSlots,
+};
 
 /// The mode in which a file is opened. All modes allow reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

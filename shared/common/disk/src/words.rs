@@ -59,7 +59,7 @@ pub struct HeadWords {
     /// identify open logs.
     pub tickets: AtomicU64,
     /// The write queue.
-    pub slots: Slots,
+    pub slots: WaiterSlots,
     /// In a cluster, the time until which default reads may use the visible version, in nanoseconds
     /// of the monotonic clock. A past time is the start of an outage, and 0 an unknown one.
     pub current_until: AtomicU64,
@@ -70,7 +70,7 @@ pub struct HeadWords {
 /// The number of recent truncations that `HEAD` records.
 pub const CUTS: usize = 8;
 /// The capacity of the write queue, over all branches. Further writers poll, as in SQLite.
-pub const SLOTS: usize = 120;
+pub const WAITER_SLOTS: usize = 120;
 /// The number of write locks whose holders `HEAD` can name at one time.
 pub const HOLDERS: usize = 32;
 
@@ -88,18 +88,18 @@ pub struct HolderSlot {
 
 /// The slots of the write queue.
 #[repr(transparent)]
-pub struct Slots(pub [Slot; SLOTS]);
+pub struct WaiterSlots(pub [WaiterSlot; WAITER_SLOTS]);
 
-impl Default for Slots {
-    fn default() -> Slots {
-        Slots(std::array::from_fn(|_| Slot::default()))
+impl Default for WaiterSlots {
+    fn default() -> WaiterSlots {
+        WaiterSlots(std::array::from_fn(|_| WaiterSlot::default()))
     }
 }
 
 /// One waiting writer.
 #[repr(C)]
 #[derive(Default)]
-pub struct Slot {
+pub struct WaiterSlot {
     /// The writer's ticket, or 0 if the slot is free.
     pub ticket: AtomicU64,
     /// The time of the last update, in nanoseconds of the monotonic clock.

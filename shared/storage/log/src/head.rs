@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use maniac_base::{LittleEndian, StoreId, Version};
 use maniac_disk::{
-    CUTS, Disk, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, Open, SLOTS, Slot, Words,
+    CUTS, Disk, HEAD_BYTES, HOLDERS, HeadWords, HolderSlot, Open, WAITER_SLOTS, WaiterSlot, Words,
 };
 
 use crate::error::LogError;
@@ -442,12 +442,12 @@ impl Head {
     }
 
     /// Returns the slots of the write queue.
-    pub fn slots(&self) -> &[Slot; SLOTS] {
+    pub fn slots(&self) -> &[WaiterSlot; WAITER_SLOTS] {
         &self.words().slots.0
     }
 
     /// Returns slot `n` of the write queue.
-    pub fn slot(&self, n: usize) -> &Slot {
+    pub fn slot(&self, n: usize) -> &WaiterSlot {
         &self.words().slots.0[n]
     }
 
@@ -533,12 +533,12 @@ impl Head {
     }
 
     /// Sleeps while the slot's state is `state`. May return early.
-    pub fn sleep_in(&self, slot: &Slot, state: u32, timeout: Duration) {
+    pub fn sleep_in(&self, slot: &WaiterSlot, state: u32, timeout: Duration) {
         self.disk.wait(&slot.state, state, timeout);
     }
 
     /// Wakes the writer that sleeps in `slot`.
-    pub fn wake(&self, slot: &Slot) {
+    pub fn wake(&self, slot: &WaiterSlot) {
         self.disk.wake(&slot.state, 1);
     }
 

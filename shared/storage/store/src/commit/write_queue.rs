@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use maniac_base::BranchId;
-use maniac_disk::Slot;
+use maniac_disk::WaiterSlot;
 use maniac_log::LockFile;
 use parking_lot::Mutex;
 
@@ -287,7 +287,7 @@ impl QueueTicket {
     }
 
     /// Returns the slot, unless another writer has reclaimed it.
-    fn slot(&self) -> Option<&Slot> {
+    fn slot(&self) -> Option<&WaiterSlot> {
         let Reservation { slot, ticket } = (*self.reservation.lock())?;
         let slot = self.store.log().head().slot(slot);
         (slot.ticket.load(SeqCst) == ticket).then_some(slot)
@@ -389,7 +389,7 @@ impl Drop for QueueTicket {
 }
 
 /// Returns true if the slot belongs to a live writer that waits.
-fn is_waiting(slot: &Slot, now: u64) -> bool {
+fn is_waiting(slot: &WaiterSlot, now: u64) -> bool {
     let idle = now.saturating_sub(slot.since.load(SeqCst));
     match slot.state.load(SeqCst) {
         ASLEEP => idle < STALE_ASLEEP_NS,
@@ -401,7 +401,7 @@ fn is_waiting(slot: &Slot, now: u64) -> bool {
 }
 
 /// Returns the slots of a branch that have an earlier ticket.
-fn ahead(store: &Store, branch: BranchId, ticket: u64) -> impl Iterator<Item = &Slot> {
+fn ahead(store: &Store, branch: BranchId, ticket: u64) -> impl Iterator<Item = &WaiterSlot> {
     let slots = store.log().head().slots().iter();
     slots.filter(move |slot| {
         (1..ticket).contains(&slot.ticket.load(SeqCst)) && slot.branch.load(SeqCst) == branch.0
@@ -416,7 +416,7 @@ fn is_anyone_ahead(store: &Store, branch: BranchId, ticket: u64) -> bool {
 /// Returns true if the only writer ahead has a time slice that may still be running.
 fn follows_slice(store: &Store, branch: BranchId, ticket: u64) -> bool {
     let now = store.disk().monotonic_ns();
-    let has_slice = |slot: &Slot| {
+    let has_slice = |slot: &WaiterSlot| {
         slot.state.load(SeqCst) == RETURNING
             && now.saturating_sub(slot.since.load(SeqCst)) < MAX_SLICE_NS
     };
@@ -435,7 +435,12 @@ pub(crate) fn has_waiters(store: &Store, branch: BranchId) -> bool {
 }
 
 /// Wakes the first of the selected waiters, and gives its slot a new state.
-fn wake_first(store: &Store, branch: BranchId, state: u32, is_selected: impl Fn(&Slot) -> bool) {
+fn wake_first(
+    store: &Store,
+    branch: BranchId,
+    state: u32,
+    is_selected: impl Fn(&WaiterSlot) -> bool,
+) {
     let head = store.log().head();
     if head.queued() == 0 {
         return;
