@@ -149,7 +149,7 @@ impl Feed {
             // The callback can only return a `StoreError`, so keep the real reason beside it.
             let mut ended = Ok(());
             // The empty list says that the replica has none of the packs.
-            let sent = image.pieces(self.node.log(), &[], &mut |pack, bytes| {
+            let sent = image.stream(self.node.log(), &[], &mut |pack, bytes| {
                 self.send(FeedMessage::of_checkpoint(pack, bytes))
                     .map_err(|end| {
                         ended = Err(end);

@@ -21,7 +21,7 @@ const QUEUED_PIECES: usize = 4;
 /// Returns a pack's number with the digest of its content.
 fn describe(image: &CheckpointImage, number: u32) -> Result<Pack, StoreError> {
     let mut digest = Context::new(&SHA256);
-    image.pieces_of(number, &mut |_, bytes| {
+    image.stream_pack(number, &mut |_, bytes| {
         digest.update(bytes);
         Ok(())
     })?;
@@ -90,7 +90,7 @@ pub(crate) async fn send(
             return Ok(());
         };
         image
-            .pieces(store.log(), &reused, &mut send_piece)
+            .stream(store.log(), &reused, &mut send_piece)
             .inspect_err(|error| tracing::warn!(%error, "cannot send snapshot"))
     }));
     peer.send_snapshot(poll_fn(move |context| pieces.poll_recv(context)))
@@ -115,7 +115,7 @@ pub(crate) async fn receive(
                 .filter(|local_image| has_pack(local_image, &pack))
                 .ok_or_else(|| unavailable("a pack was removed during the snapshot transfer"))?;
             local_image
-                .pieces_of(pack.number, &mut |pack, bytes| incoming.write(pack, bytes))
+                .stream_pack(pack.number, &mut |pack, bytes| incoming.write(pack, bytes))
                 .map_err(unavailable)?;
         }
         Ok::<_, Status>(incoming)

@@ -34,7 +34,7 @@ pub(super) const INCOMING: &str = "incoming";
 /// A sanity limit in bytes. A manifest has about 100 bytes per branch.
 const MAX_MANIFEST: usize = 256 << 20;
 /// Bytes that are copied at a time.
-const PIECE: usize = 1 << 20;
+const RANGE_BYTES: usize = 1 << 20;
 
 /// A checkpoint whose files are held open, so that pruning cannot interrupt its transfer.
 #[derive(Clone)]
@@ -96,9 +96,9 @@ impl CheckpointImage {
             let file = disk
                 .open(&path, Open::CreateNew)
                 .map_err(StoreError::io(&path, "create"))?;
-            for at in (0..pack.length()).step_by(PIECE) {
-                let piece = pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?;
-                file.write_all_at(piece, at)
+            for at in (0..pack.length()).step_by(RANGE_BYTES) {
+                let bytes = pack.raw(at, (pack.length() - at).min(RANGE_BYTES as u64) as usize)?;
+                file.write_all_at(bytes, at)
                     .map_err(StoreError::io(&path, "write"))?;
             }
             file.sync_all().map_err(StoreError::io(&path, "fsync"))?;
@@ -159,16 +159,16 @@ impl CheckpointImage {
         &self.manifest.packs
     }
 
-    /// Passes the bytes of one pack to `take`, in pieces.
+    /// Passes the bytes of one pack to `take`, in byte ranges.
     ///
     /// # Errors
     /// `Log` if the pack cannot be read, or the error of `take`.
-    pub fn pieces_of(&self, number: u32, take: &mut PieceSink<'_>) -> Result<(), StoreError> {
+    pub fn stream_pack(&self, number: u32, take: &mut ByteRangeSink<'_>) -> Result<(), StoreError> {
         let pack = self.packs.pack(number)?;
-        for at in (0..pack.length()).step_by(PIECE) {
+        for at in (0..pack.length()).step_by(RANGE_BYTES) {
             take(
                 Some(number),
-                pack.raw(at, (pack.length() - at).min(PIECE as u64) as usize)?,
+                pack.raw(at, (pack.length() - at).min(RANGE_BYTES as u64) as usize)?,
             )?;
         }
         Ok(())
@@ -178,11 +178,11 @@ impl CheckpointImage {
     ///
     /// # Errors
     /// `Log` if a pack is corrupt or cannot be read, or the error of `take`.
-    pub fn pieces(
+    pub fn stream(
         &self,
         log: &Log,
         present: &[u32],
-        take: &mut PieceSink<'_>,
+        take: &mut ByteRangeSink<'_>,
     ) -> Result<(), StoreError> {
         if let Err(error) = self.verify() {
             // On a node, the marker file reports the corruption to the process that runs it.
@@ -191,18 +191,18 @@ impl CheckpointImage {
         }
         for number in self.packs() {
             if !present.contains(number) {
-                self.pieces_of(*number, take)?;
+                self.stream_pack(*number, take)?;
             }
         }
-        for piece in self.manifest.encode(log.id()).chunks(PIECE) {
-            take(None, piece)?;
+        for bytes in self.manifest.encode(log.id()).chunks(RANGE_BYTES) {
+            take(None, bytes)?;
         }
         Ok(())
     }
 }
 
-/// Receives a piece of the pack with the given number, or of the manifest for `None`.
-pub(crate) type PieceSink<'a> = dyn FnMut(Option<u32>, &[u8]) -> Result<(), StoreError> + 'a;
+/// Receives a byte range of the pack with the given number, or of the manifest for `None`.
+pub(crate) type ByteRangeSink<'a> = dyn FnMut(Option<u32>, &[u8]) -> Result<(), StoreError> + 'a;
 
 /// The pack that is being received.
 struct IncomingPack {
@@ -239,12 +239,12 @@ impl IncomingCheckpoint {
         })
     }
 
-    /// Writes the next piece from [`CheckpointImage::pieces`].
+    /// Writes the next byte range from [`CheckpointImage::stream`].
     ///
     /// # Errors
     /// `Log` if the write fails or the manifest is too large.
     pub fn write(&mut self, pack: Option<u32>, bytes: &[u8]) -> Result<(), StoreError> {
-        // A piece without a pack number belongs to the manifest, which is collected in memory.
+        // A byte range without a pack number belongs to the manifest, which is collected in memory.
         let Some(number) = pack else {
             if self.manifest.len() + bytes.len() > MAX_MANIFEST {
                 return Err(StoreError::corrupt(
@@ -257,7 +257,7 @@ impl IncomingCheckpoint {
             return Ok(());
         };
         let path = pack_path(&self.directory.join("chunks"), number);
-        // The pieces of a pack arrive in order, so another number starts the next file.
+        // The byte ranges of a pack arrive in order, so another number starts the next file.
         if self.pack.as_ref().is_none_or(|open| open.number != number) {
             let file = self
                 .store
@@ -278,7 +278,7 @@ impl IncomingCheckpoint {
         Ok(())
     }
 
-    /// Returns the checkpoint after its last piece.
+    /// Returns the checkpoint after its last byte range.
     ///
     /// # Errors
     /// `Log` if the manifest is invalid or a pack is corrupt.
