@@ -82,6 +82,11 @@ class Site(Cluster):
             f"CALL maniac_attach('{url}', schema := 'shop' {options})"
         ).stderr
 
+    def mirror(self, options=""):
+        """Runs the same job, which must succeed."""
+        error = self.attach(options)
+        assert not error, error
+
     def recover(self, survivor):
         """Follows the guide, and forgets the rows that the survivor lacks."""
         maniac("cluster", "recover", store(survivor), "recovered")
@@ -255,7 +260,7 @@ def lose_commits(site, survivor):
     site.stop(survivor)
     for _ in range(3):
         site.write(others(survivor)[0])
-    assert not site.attach()
+    site.mirror()
     mirrored = mirrored_keys()
     assert mirrored == site.keys
     for name in others(survivor):
@@ -300,11 +305,11 @@ def a_mirror_keeps_its_rows_after_a_recovery():
     eventually(refuses_without_evidence)
     assert mirrored_keys() == mirrored
 
-    assert not site.attach(", resync := true")
+    site.mirror(", resync := true")
     assert mirrored_keys() == site.keys
     # Within one cluster, pruning only leads to a reload.
     prune(site)
-    assert not site.attach()
+    site.mirror()
     assert mirrored_keys() == site.keys
 
 
@@ -384,7 +389,7 @@ def random_incidents_lose_nothing_in_a_namespace():
             site.write(victim)
         assert "resync" in site.attach()
         assert mirrored_keys() == mirrored
-        assert not site.attach(", resync := true")
+        site.mirror(", resync := true")
 
     site.write("a")
     for _ in range(int(os.environ.get("MANIAC_ROUNDS", 1))):
