@@ -438,8 +438,11 @@ impl EpochSet {
         let read = epoch.read_to(end.unwrap_or(newest_start).min(newest_start));
         // Checkpoints are pruned before their log, which a cluster's node may keep for long. Report
         // a bulk transaction whose checkpoint is gone as pruned instead of as corrupt.
-        if matches!(read, Err(StoreError::MissingCheckpoint { .. }))
-            && epoch.packs.is_none()
+        let lacks_checkpoint =
+            matches!(read, Err(StoreError::MissingCheckpoint { .. })) && epoch.packs.is_none();
+        // The installation of a checkpoint ends the old log before it removes its segments.
+        let lacks_entries = matches!(read, Err(StoreError::Log(LogError::Purged { .. })));
+        if (lacks_checkpoint || lacks_entries)
             && let Some(oldest) = end
         {
             return Err(self.pruned_error(asked(), oldest));

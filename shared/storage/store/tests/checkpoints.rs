@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use crate::common::{at, commit, commit_on, eventually, fills, open, open_at};
+use crate::common::{at, commit, commit_on, copy, eventually, fills, last_segment, open, open_at};
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_store::{
     Commit, Compression, Durability, EntryKind, Limits, Method, OpenOptions, Payload, Retention,
@@ -954,12 +954,7 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     let dir = tempfile::tempdir().unwrap();
     let node = open(&dir);
     commit(&node, BranchId::MAIN, &[(1, 1), (2, 1)]).unwrap();
-    let other = open_at(&crate::common::copy(
-        node.path(),
-        &dir.path().join("other"),
-        false,
-    ))
-    .unwrap();
+    let other = open_at(&copy(node.path(), &dir.path().join("other"), false)).unwrap();
     commit(&other, BranchId::MAIN, &[(2, 2)]).unwrap();
     for store in [&node, &other] {
         assert!(store.checkpointer().run().unwrap().is_some());
@@ -984,6 +979,31 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     assert_eq!(fills(&old).unwrap(), [1, 1]);
     assert_eq!(fills(&new).unwrap(), [1, 2]);
     assert!(old.differing_pages(&new).unwrap().contains(&PageNo(2)));
+}
+
+/// An installation publishes its version before it removes the segments of the old log.
+#[test]
+fn the_past_counts_as_pruned_while_a_checkpoint_is_being_installed() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = open(&dir);
+    commit(&node, BranchId::MAIN, &[(1, 1)]).unwrap();
+    let leader = open_at(&copy(node.path(), &dir.path().join("leader"), false)).unwrap();
+    for fill in 2..=4 {
+        commit(&leader, BranchId::MAIN, &[(1, fill)]).unwrap();
+    }
+    leader.checkpointer().run().unwrap().unwrap();
+    let image = leader.replication_source().checkpoint_image().unwrap();
+    let old_segment = last_segment(node.path());
+    let saved_segment = dir.path().join("segment");
+    std::fs::hard_link(&old_segment, &saved_segment).unwrap();
+
+    let replica = node.log().replica();
+    replica.save_state(&Default::default()).unwrap();
+    node.replication_target().install(&image.unwrap()).unwrap();
+    std::fs::rename(&saved_segment, &old_segment).unwrap();
+
+    let error = node.snapshot(BranchId::MAIN, Version(2)).err().unwrap();
+    assert!(matches!(error, StoreError::HistoryPruned { .. }), "{error}");
 }
 
 #[test]
