@@ -1,14 +1,10 @@
 //! Scans a segment that may contain corrupt or incomplete entries.
 
-use crate::entry::{self, Checked, Header};
+use crate::entry::{self, Checked, Header, SECTOR};
 use crate::error::LogError;
 use crate::segment::Segment;
 
 const BUFFER_BYTES: u64 = 64 << 10;
-
-/// The smallest unit in which files are copied. Larger memory pages are multiples of it, so their
-/// boundaries are among those that are tested.
-const PAGE: u64 = 4096;
 
 impl Segment {
     /// Passes the bytes in `from..to` to `find` in blocks that overlap by eight bytes, and returns
@@ -71,9 +67,9 @@ impl Segment {
     /// Returns true if the entry at `offset` is incomplete rather than altered: its missing bytes
     /// are zero, or past the end of the file.
     pub(crate) fn is_missing_from(&self, offset: u64) -> Result<bool, LogError> {
-        // The rest of the entry's first page is empty, so the entry was not begun.
-        let next_page = (offset + 1).next_multiple_of(PAGE);
-        if self.is_zero(offset, next_page)? {
+        // The rest of the entry's first sector is empty, so the entry was not begun.
+        let next_sector = (offset + 1).next_multiple_of(SECTOR);
+        if self.is_zero(offset, next_sector)? {
             return Ok(true);
         }
         if self.file_length()? < offset + entry::HEADER as u64 {
@@ -81,9 +77,9 @@ impl Segment {
         }
         match self.check(offset)? {
             Checked::Truncated | Checked::Unwritten => Ok(true),
-            // The header may continue in a page that was not yet written.
-            Checked::Corrupt => Ok(next_page < offset + entry::HEADER as u64
-                && self.is_zero(next_page, next_page + PAGE)?),
+            // The header may continue in a sector that was not yet written.
+            Checked::Corrupt => Ok(next_sector < offset + entry::HEADER as u64
+                && self.is_zero(next_sector, next_sector + SECTOR)?),
             Checked::Valid(_) | Checked::Newer(_) => Ok(false),
         }
     }

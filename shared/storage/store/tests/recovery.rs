@@ -6,8 +6,8 @@
 )]
 
 use crate::common::{at, commit, commit_on, copy, fills, last_segment, open, open_at, strided};
-use maniac_base::{BranchId, Version};
-use maniac_store::{Durability, StoreError};
+use maniac_base::{BranchId, PageNo, Version};
+use maniac_store::{Commit, Durability, Payload, StoreError, Transaction};
 
 /// Three versions; gives the path of the closed store and the length of its log at each version.
 fn three_versions(dir: &tempfile::TempDir) -> (std::path::PathBuf, [u64; 4]) {
@@ -179,6 +179,59 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
             let version = commit(&store, BranchId::MAIN, &[(1, 9)]).unwrap();
             assert_eq!(version, Version(expected + 1));
         }
+    }
+}
+
+/// `tar` reads a file in multiples of 512 bytes, so the part that it read too early may end in the
+/// middle of a page, and of a frame.
+#[test]
+fn a_copy_ends_at_an_entry_that_lacks_a_single_sector() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("s.maniac");
+    let store = open(&dir);
+    let mut lock = store.write_lock(BranchId::MAIN).unwrap();
+    lock.acquire().unwrap();
+    for version in 1..=3_u8 {
+        let base = store.appender().snapshot_to_write(BranchId::MAIN).unwrap();
+        let mut transaction = Transaction::new(base);
+        let noise = |length: u32| -> Vec<u8> {
+            let byte = |n: u32| (n * n % 251) as u8 ^ (n / 251) as u8 ^ version;
+            (0..length).map(byte).collect()
+        };
+        transaction.write(PageNo(1), &noise(4096)).unwrap();
+        let payload = Payload {
+            changeset: noise(3000),
+            ..Payload::default()
+        };
+        let commit = Commit {
+            transaction: &transaction,
+            lock: &lock,
+            changed: &[PageNo(1)],
+            payload: &payload,
+        };
+        store
+            .commit(&[commit], Durability::Full, &mut |_, _| ())
+            .unwrap();
+    }
+    let entries = store.entries(BranchId::MAIN, Version(0)).unwrap();
+    let lengths: Vec<u64> = entries.map(|entry| entry.unwrap().bytes).collect();
+    let start = 64 + lengths[0];
+    let end = start + lengths[1];
+    drop(lock);
+    drop(store);
+
+    for sector in start / 512..end / 512 {
+        let from = start.max(sector * 512);
+        let path = copy(&path, &dir.path().join(format!("hole{from}")), true);
+        let segment = std::fs::File::options()
+            .write(true)
+            .open(last_segment(&path))
+            .unwrap();
+        let zeroes = vec![0; ((sector + 1) * 512 - from) as usize];
+        std::os::unix::fs::FileExt::write_all_at(&segment, &zeroes, from).unwrap();
+
+        let store = open_at(&path).unwrap_or_else(|error| panic!("hole at {from}: {error}"));
+        assert_eq!(store.head(), Version(1), "hole at {from}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
 
+use std::ops::Range;
+
 use maniac_base::{Checksum, LittleEndian, checksum};
 
 use super::frame::{ITEM, Stored, frame_bytes};
@@ -17,13 +19,17 @@ pub(crate) enum Checked {
     Valid(Header),
     /// The file ends inside the entry.
     Truncated,
-    /// The first mismatching checksum is zero, so that part was not yet written when it was read.
+    /// The first part that does not match its checksum was not yet written when it was read: the
+    /// checksum is zero, or the part has a [`SECTOR`] of zeroes.
     Unwritten,
     /// The bytes are not an entry, or do not match their checksum.
     Corrupt,
     /// A newer build wrote the entry, and it cannot be skipped.
     Newer(Defect),
 }
+
+/// The smallest unit in which files are copied, in bytes. `tar` reads multiples of it.
+pub(crate) const SECTOR: u64 = 512;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -45,7 +51,7 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     read(0, &mut head)?;
     let (head, sum) = head.split_at(head.len() - CHECKSUM);
     if checksum(head) != sum.u64_at(0) {
-        return Ok(classify_mismatch(sum));
+        return classify_mismatch(0..header.frames_start(), sum, read);
     }
     if let Err(defect) = header.check_understood(head) {
         return Ok(Checked::Newer(defect));
@@ -73,7 +79,7 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
         read(offset, &mut frame)?;
         let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
         if checksum(bytes) != sum.u64_at(0) {
-            return Ok(classify_mismatch(sum));
+            return classify_mismatch(offset..offset + frame.len() as u64, sum, read);
         }
         body.with(sum);
         offset += frame.len() as u64;
@@ -93,16 +99,32 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;
     if body.value() != u64::from_le_bytes(sum) {
-        return Ok(classify_mismatch(&sum));
+        let parts = header.parts_start()..offset + CHECKSUM as u64;
+        return classify_mismatch(parts, &sum, read);
     }
     Ok(Checked::Valid(header))
 }
 
-/// Classifies a checksum mismatch by the stored checksum.
-fn classify_mismatch(sum: &[u8]) -> Checked {
+/// Classifies the bytes `part` of the entry, which do not match their stored checksum `sum`.
+fn classify_mismatch(
+    part: Range<u64>,
+    sum: &[u8],
+    read: &mut ReadAt<'_>,
+) -> Result<Checked, LogError> {
     if sum.u64_at(0) == 0 {
-        Checked::Unwritten
-    } else {
-        Checked::Corrupt
+        return Ok(Checked::Unwritten);
     }
+    let mut zeroes = 0;
+    let mut block = vec![0; BUFFER_BYTES];
+    for offset in part.clone().step_by(BUFFER_BYTES) {
+        let block = &mut block[..(part.end - offset).min(BUFFER_BYTES as u64) as usize];
+        read(offset, block)?;
+        for byte in block {
+            zeroes = if *byte == 0 { zeroes + 1 } else { 0 };
+            if zeroes == SECTOR {
+                return Ok(Checked::Unwritten);
+            }
+        }
+    }
+    Ok(Checked::Corrupt)
 }

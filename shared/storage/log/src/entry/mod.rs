@@ -27,7 +27,7 @@ use maniac_crypto::{Cipher, NONCE, Nonce};
 
 use crate::cipher::{BodyItem, EntryCipher, EntryContext};
 
-pub(crate) use check::{Checked, check};
+pub(crate) use check::{Checked, SECTOR, check};
 pub use frame::{Form, FrameRef, Stored};
 pub(crate) use frame::{check_frame, frame_bytes};
 pub(crate) use header::HEADER;
