@@ -19,6 +19,9 @@
 //! The crate runs its statements on a connection that the caller provides. The caller also applies
 //! the changes of the mirror's tables, and decides when a transaction begins and commits.
 //!
+//! The types of DuckDB's syntax tree are private. Other crates inspect and rewrite a user's SQL
+//! through [`references`] and [`row_expression`].
+//!
 //! See docs/design/views.md.
 
 #![warn(missing_docs)]
@@ -39,6 +42,6 @@ pub use maintain::materialized_views::MaterializedViews;
 pub use maintain::refresh::{Refresh, Refreshes};
 pub use maintain::view::{ALWAYS, OLD, SHADOW, ViewRequest};
 pub use parse::functions::Functions;
-pub use parse::references;
+pub use parse::{references, row_expression};
 pub use plan::average::register_average;
 pub use plan::step_plan::Class;

@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
-use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
     ColumnType, Mapping, MappingError, MirrorTable, Names, Projection, keep_widened, map_table,
@@ -19,7 +19,7 @@ use maniac_model::schema::{
 use maniac_model::source::SourceTable;
 use maniac_model::sql::{Joined, Sql, ident, literals, sql};
 use maniac_sink::Target;
-use serde_json::Value as Json;
+use maniac_views::row_expression::{self, Refusal, Uses};
 
 /// Functions of the session or the time that DuckDB lists as consistent, or does not list.
 const SESSION_DEPENDENT: [&str; 16] = [
@@ -40,16 +40,6 @@ const SESSION_DEPENDENT: [&str; 16] = [
     "user",
     "version",
 ];
-
-/// The names that an expression uses, in lower case.
-#[derive(Default)]
-struct Uses {
-    /// Columns, and functions written without parentheses. Only ASCII letters are case-folded.
-    names: BTreeSet<String>,
-    functions: BTreeSet<String>,
-    /// Types that DuckDB looks up by their names.
-    types: BTreeSet<String>,
-}
 
 /// Checks that a mapping's expressions depend only on their row. Reads all attached databases.
 ///
@@ -326,97 +316,18 @@ fn reason(error: &Error, table: &MirrorTable) -> String {
 
 /// Returns the names that an expression uses, or why it is not a scalar expression over one row.
 fn read(session: &Session, expression: &str) -> Result<std::result::Result<Uses, String>> {
-    // The expression may end in a `--` comment, so the parenthesis closes on a new line.
-    let parse = |expression: &str| parse_queries(session, &format!("SELECT ({expression}\n)"));
-    let mut tree = match parse(expression)? {
-        Ok(statements) => Json::from(statements),
-        Err(error) => return Ok(Err(error.message)),
-    };
-
-    // An unbalanced parenthesis could add clauses. So without its select list, the tree must equal
-    // that of a trivial query.
-    let take_select_list =
-        |tree: &mut Json| tree.pointer_mut("/0/node/select_list").map(Json::take);
-    let select_list = take_select_list(&mut tree);
-    let mut trivial_tree = Json::from(parse("1")?.unwrap_or_default());
-    take_select_list(&mut trivial_tree);
-    if tree != trivial_tree {
-        return Ok(Err(NOT_ONE.to_string()));
-    }
-    let Some(Json::Array(select_list)) = select_list else {
-        return Ok(Err(NOT_ONE.to_string()));
-    };
-    let [expression] = select_list.as_slice() else {
-        return Ok(Err(NOT_ONE.to_string()));
-    };
-
-    let mut uses = Uses::default();
-    match uses.walk(expression) {
-        Ok(()) => Ok(Ok(uses)),
-        Err(reason) => Ok(Err(reason)),
-    }
+    Ok(row_expression::uses(session, expression)?.map_err(explain))
 }
 
-const NOT_ONE: &str = "that is not one expression";
-
-impl Uses {
-    /// Adds the names in DuckDB's syntax tree of an expression, or says why it is not allowed.
-    fn walk(&mut self, tree: &Json) -> std::result::Result<(), String> {
-        if let Json::Array(items) = tree {
-            for item in items {
-                self.walk(item)?;
-            }
+fn explain(refusal: Refusal) -> String {
+    let message = match refusal {
+        Refusal::Syntax(message) => return message,
+        Refusal::NotOneExpression => "that is not one expression",
+        Refusal::ReadsOtherRows => {
+            "a mapping reads one row at a time, so it cannot use subqueries or windows"
         }
-        let Json::Object(fields) = tree else {
-            return Ok(());
-        };
-
-        let text = |name: &str| fields.get(name).and_then(Json::as_str).unwrap_or_default();
-        // A type that DuckDB looks up by its name has that name in one of these two fields.
-        if text("type").ends_with("TYPE_INFO") {
-            let name = [text("name"), text("user_type_name")].concat();
-            if !name.is_empty() {
-                self.types.insert(name.to_lowercase());
-            }
-        }
-        match text("class") {
-            "SUBQUERY" | "WINDOW" => {
-                return Err(
-                    "a mapping reads one row at a time, so it cannot use subqueries or windows"
-                        .to_string(),
-                );
-            }
-            "STAR" | "POSITIONAL_REFERENCE" => {
-                return Err("name the columns one by one".to_string());
-            }
-            "PARAMETER" => {
-                return Err("it has a parameter: write the value in its place".to_string());
-            }
-            "COLUMN_REF" => {
-                let names = fields
-                    .get("column_names")
-                    .and_then(Json::as_array)
-                    .into_iter()
-                    .flatten();
-                self.names
-                    .extend(names.filter_map(Json::as_str).map(str::to_ascii_lowercase));
-            }
-            "TYPE" => {
-                self.types.insert(text("type_name").to_lowercase());
-            }
-            "FUNCTION" => {
-                self.functions.insert(text("function_name").to_lowercase());
-                // The parser takes the column in `x.abs()` for a schema, so count that as a name.
-                let before_dot = [text("catalog"), text("schema")]
-                    .into_iter()
-                    .filter(|name| !name.is_empty());
-                self.names.extend(before_dot.map(str::to_ascii_lowercase));
-            }
-            _ => {}
-        }
-        for field in fields.values() {
-            self.walk(field)?;
-        }
-        Ok(())
-    }
+        Refusal::UnnamedColumns => "name the columns one by one",
+        Refusal::Parameter => "it has a parameter: write the value in its place",
+    };
+    message.to_string()
 }

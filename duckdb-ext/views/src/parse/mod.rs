@@ -5,6 +5,7 @@ pub(crate) mod from_item;
 pub(crate) mod functions;
 pub(crate) mod parser;
 pub mod references;
+pub mod row_expression;
 pub(crate) mod scope;
 pub(crate) mod select;
 pub(crate) mod syntax;

@@ -119,7 +119,7 @@ impl Finder {
                     self.references.extend(self.reference(table));
                     self.walk(node.children());
                 }
-                Node::Expression(_) => self.walk(node.children()),
+                Node::Expression(_) | Node::Type(_) => self.walk(node.children()),
             }
         }
     }

@@ -74,6 +74,7 @@ pub(crate) enum Unknown {
     Expression(Box<Expression>),
     Table(Box<TableRef>),
     Query(Box<Query>),
+    Type(Box<TypeInfo>),
     List(Vec<Unknown>),
     Object(Rest),
     Scalar(Json),
@@ -85,12 +86,15 @@ impl TryFrom<Json> for Unknown {
     /// Recognizes a node by the fields that all of its kinds have.
     fn try_from(json: Json) -> serde_json::Result<Unknown> {
         let has = |field: &str| json.get(field).is_some();
+        let tag = json.get("type").and_then(Json::as_str);
         if has("class") {
             from_value(json).map(Unknown::Expression)
         } else if has("cte_map") && has("modifiers") {
             from_value(json).map(Unknown::Query)
         } else if has("type") && has("alias") && has("sample") {
             from_value(json).map(Unknown::Table)
+        } else if tag.is_some_and(|tag| tag.ends_with("TYPE_INFO")) {
+            from_value(json).map(Unknown::Type)
         } else if json.is_array() {
             from_value(json).map(Unknown::List)
         } else if json.is_object() {
@@ -571,7 +575,7 @@ kinds! {
         /// A column by its position, such as `#1`.
         "POSITIONAL_REFERENCE" => Position(Rest),
         /// The type in a cast, which is an expression in DuckDB 2.0.
-        "TYPE" => Type(Rest),
+        "TYPE" => Type(Box<TypeExpression>),
     }
 }
 
@@ -755,9 +759,47 @@ pub(crate) enum TypeId {
 }
 
 kinds! {
+    /// The parameters of a type, such as its width or the types of its fields.
     enum TypeInfo by "type" {
         "DECIMAL_TYPE_INFO" => Decimal(DecimalInfo),
+        /// A type that DuckDB looks up by its name.
+        "UNBOUND_TYPE_INFO" => Unbound(UnboundInfo),
+        /// The form that such a type had before DuckDB 1.5.
+        "USER_TYPE_INFO" => User(UserInfo),
     }
+}
+
+impl TypeInfo {
+    /// Returns the name by which DuckDB looks up the type, unless a [`TypeExpression`] has it.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            TypeInfo::Unbound(unbound) => unbound.name.as_deref(),
+            TypeInfo::User(user) => Some(&user.user_type_name),
+            TypeInfo::Decimal(_) | TypeInfo::Other(_) => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct UnboundInfo {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(flatten)]
+    pub rest: Rest,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct UserInfo {
+    pub user_type_name: String,
+    #[serde(flatten)]
+    pub rest: Rest,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TypeExpression {
+    pub type_name: String,
+    #[serde(flatten)]
+    pub rest: Rest,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -849,6 +891,7 @@ pub(crate) struct Argument {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WindowCall {
+    pub function_name: String,
     pub partitions: Vec<Expression>,
     #[serde(flatten)]
     pub rest: Rest,

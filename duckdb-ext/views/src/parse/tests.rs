@@ -43,7 +43,7 @@ fn select(statement: &Statement) -> &SelectNode {
 
 /// Lists the nodes of a tree without using its types, each before those within it.
 fn json_nodes(json: &Json) -> Vec<&Json> {
-    let is_node = ["class", "cte_map", "sample"]
+    let is_node = ["class", "cte_map", "sample", "extension_info"]
         .iter()
         .any(|field| json.get(field).is_some());
     let items = json.as_array().into_iter().flatten();
@@ -62,6 +62,7 @@ fn check_tree(query: &str, json: &Json) {
         Node::Expression(expression) => to_json(expression),
         Node::Table(table) => to_json(table),
         Node::Query(query) => to_json(query),
+        Node::Type(info) => to_json(info),
     });
     let read: Vec<Json> = read.collect();
     assert_eq!(read.iter().collect::<Vec<_>>(), json_nodes(json), "{query}");
@@ -72,6 +73,7 @@ fn check_tree(query: &str, json: &Json) {
             NodeMut::Expression(expression) => to_json(expression),
             NodeMut::Table(table) => to_json(table),
             NodeMut::Query(query) => to_json(query),
+            NodeMut::Type(info) => to_json(info),
         });
     });
     assert_eq!(edited, read, "{query}");
@@ -150,7 +152,7 @@ fn method_calls_and_tables_are_rewritten_as_the_parser_would_write_them() {
         statement.edit_nodes(&mut |node| match node {
             NodeMut::Expression(expression) => **expression = normalized(expression),
             NodeMut::Table(table) => table.location = Default::default(),
-            NodeMut::Query(_) => {}
+            NodeMut::Query(_) | NodeMut::Type(_) => {}
         });
         statement
     };

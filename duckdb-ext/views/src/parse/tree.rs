@@ -63,7 +63,7 @@ pub(crate) fn aliases(tree: &impl Tree) -> Vec<&str> {
                     aliases.extend(entries.map(|entry| entry.alias.as_str()));
                 }
             }
-            Node::Query(_) => {}
+            Node::Query(_) | Node::Type(_) => {}
         }
     }
     aliases
@@ -97,7 +97,7 @@ pub(crate) fn normalized(expression: &Expression) -> Expression {
     normalized.edit_nodes(&mut |node| match node {
         NodeMut::Expression(expression) => expression.location = Location::default(),
         NodeMut::Table(table) => table.location = Location::default(),
-        NodeMut::Query(_) => {}
+        NodeMut::Query(_) | NodeMut::Type(_) => {}
     });
     normalized
 }

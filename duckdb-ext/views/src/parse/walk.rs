@@ -9,8 +9,8 @@ use super::syntax::{
     ExpressionKind, FunctionCall, JoinNode, Lambda, LimitModifier, Literal, Modifier, NamedTable,
     Operand, Operands, Order, OrderModifier, Pivot, PivotColumn, PivotEntry, Query, QueryKind,
     Replacement, Rest, SelectNode, SetOperation, Star, Statement, SubqueryExpression,
-    TableFunction, TableKind, TableRef, TableSubquery, TypeInfo, TypedValue, Unknown, WindowCall,
-    WithClause, WithDefinition, WithQuery,
+    TableFunction, TableKind, TableRef, TableSubquery, TypeExpression, TypeInfo, TypedValue,
+    UnboundInfo, Unknown, UserInfo, WindowCall, WithClause, WithDefinition, WithQuery,
 };
 
 /// A *node* of a syntax tree. Walks pass through the lists and other objects between nodes.
@@ -19,6 +19,7 @@ pub(crate) enum Node<'t> {
     Expression(&'t Expression),
     Table(&'t TableRef),
     Query(&'t Query),
+    Type(&'t TypeInfo),
 }
 
 /// A [`Node`] that can be edited.
@@ -26,6 +27,7 @@ pub(crate) enum NodeMut<'t> {
     Expression(&'t mut Expression),
     Table(&'t mut TableRef),
     Query(&'t mut Query),
+    Type(&'t mut TypeInfo),
 }
 
 /// Any part of a syntax tree.
@@ -73,6 +75,7 @@ impl<'t> Node<'t> {
             Node::Expression(expression) => expression.kind.fields(),
             Node::Table(table) => table.fields(),
             Node::Query(query) => query.fields(),
+            Node::Type(info) => info.fields(),
         })
     }
 
@@ -92,6 +95,7 @@ impl<'t> NodeMut<'t> {
             NodeMut::Expression(expression) => expression.kind.fields_mut(),
             NodeMut::Table(table) => table.fields_mut(),
             NodeMut::Query(query) => query.fields_mut(),
+            NodeMut::Type(info) => info.fields_mut(),
         })
     }
 
@@ -188,6 +192,9 @@ structs! {
     TypedValue { data_type, ..rest }
     DataType { type_info, ..rest }
     DecimalInfo { ..rest }
+    UnboundInfo { ..rest }
+    UserInfo { ..rest }
+    TypeExpression { ..rest }
     Literal { ..rest }
     FunctionCall { children, arguments, filter, ..rest }
     Argument { expression, ..rest }
@@ -228,7 +235,7 @@ enums! {
         Column, Constant, Function, Window, Comparison, Conjunction, Operator, Cast, Collate,
         Lambda, Star, Subquery, Parameter, Position, Type, Other
     }
-    TypeInfo { Decimal, Other }
+    TypeInfo { Decimal, Unbound, User, Other }
 }
 
 impl Object for Rest {
@@ -271,9 +278,9 @@ macro_rules! trees {
 }
 
 trees! {
-    nodes: Expression as Expression, TableRef as Table, Query as Query;
+    nodes: Expression as Expression, TableRef as Table, Query as Query, TypeInfo as Type;
     between: Statement, WithClause, WithQuery, WithDefinition, Modifier, Order, PivotColumn,
-        PivotEntry, TypedValue, DataType, TypeInfo, Literal, Argument, Replacement, Rest;
+        PivotEntry, TypedValue, DataType, Literal, Argument, Replacement, Rest;
 }
 
 impl Tree for Unknown {
@@ -282,6 +289,7 @@ impl Tree for Unknown {
             Unknown::Expression(expression) => expression.roots(),
             Unknown::Table(table) => table.roots(),
             Unknown::Query(query) => query.roots(),
+            Unknown::Type(info) => info.roots(),
             Unknown::List(items) => items.roots(),
             Unknown::Object(fields) => fields.roots(),
             Unknown::Scalar(_) => Vec::new(),
@@ -293,6 +301,7 @@ impl Tree for Unknown {
             Unknown::Expression(expression) => expression.roots_mut(),
             Unknown::Table(table) => table.roots_mut(),
             Unknown::Query(query) => query.roots_mut(),
+            Unknown::Type(info) => info.roots_mut(),
             Unknown::List(items) => items.roots_mut(),
             Unknown::Object(fields) => fields.roots_mut(),
             Unknown::Scalar(_) => Vec::new(),
