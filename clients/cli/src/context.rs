@@ -24,7 +24,15 @@ use crate::signals;
 use crate::stop::Stop;
 
 /// The columns of Maniac's tables that contain JSON.
-const JSON_COLUMNS: [&str; 6] = ["tables", "rules", "key", "old", "new", "current"];
+const JSON_COLUMNS: [&str; 7] = [
+    "tables",
+    "operations",
+    "rules",
+    "key",
+    "old",
+    "new",
+    "current",
+];
 
 /// The options that all subcommands share.
 #[derive(Clone)]
@@ -238,8 +246,8 @@ fn wait_for_running_capture(database: &Database) -> Result {
     let wait = || -> Result {
         let session = Session::new(database.branch("main")?);
         let query = "SELECT max(file) FROM maniac_capture WHERE state = 'following'";
-        if let Some(file) = session.value(query, [])?.as_str() {
-            session.follow(Path::new(file))?;
+        if let Some(file) = session.scalar::<Option<PathBuf>>(query, [])? {
+            session.follow(&file)?;
         }
         Ok(())
     };
@@ -355,11 +363,10 @@ impl Session {
         // SQLite attaches only a database that has the text encoding of the main one, so copy the
         // encoding first.
         let source = Session::uninterruptible(database.read(branch.as_deref(), at.as_deref())?);
-        session.connection.pragma_update(
-            None,
-            "encoding",
-            source.value("PRAGMA encoding", [])?.as_str(),
-        )?;
+        let encoding: String = source.scalar("PRAGMA encoding", [])?;
+        session
+            .connection
+            .pragma_update(None, "encoding", encoding)?;
 
         // Like any session, the copy does not wait for a node's cluster.
         let mut uri = database.uri(branch.as_deref(), at.as_deref()) + "&mode=ro";
@@ -425,10 +432,18 @@ impl Session {
             .map_err(|error| self.explain(error))
     }
 
+    /// Parses the first value of a query. Only an `Option` accepts NULL.
+    pub(crate) fn scalar<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<T> {
+        parse(self.value(sql, parameters)?)
+    }
+
     /// Returns the version that the connection sees.
     pub(crate) fn head(&self) -> Result<i64> {
-        let head = self.value("SELECT maniac_head()", [])?;
-        Ok(head.as_i64().unwrap_or(0))
+        self.scalar("SELECT maniac_head()", [])
     }
 
     /// Follows a file until the session ends. Returns the version that has its current content.
@@ -500,6 +515,19 @@ impl Session {
         records.into_iter().map(|row| parse(row.into())).collect()
     }
 
+    /// Like `rows`, but the JSON columns of Maniac's tables are nested values instead of texts.
+    pub(crate) fn nested_rows<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<Vec<T>> {
+        let mut records = self.records(sql, parameters)?;
+        for (column, value) in records.iter_mut().flatten() {
+            *value = nested(column, value.take());
+        }
+        records.into_iter().map(|row| parse(row.into())).collect()
+    }
+
     /// Parses the values of a query that has one column.
     pub(crate) fn column<T: DeserializeOwned>(
         &self,
@@ -534,8 +562,8 @@ impl Session {
             .map_err(|error| self.explain(error))?;
         let columns = names(&statement);
         let nest = |(name, value): (&String, Value)| {
-            if output.json && JSON_COLUMNS.contains(&name.as_str()) {
-                parsed(value)
+            if output.json {
+                nested(name, value)
             } else {
                 value
             }
@@ -596,6 +624,15 @@ fn values(row: &Row<'_>) -> Vec<Value> {
     (0..row.as_ref().column_count())
         .map(|index| to_json(row.get_ref_unwrap(index)))
         .collect()
+}
+
+/// Parses the value of one of the [`JSON_COLUMNS`], and returns that of any other unchanged.
+fn nested(column: &str, value: Value) -> Value {
+    if JSON_COLUMNS.contains(&column) {
+        parsed(value)
+    } else {
+        value
+    }
 }
 
 /// Parses a text that contains JSON, and returns any other value unchanged.

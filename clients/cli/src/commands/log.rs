@@ -5,12 +5,12 @@ use std::io::{Write, stdout};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::args::{JsonObject, Log};
+use crate::args::Log;
 use crate::context::{Context, Session};
 use crate::failure::Result;
 use crate::output::escaped;
 use crate::output::terminal::{Span, Style, Terminal};
-use crate::results::{Members, Verbatim, parse};
+use crate::results::{Members, Verbatim};
 use crate::signals;
 
 /// A version lists this many tables, and this many schema changes.
@@ -75,10 +75,7 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             up_to,
             limit,
         );
-        let rows = session.records(SQL, parameters)?;
-        rows.into_iter()
-            .map(parse_entry)
-            .collect::<Result<Vec<_>>>()
+        session.nested_rows::<Verbatim<LogEntry>>(SQL, parameters)
     };
 
     // The log can only be read forwards, so ever longer ranges are read, from the head backwards.
@@ -122,10 +119,7 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
             context.locate_current(&args.store)?;
         }
         // After a second without a commit, this returns the unchanged head.
-        let newest = session
-            .value("SELECT maniac_wait_commit(?, '1 second')", [head])?
-            .as_i64()
-            .unwrap_or(head);
+        let newest: i64 = session.scalar("SELECT maniac_wait_commit(?, '1 second')", [head])?;
         // `--since` has only chosen where to start, so it does not apply to new versions.
         versions = read(&None, head, newest, NO_LIMIT)?;
         head = newest.max(head);
@@ -134,19 +128,8 @@ pub(crate) fn run(context: &Context, args: &Log) -> Result {
 
 /// Returns the row of `maniac_log` for one version, if the branch has it.
 pub(crate) fn entry(session: &Session, version: i64) -> Result<Option<Verbatim<LogEntry>>> {
-    let mut rows = session.records("SELECT * FROM maniac_log WHERE version = ?", [version])?;
-    rows.pop().map(parse_entry).transpose()
-}
-
-/// Parses a row of `maniac_log`. The columns that hold JSON as text are nested, also in `--json`.
-fn parse_entry(mut row: JsonObject) -> Result<Verbatim<LogEntry>> {
-    for column in ["tables", "operations"] {
-        row[column] = row[column]
-            .as_str()
-            .and_then(|json| serde_json::from_str(json).ok())
-            .unwrap_or_default();
-    }
-    parse(row.into())
+    let mut rows = session.nested_rows("SELECT * FROM maniac_log WHERE version = ?", [version])?;
+    Ok(rows.pop())
 }
 
 /// Prints one version, with its number aligned to that of `head`.

@@ -100,6 +100,23 @@ impl RowChange {
     }
 }
 
+/// The old or the new values of a row of `sqlite_schema`.
+#[derive(Deserialize)]
+struct SchemaRow {
+    sql: String,
+}
+
+impl SchemaRow {
+    /// Returns the definition in a row's JSON. It is empty without a row, and if the row has no
+    /// definition in UTF-8, as that of an automatic index.
+    fn sql_of(json: Option<&str>) -> String {
+        match json.map(serde_json::from_str) {
+            Some(Ok(SchemaRow { sql })) => sql,
+            Some(Err(_)) | None => String::new(),
+        }
+    }
+}
+
 /// Prints changes as they arrive, with a heading wherever the table changes.
 struct DiffView {
     terminal: Terminal,
@@ -148,6 +165,13 @@ impl DiffView {
             return Ok(());
         }
 
+        // A row of this table is a schema object, whose definition is compared line by line.
+        if change.table == "sqlite_schema" {
+            let old_sql = SchemaRow::sql_of(change.old.as_deref());
+            let new_sql = SchemaRow::sql_of(change.new.as_deref());
+            return self.statements(&old_sql, &new_sql);
+        }
+
         let parse = |json: &Option<String>| -> JsonObject {
             json.as_ref()
                 .and_then(|json| serde_json::from_str(json).ok())
@@ -156,12 +180,6 @@ impl DiffView {
         let key = parse(&change.key);
         let old = parse(&change.old);
         let new = parse(&change.new);
-        // A row of this table is a schema object, whose definition is compared line by line.
-        if change.table == "sqlite_schema" {
-            let old_sql = old.get("sql").and_then(Value::as_str).unwrap_or("");
-            let new_sql = new.get("sql").and_then(Value::as_str).unwrap_or("");
-            return self.statements(old_sql, new_sql);
-        }
 
         // The line starts with the sign of the operation and the key.
         let (_, sign, style) = OPERATIONS

@@ -1,5 +1,6 @@
 //! Opens the dashboard's port in the parent, and checks that the other ports are free.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use maniac_base::Kind;
 use maniac_http::{Request, Response, Server};
+use serde::Deserialize;
 
 use crate::args::JsonObject;
 use crate::config::Config;
@@ -60,19 +62,33 @@ impl DashboardProxy {
     }
 }
 
+/// The members of a database's `cluster` that decide where its node listens.
+#[derive(Deserialize)]
+struct NodeSettings {
+    listen: Option<String>,
+    #[serde(default)]
+    members: BTreeMap<String, String>,
+    name: Option<String>,
+}
+
+impl NodeSettings {
+    /// Returns the node's address, or `None` for invalid settings, which the node itself reports.
+    fn address_of(cluster: &JsonObject) -> Option<String> {
+        let mut node = NodeSettings::deserialize(cluster).ok()?;
+        // Without `listen`, a node uses the address that `members` has for its name.
+        match node.listen {
+            Some(address) => Some(address),
+            None => node.members.remove(&node.name?),
+        }
+    }
+}
+
 /// Fails if another process listens where a node or a Quack server will.
 pub(crate) fn check_ports(config: &Config) -> Result {
-    let of_node = |node: &JsonObject| {
-        // Without `listen`, a node uses the address that `members` has for its name.
-        let address = node
-            .get("listen")
-            .or_else(|| node.get("members")?.get(node.get("name")?.as_str()?));
-        address?.as_str().map(str::to_owned)
-    };
     let nodes = config
         .database
         .iter()
-        .filter_map(|service| of_node(service.cluster.as_ref()?));
+        .filter_map(|service| NodeSettings::address_of(service.cluster.as_ref()?));
     let quacks = config
         .mirror
         .iter()

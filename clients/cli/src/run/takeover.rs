@@ -520,8 +520,8 @@ impl Takeover {
             return Ok(());
         }
         let newest = store.head()?;
-        let equal = store.value("SELECT _maniac_equal_version(?)", [utf8(file)?])?;
-        let Some(version) = equal.as_i64().filter(|version| *version < newest) else {
+        let equal: Option<i64> = store.scalar("SELECT _maniac_equal_version(?)", [utf8(file)?])?;
+        let Some(version) = equal.filter(|version| *version < newest) else {
             return Ok(());
         };
 

@@ -513,12 +513,10 @@ impl DatabaseService {
         }
 
         // Wait briefly for the newest version, which is NULL if the store has no bucket.
-        let due = session
-            .value(
-                "SELECT (SELECT latest_version FROM maniac_store, maniac_remote)",
-                [],
-            )?
-            .as_i64();
+        let due: Option<i64> = session.scalar(
+            "SELECT (SELECT latest_version FROM maniac_store, maniac_remote)",
+            [],
+        )?;
         let uploaded = match due {
             Some(due) => session.value("SELECT maniac_wait_remote(?, '2 seconds')", [due]),
             None => Ok(Value::Null),
