@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, ident, literal, sql};
-use maniac_sink::{Connection, Target, state};
+use maniac_sink::{Connection, Target, TransactionEnd, state};
 
 use crate::footer::{self, Footer};
 use crate::lake::{LakeFile, LakeTable};
@@ -175,7 +175,7 @@ impl Builder<'_> {
         // The transaction only gives all queries the same snapshot, so it is rolled back.
         connection.begin()?;
         let contents = self.copy_in_transaction(connection, relation);
-        connection.end(false)?;
+        connection.end(TransactionEnd::RollBack)?;
         contents
     }
 

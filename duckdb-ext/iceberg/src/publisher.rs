@@ -11,7 +11,7 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
-use maniac_sink::{Connection, FilePins, state};
+use maniac_sink::{Connection, FilePins, TransactionEnd, state};
 
 use crate::catalog_rows::{CatalogRows, LastPublication, is_published};
 use crate::commit::{Commit, TableState};
@@ -465,7 +465,7 @@ impl PublicationRun<'_> {
 fn in_transaction<T>(connection: &Connection, work: impl FnOnce() -> Result<T>) -> Result<T> {
     connection.begin()?;
     let outcome = work();
-    let ended = connection.end(outcome.is_ok());
+    let ended = connection.end(TransactionEnd::after(&outcome));
     // The error of the work takes precedence over that of ending the transaction.
     let value = outcome?;
     ended?;

@@ -11,6 +11,30 @@ use maniac_model::source::{Identity, Source};
 use maniac_model::sql::{literal, sql};
 use parking_lot::Mutex;
 
+/// The way in which a transaction is to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionEnd {
+    /// Its changes take effect.
+    Commit,
+    /// Its changes are discarded.
+    RollBack,
+}
+
+impl TransactionEnd {
+    /// Returns `Commit` after work that has succeeded, and `RollBack` after work that has failed.
+    pub fn after<T>(work: &Result<T>) -> TransactionEnd {
+        match work {
+            Ok(_) => TransactionEnd::Commit,
+            Err(_) => TransactionEnd::RollBack,
+        }
+    }
+
+    /// Returns true for `Commit`.
+    pub(crate) fn is_commit(self) -> bool {
+        self == TransactionEnd::Commit
+    }
+}
+
 /// A mirror's DuckDB session, together with the identity under which it writes.
 pub struct Connection {
     /// The session, which only this mirror uses.
@@ -110,9 +134,12 @@ impl Connection {
     /// # Errors
     /// Fails if a commit fails, whose outcome is then unknown. Fails with the cause
     /// `SchemaReloaded` if the transaction had to be rolled back.
-    pub fn end(&self, commit: bool) -> Result<()> {
-        let outcome = if commit { self.commit() } else { Ok(()) };
-        if commit && outcome.is_ok() {
+    pub fn end(&self, end: TransactionEnd) -> Result<()> {
+        let outcome = match end {
+            TransactionEnd::Commit => self.commit(),
+            TransactionEnd::RollBack => Ok(()),
+        };
+        if end.is_commit() && outcome.is_ok() {
             // The deletions are final now, so the deleted rows can leave the indexes.
             self.locators.lake.commit();
         } else {

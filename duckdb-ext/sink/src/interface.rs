@@ -15,7 +15,7 @@ use maniac_model::sql::Sql;
 use crate::netting::NetTable;
 use crate::state::VersionChange;
 use crate::upsert::Outcome;
-use crate::{Connection, Target};
+use crate::{Connection, Target, TransactionEnd};
 
 /// The storage of one mirror's tables, which one thread uses at a time.
 ///
@@ -50,7 +50,7 @@ pub trait Sink: Any + Send {
     /// Writes changed rows, whose values must fit their columns. Wrong rows are an [`Outcome`].
     fn write(&mut self, table: &MirrorTable, changes: Changes<'_>) -> Result<Outcome>;
     /// Commits or rolls back. A commit that fails may have taken effect.
-    fn end(&mut self, commit: bool) -> Result<()>;
+    fn end(&mut self, end: TransactionEnd) -> Result<()>;
 
     /// Reads the sink's own records again, after an attach or a transaction that was no batch.
     fn refresh(&mut self, tables: &Tables) -> Result<()>;
@@ -81,7 +81,7 @@ impl dyn Sink {
     ) -> Result<T> {
         self.begin()?;
         let outcome = work(self);
-        self.end(outcome.is_ok())?;
+        self.end(TransactionEnd::after(&outcome))?;
         outcome
     }
 }

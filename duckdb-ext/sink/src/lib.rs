@@ -81,7 +81,7 @@ mod wal;
 
 pub use capabilities::{Capabilities, Costs};
 pub use catalog_location::CatalogLocation;
-pub use connection::{Connection, repeat_aborted};
+pub use connection::{Connection, TransactionEnd, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
     AUTHOR, CatalogFiles, DuckLakeSink, FilePins, prepare_catalog, reuse, snapshot_at_version,

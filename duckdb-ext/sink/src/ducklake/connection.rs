@@ -17,7 +17,7 @@ use super::metadata::AUTHOR;
 use super::metadata::MetadataWriter;
 use super::settings;
 use crate::lake_snapshots::{current_snapshot, own_snapshot_filter};
-use crate::{Connection, repairs, repeat_aborted, state};
+use crate::{Connection, TransactionEnd, repairs, repeat_aborted, state};
 use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{literal, sql};
@@ -67,18 +67,20 @@ impl LakeConnection {
 
     /// Commits or rolls back. Nothing has changed after the error `Starved`, or after an error with
     /// the cause `SnapshotTaken`.
-    pub(crate) fn end(&mut self, commit: bool) -> Result<()> {
+    pub(crate) fn end(&mut self, end: TransactionEnd) -> Result<()> {
         // Turn off DuckLake's retries, except for an initial load, which only inserts. If that
         // fails, the transaction is rolled back.
-        let prepared = if commit && !self.is_insert_only {
+        let prepared = if end.is_commit() && !self.is_insert_only {
             self.connection.session.set("ducklake_max_retry_count", 0)
         } else {
             Ok(())
         };
-        let ended = self
-            .connection
-            .end(commit && prepared.is_ok())
-            .and(prepared);
+        let actual_end = if prepared.is_ok() {
+            end
+        } else {
+            TransactionEnd::RollBack
+        };
+        let ended = self.connection.end(actual_end).and(prepared);
         // The session returns to a pool, so the setting is reset. That fails only if the setting
         // could not be changed in the first place, so the error is ignored.
         let _ = self
@@ -97,7 +99,7 @@ impl LakeConnection {
         }
 
         // Even a commit that has reported an error may have stored column statistics.
-        self.may_have_stats |= commit;
+        self.may_have_stats |= end.is_commit();
         ended?;
         if let Err(error) = self.delete_column_stats() {
             tracing::warn!(kind = ?error.kind(), "could not delete column statistics; the next transaction retries");
@@ -120,7 +122,7 @@ impl LakeConnection {
                 work(&self.connection)
             };
             let outcome = labelled_work();
-            self.end(outcome.is_ok())?;
+            self.end(TransactionEnd::after(&outcome))?;
             outcome
         })
     }

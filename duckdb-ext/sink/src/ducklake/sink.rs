@@ -24,7 +24,7 @@ use crate::tiered::TierLink;
 use crate::upsert::{self, Outcome, Search};
 use crate::{
     Batch, Changes, Connection, Drift, Locators, MaintenanceRequest, MaintenanceSettings, OldRows,
-    Operation, Sharing, Sink, StepReport, Storage,
+    Operation, Sharing, Sink, StepReport, Storage, TransactionEnd,
 };
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
@@ -554,29 +554,34 @@ impl Sink for DuckLakeSink {
         }
     }
 
-    fn end(&mut self, commit: bool) -> Result<()> {
-        let prepared = if commit {
+    fn end(&mut self, end: TransactionEnd) -> Result<()> {
+        let prepared = if end.is_commit() {
             self.prepare_commit()
         } else {
             Ok(())
         };
         let has_run_ddl = self.connection().session.has_guarded_ddl();
-        let ended = self.lake.end(commit && prepared.is_ok()).and(prepared);
+        let actual_end = if prepared.is_ok() {
+            end
+        } else {
+            TransactionEnd::RollBack
+        };
+        let ended = self.lake.end(actual_end).and(prepared);
 
-        if !commit || ended.is_err() {
+        if end == TransactionEnd::RollBack || ended.is_err() {
             self.shared = std::mem::take(&mut self.shared_before);
         } else if self.has_deleted {
             self.maintenance.deleting_batches += 1;
         }
         // A placeholder matters only if it may have made the commit fail.
-        let has_commit_failed = commit && ended.is_err();
+        let has_commit_failed = end.is_commit() && ended.is_err();
         if !has_commit_failed {
             self.with_placeholders.clear();
         }
         self.maintenance.is_due = true;
 
         // A failure is only logged, because the mirror's own change has already been committed.
-        let has_changed_schema = has_run_ddl && commit && ended.is_ok();
+        let has_changed_schema = has_run_ddl && end.is_commit() && ended.is_ok();
         if has_changed_schema && let Err(error) = self.lake.repair_misplaced_tables() {
             tracing::warn!(kind = ?error.kind(), "could not check for misplaced tables");
         }

@@ -12,7 +12,9 @@ use crate::forking::{OverlayCheck, SharedTables, catalog_fingerprint};
 use crate::netting::NetTable;
 use crate::state;
 use crate::upsert::{self, Outcome};
-use crate::{Batch, Changes, Connection, Drift, OldRows, Operation, Sharing, Sink, Storage};
+use crate::{
+    Batch, Changes, Connection, Drift, OldRows, Operation, Sharing, Sink, Storage, TransactionEnd,
+};
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
@@ -249,10 +251,10 @@ impl Sink for NativeSink {
         }
     }
 
-    fn end(&mut self, commit: bool) -> Result<()> {
+    fn end(&mut self, end: TransactionEnd) -> Result<()> {
         // This restores the suspended triggers, and then ends the transaction.
-        let ended = self.triggers.end(&self.connection, commit);
-        if !commit || ended.is_err() {
+        let ended = self.triggers.end(&self.connection, end);
+        if end == TransactionEnd::RollBack || ended.is_err() {
             self.state = self.before.clone();
         }
         ended
@@ -276,7 +278,7 @@ impl Sink for NativeSink {
         if !idle.is_empty() {
             self.begin()?;
             let removed = self.state.shared.forks.remove(&self.connection, &idle);
-            self.end(removed.is_ok())?;
+            self.end(TransactionEnd::after(&removed))?;
             removed?;
         }
         // The batch's lookups count towards the decision to give a large table its primary key.

@@ -3,7 +3,7 @@
 //! DuckDB 2.0 refuses to drop or alter a table that a trigger's body reads. Such triggers are
 //! dropped and created again in the same transaction, so no other connection sees them missing.
 
-use crate::Connection;
+use crate::{Connection, TransactionEnd};
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
@@ -98,16 +98,16 @@ impl Triggers {
     }
 
     /// Ends the transaction. Before a commit, it creates the suspended triggers again.
-    pub(crate) fn end(&mut self, connection: &Connection, commit: bool) -> Result<()> {
+    pub(crate) fn end(&mut self, connection: &Connection, end: TransactionEnd) -> Result<()> {
         let suspended = std::mem::take(&mut self.suspended);
         let session = &connection.session;
-        if suspended.is_empty() || !commit {
-            return connection.end(commit);
+        if suspended.is_empty() || end == TransactionEnd::RollBack {
+            return connection.end(end);
         }
 
         // All three steps run, whichever of them fails.
         let restored = restore(session, &suspended);
-        let ended = connection.end(restored.is_ok());
+        let ended = connection.end(TransactionEnd::after(&restored));
         // Creating a trigger has changed the session's default schema.
         let reset = session.run("RESET search_path");
         ended?;

@@ -18,7 +18,9 @@ use crate::plain_keys::{changes_plain_keys, has_plain_keys};
 use crate::ranges::{Ranges, rowid};
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
 use crate::upsert::{Outcome, Search};
-use crate::{Batch, Changes, Connection, Drift, OldRows, Operation, Sink, Storage, delta};
+use crate::{
+    Batch, Changes, Connection, Drift, OldRows, Operation, Sink, Storage, TransactionEnd, delta,
+};
 use maniac_duckdb_host::Handle;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
@@ -626,10 +628,10 @@ impl Sink for TieredSink {
         }
     }
 
-    fn end(&mut self, commit: bool) -> Result<()> {
-        let ended = self.native.end(commit);
+    fn end(&mut self, end: TransactionEnd) -> Result<()> {
+        let ended = self.native.end(end);
         let before = std::mem::take(&mut self.before);
-        if !commit || ended.is_err() {
+        if end == TransactionEnd::RollBack || ended.is_err() {
             self.merged = before;
         } else if !Arc::ptr_eq(&before, &self.merged) {
             self.publish_pinned_snapshots();
@@ -851,7 +853,7 @@ impl TieredSink {
 
         self.begin()?;
         let stepped = self.step(&inventory, &tables[index], source, version);
-        let ended = self.end(stepped.is_ok());
+        let ended = self.end(TransactionEnd::after(&stepped));
         // A move runs DDL, which invalidates the cached plans.
         self.connection().session.forget_plans();
         let progress = stepped?;

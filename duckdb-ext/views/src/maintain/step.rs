@@ -12,7 +12,7 @@ use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::error::Result;
 use maniac_model::sql::{Sql, ident, sql};
 use maniac_sink::reuse::{ColumnDefinition, clear_table};
-use maniac_sink::{Connection, OldRows, Operation, Sink};
+use maniac_sink::{Connection, OldRows, Operation, Sink, TransactionEnd};
 
 /// The name of a new backing table until it replaces the old one, in the same transaction.
 const REPLACEMENT: &str = "_maniac_replacement";
@@ -202,7 +202,7 @@ impl StepState {
         sink.begin()?;
         let replaced = self.replace_table(sink, &rows);
         // End the transaction in any case. If both fail, its error is the one that is returned.
-        sink.end(replaced.is_ok())?;
+        sink.end(TransactionEnd::after(&replaced))?;
         replaced?;
         self.index = Index::default();
         Ok(())
