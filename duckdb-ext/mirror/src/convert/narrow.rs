@@ -6,10 +6,16 @@ use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, OnMismatch, ValueProfile, fit};
 use maniac_model::source::{Commit, RowChange, Source, Value};
 
-/// Returns the indexes of the widened VARCHAR columns from which the commits may have removed a
+/// The widened columns that are worth a reload.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Widened {
+    ToVarchar,
+    ToAnyType,
+}
+
+/// Returns the indexes of the widened columns from which the commits may have removed a
 /// mismatched value. A column that an expression reads keeps the type that it was written for.
-/// With `of_any_type`, other widened columns count too.
-pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: bool) -> Vec<usize> {
+pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], widened: Widened) -> Vec<usize> {
     let is_candidate = |(index, column): &(usize, &MirrorColumn)| {
         // A column without earlier types has never been widened.
         let Some(&declared) = column.narrower.first() else {
@@ -22,7 +28,7 @@ pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], of_any_type: b
         let is_text = column.column_type == ColumnType::Varchar;
         let is_wide = match declared {
             ColumnType::Untyped => is_text,
-            _ => is_text || of_any_type,
+            _ => is_text || widened == Widened::ToAnyType,
         };
         let has_bytes = |value: &Value| matches!(value, Value::Text(_) | Value::Blob(_));
         let may_narrow = |row: &RowChange| {

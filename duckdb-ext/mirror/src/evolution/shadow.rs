@@ -20,7 +20,7 @@ use crate::audit::compare::digest;
 use crate::convert::rejects::{Rejects, Resolution, make_fit};
 use crate::convert::transform::{reject_failed_rows, transform};
 use crate::convert::whole_rows::{Patches, complete};
-use crate::execute::copy::{prefer_order, widen};
+use crate::execute::copy::{InsertionOrder, prefer_order, widen};
 
 /// A step reads for about this long, and at most one DuckDB row group.
 const STEP_DURATION: Duration = Duration::from_millis(50);
@@ -298,8 +298,7 @@ impl Shadow {
             return Ok(());
         }
         let name = target.table(&self.table.name);
-        // DuckDB must keep the order of the inserted rows.
-        prefer_order(session, true)?;
+        prefer_order(session, InsertionOrder::Preserved)?;
         session.run(&sql!(
             "CREATE OR REPLACE TABLE {name} AS FROM {name}{order}"
         ))?;

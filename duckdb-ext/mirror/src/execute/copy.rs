@@ -294,7 +294,11 @@ pub(crate) fn copy_table(
             _ => None,
         };
         // DuckDB reads the pages in parallel only if it need not preserve their order.
-        prefer_order(session, order.is_some())?;
+        let insertion_order = match order {
+            Some(_) => InsertionOrder::Preserved,
+            None => InsertionOrder::Any,
+        };
+        prefer_order(session, insertion_order)?;
         let order = order.unwrap_or_default();
         let fill = sql!(
             "INSERT INTO {} FROM {rows}{order}",
@@ -396,11 +400,21 @@ fn widen_before_reuse(
     Ok(widened)
 }
 
+/// The order in which DuckDB stores the rows that a statement inserts.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum InsertionOrder {
+    Preserved,
+    Any,
+}
+
 /// Sets `preserve_insertion_order`, unless the configuration is locked. That affects only speed.
-pub(crate) fn prefer_order(session: &Session, is_ordered: bool) -> Result<()> {
+pub(crate) fn prefer_order(session: &Session, order: InsertionOrder) -> Result<()> {
     let is_locked = session.value("SELECT current_setting('lock_configuration')::VARCHAR")?;
     if is_locked.as_deref() == Some("true") {
         return Ok(());
     }
-    session.set("preserve_insertion_order", is_ordered)
+    session.set(
+        "preserve_insertion_order",
+        order == InsertionOrder::Preserved,
+    )
 }

@@ -11,7 +11,7 @@
 //! rowid cannot, so the old keys that are no integers move to a column of their own.
 
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, Mapping, MirrorTable, Step, Tables, masks};
+use maniac_model::schema::{History, HistoryKind, Mapping, MirrorTable, Step, Tables, masks};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::{Connection, HistoryLayout, Operation, Sink, reuse, state};
 
@@ -145,10 +145,9 @@ pub(crate) fn is_metadata(column: &str) -> bool {
 
 /// Returns the names and types of the columns that a history has beside those of its table.
 fn metadata_columns(history: &History) -> &'static [(&'static str, &'static str)] {
-    if history.has_versions {
-        &VERSION_COLUMNS
-    } else {
-        &SOFT_DELETE_COLUMNS
+    match history.kind {
+        HistoryKind::Versions => &VERSION_COLUMNS,
+        HistoryKind::SoftDeletes => &SOFT_DELETE_COLUMNS,
     }
 }
 
@@ -358,10 +357,9 @@ impl<'a> HistoryColumns<'a> {
             |(name, _): &(String, Sql)| metadata_columns.iter().any(|(other, _)| other == name);
         let (metadata, values) = self.columns.iter().cloned().partition(is_metadata);
         // A version that has a successor is final. A soft-deleted row may return.
-        let may_change = if self.history.has_versions {
-            "t.is_last"
-        } else {
-            "true"
+        let may_change = match self.history.kind {
+            HistoryKind::Versions => "t.is_last",
+            HistoryKind::SoftDeletes => "true",
         };
         HistoryLayout {
             name: &self.history.name,
@@ -390,10 +388,9 @@ impl<'a> HistoryColumns<'a> {
         if metadata_columns(self.history).iter().all(is_present) {
             return Ok(());
         }
-        let problem = if self.history.has_versions {
-            "is not a history table"
-        } else {
-            "has no soft deletes"
+        let problem = match self.history.kind {
+            HistoryKind::Versions => "is not a history table",
+            HistoryKind::SoftDeletes => "has no soft deletes",
         };
         Err(self.error(format!(
             "there is a table {} that {problem}: choose another name, or drop it",

@@ -18,7 +18,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::{Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
-    ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn,
+    ColumnType, History, HistoryKind, MirrorColumn, MirrorTable, OnMismatch, OutputColumn,
 };
 use maniac_model::source::{Commit, Row, Source, Value};
 use maniac_model::sql::{Joined, Sql, ident, sql};
@@ -433,8 +433,8 @@ fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
     // A history table ends each key's last version at its first change, and gets all new versions.
     // A soft-delete table drops the rows that return, marks those that were deleted, and gets the
     // last state of each new row.
-    if history.has_versions {
-        vec![
+    match history.kind {
+        HistoryKind::Versions => vec![
             sql!(
                 "UPDATE {name} AS t SET valid_to = ifnull(t.valid_to, k._maniac_time), \
                  to_version = ifnull(t.to_version, k._maniac_version), is_last = k._maniac_last_version IS NULL \
@@ -445,9 +445,8 @@ fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
                  SELECT {projected}, _maniac_time, _maniac_next_time, _maniac_version, _maniac_next_version, \
                  _maniac_version = _maniac_last_version FROM {CHANGES} WHERE _maniac_exists ORDER BY _maniac_version"
             ),
-        ]
-    } else {
-        vec![
+        ],
+        HistoryKind::SoftDeletes => vec![
             sql!(
                 "DELETE FROM {name} AS t WHERE EXISTS (FROM {CHANGES} AS k WHERE {same} AND k._maniac_exists \
                  AND (t.deleted_at IS NULL AND k._maniac_is_first OR {repeats}))"
@@ -462,6 +461,6 @@ fn statements(table: &MirrorTable, history: &History, name: &Sql) -> Vec<Sql> {
                  WHERE _maniac_exists AND NOT _maniac_is_updated AND NOT EXISTS (FROM {CHANGES} AS k \
                  WHERE {same} AND k._maniac_exists AND k._maniac_version > t._maniac_version AND {repeats})"
             ),
-        ]
+        ],
     }
 }

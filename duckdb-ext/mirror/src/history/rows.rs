@@ -18,7 +18,7 @@
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{ColumnType, History, MirrorTable};
+use maniac_model::schema::{ColumnType, History, HistoryKind, MirrorTable};
 use maniac_model::source::{Value, now_ms};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::{Connection, Sink, Target, delta, reuse, upsert};
@@ -39,16 +39,15 @@ pub(crate) struct EndColumns {
 
 impl EndColumns {
     pub(crate) fn of(history: &History) -> EndColumns {
-        if history.has_versions {
-            EndColumns {
+        match history.kind {
+            HistoryKind::Versions => EndColumns {
                 time: "valid_to",
                 version: "to_version",
-            }
-        } else {
-            EndColumns {
+            },
+            HistoryKind::SoftDeletes => EndColumns {
                 time: "deleted_at",
                 version: "deleted_version",
-            }
+            },
         }
     }
 }
@@ -97,7 +96,7 @@ pub(crate) fn record(
     changed: Option<&[&[Value]]>,
 ) -> Result<()> {
     let table = state.tables[index].clone();
-    let Some(definition @ History { name, has_versions }) = table.history() else {
+    let Some(definition @ History { name, kind }) = table.history() else {
         return Ok(());
     };
     let ended_at = EndColumns::of(definition).time;
@@ -174,8 +173,8 @@ pub(crate) fn record(
     let new = sql!("FROM {now} AS t JOIN {CHANGED} AS k ON {same} WHERE k._maniac_new");
     // A history table ends the last version, unless a deletion has done so, and appends the new
     // one. A soft-delete table replaces the key's row, or marks it as deleted.
-    let statements = if *has_versions {
-        vec![
+    let statements = match kind {
+        HistoryKind::Versions => vec![
             sql!(
                 "UPDATE {history} AS t SET valid_to = ifnull(t.valid_to, {time}), to_version = ifnull(t.to_version, {at}), \
                      is_last = NOT k._maniac_new FROM {CHANGED} AS k WHERE t.is_last AND {same}"
@@ -183,9 +182,8 @@ pub(crate) fn record(
             sql!(
                 "INSERT INTO {history} ({projected}, valid_from, from_version, is_last) SELECT t.*, {time}, {at}, true {new}"
             ),
-        ]
-    } else {
-        vec![
+        ],
+        HistoryKind::SoftDeletes => vec![
             sql!(
                 "DELETE FROM {history} AS t USING (SELECT t.* {new}) AS k \
                      WHERE {same} AND (t.deleted_at IS NULL OR {repeats})"
@@ -195,7 +193,7 @@ pub(crate) fn record(
                      WHERE NOT k._maniac_new AND t.deleted_at IS NULL AND {same}"
             ),
             sql!("INSERT INTO {history} ({projected}) SELECT t.* {new}"),
-        ]
+        ],
     };
     let write = || run_all(session, &statements);
     // Materialized views may read the history. They get the change of these keys, or are rebuilt.
@@ -211,7 +209,7 @@ pub(crate) fn record(
 
     // The value that kept a column wide may have been overwritten just now, so try the cast
     // again.
-    if changed.is_none() && !has_versions {
+    if changed.is_none() && *kind == HistoryKind::SoftDeletes {
         HistoryColumns::read(sink.connection(), &table, definition)?.take_types_of_table()?;
     }
     Ok(())
@@ -228,10 +226,9 @@ pub(crate) fn abandon_versions(
     if !connection.has_table(&history.name) {
         return Ok(());
     }
-    let versions: &[_] = if history.has_versions {
-        &["from_version", "to_version"]
-    } else {
-        &["deleted_version"]
+    let versions: &[_] = match history.kind {
+        HistoryKind::Versions => &["from_version", "to_version"],
+        HistoryKind::SoftDeletes => &["deleted_version"],
     };
     let table = connection.target.table(&history.name);
     for column in versions {

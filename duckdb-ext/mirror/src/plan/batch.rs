@@ -9,7 +9,7 @@ use maniac_sink::netting::NetTable;
 use super::planner::Planner;
 use super::recovery::Recovery;
 use super::steps::{Plan, TablePlan, TableWrite, ViewStep, Watermark};
-use crate::convert::narrow;
+use crate::convert::narrow::{self, Widened};
 
 /// A table whose rows a batch changes.
 pub(crate) struct ChangedTable {
@@ -137,8 +137,12 @@ impl Planner<'_> {
     fn narrow(&mut self, index: usize, commits: &[Commit]) -> Result<bool> {
         let table = &self.tables[index];
         // A wider numeric type is harmless unless it has stopped a view, and a history may need it.
-        let of_any_type = self.before.views.has_stopped() && table.history().is_none();
-        let mut columns = narrow::candidates(table, commits, of_any_type);
+        let widened = if self.before.views.has_stopped() && table.history().is_none() {
+            Widened::ToAnyType
+        } else {
+            Widened::ToVarchar
+        };
+        let mut columns = narrow::candidates(table, commits, widened);
         // A column is narrowed only under the policies that widen all columns.
         columns.retain(|column| {
             let policy = self.options.on_mismatch.of(&table.columns[*column]);

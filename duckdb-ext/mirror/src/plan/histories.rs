@@ -8,7 +8,7 @@ use maniac_sink::StagedHistory;
 
 use super::planner::Planner;
 use super::steps::{HistoryEnd, HistoryWrite, TablePlan, TableWrite};
-use crate::convert::narrow;
+use crate::convert::narrow::{self, Widened};
 use crate::convert::rejects::has_mismatch;
 use crate::state::MirrorState;
 
@@ -19,7 +19,8 @@ pub(crate) fn needs_own_batch(state: &MirrorState, commit: &Commit) -> bool {
     // narrower type, or if a value does not fit its column.
     let is_irregular = |table: &Arc<MirrorTable>| {
         commit.unfollowed().any(|name| *name == table.source)
-            || !narrow::candidates(table, std::slice::from_ref(commit), false).is_empty()
+            || !narrow::candidates(table, std::slice::from_ref(commit), Widened::ToVarchar)
+                .is_empty()
             || commit.tables.iter().any(|changes| {
                 changes.table == table.source && has_mismatch(&state.tables, changes, |_| true)
             })

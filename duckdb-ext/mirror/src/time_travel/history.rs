@@ -6,7 +6,7 @@
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, MirrorTable};
+use maniac_model::schema::{History, HistoryKind, MirrorTable};
 use maniac_model::sql::{Joined, Sql, ident, sql};
 use maniac_sink::Target;
 
@@ -19,7 +19,7 @@ pub(crate) fn rows_at(
     applied: Version,
 ) -> Result<Sql> {
     let name = &history.name;
-    if !history.has_versions {
+    if history.kind == HistoryKind::SoftDeletes {
         return Err(Error::input(format!(
             "{name} has only the last version of each row, and none of version {at}: ask {}, or map it with history_table :=",
             table.name

@@ -97,11 +97,11 @@ impl Mapping {
             }
             (Some(name), None) => Ok(Some(History {
                 name,
-                has_versions: true,
+                kind: HistoryKind::Versions,
             })),
             (None, name) => Ok(name.map(|name| History {
                 name,
-                has_versions: false,
+                kind: HistoryKind::SoftDeletes,
             })),
         }
     }
@@ -121,26 +121,32 @@ impl Mapping {
     }
 }
 
+/// The rows that a [`History`] keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryKind {
+    /// A *history table* keeps every version of each row.
+    Versions,
+    /// A *soft-delete table* keeps the last version of deleted rows beside the current ones.
+    SoftDeletes,
+}
+
 /// A table that keeps earlier or deleted rows of a mapped table.
 ///
-/// A *history table* keeps every version of each row. A *soft-delete table* keeps the last version
-/// of deleted rows beside the current ones. The code that treats both alike calls either a history
-/// table.
+/// The code that treats both [kinds](HistoryKind) alike calls either a history table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
     /// The name in the mirror.
     pub name: String,
-    /// True for a history table, and false for a soft-delete table.
-    pub has_versions: bool,
+    /// The rows that it keeps.
+    pub kind: HistoryKind,
 }
 
 impl History {
     /// Returns the name of the mapping option that declares the table.
     pub fn key(&self) -> &'static str {
-        if self.has_versions {
-            "history_table"
-        } else {
-            "soft_delete_table"
+        match self.kind {
+            HistoryKind::Versions => "history_table",
+            HistoryKind::SoftDeletes => "soft_delete_table",
         }
     }
 }

@@ -38,7 +38,7 @@ pub use literal::typed_literal;
 pub use maniac_types::{ColumnType, Element, time};
 use maniac_types::{convert, decimal};
 pub use mapped_table::map_table;
-pub use mapping::{History, Mapping, MappingError, Mappings, Pairs};
+pub use mapping::{History, HistoryKind, Mapping, MappingError, Mappings, Pairs};
 pub use mirror_table::{
     BACKUP_TABLE, COLUMNS_TABLE, COMPARISONS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE,
     MirrorColumn, MirrorTable, OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE,
