@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::Kind;
-use maniac_follow::{FileCapture, FollowError};
+use maniac_follow::{FileCapture, FollowError, OtherContent};
 use maniac_store::Store;
 
 use crate::errors::{VfsError, VfsResult};
@@ -22,8 +22,8 @@ impl Freshness {
     /// Starts a capture, and waits until the store has the file's content.
     pub(crate) fn follow(store: &Arc<Store>, file: &Path) -> VfsResult<(FileCapture, Freshness)> {
         // `false` refuses a store that has other content, instead of replacing that.
-        let capture =
-            FileCapture::start(store, file, false).map_err(|error| not_current(store, &error))?;
+        let capture = FileCapture::start(store, file, OtherContent::Refuse)
+            .map_err(|error| not_current(store, &error))?;
         let freshness = Freshness::catch_up(store, &capture)?;
         Ok((capture, freshness))
     }

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageSource, Presence, SourceKind, Version};
+use maniac_cluster::ReplicaStart;
 use maniac_diff::{Readable, Trees, match_tables};
 use maniac_follow::FileCapture;
 use maniac_history::{Bookmark, commit_time, named_head, renamed_tables, sound_schema_of};
@@ -22,7 +23,7 @@ use super::commits::{LocalBacklog, LocalCommits, difference, table_pieces};
 use super::follow::of_capture;
 use super::key::resolve;
 use super::scan::{PageScan, layout_of};
-use super::store::{LocalSource, ReplicaStart, of_store, wait_for_node};
+use super::store::{LocalSource, of_store, wait_for_node};
 use super::tables::{is_mirrored, is_needed, refusal, source_table, virtual_table};
 use super::virtual_tables::{RowReader, VirtualTables, scan_of};
 use maniac_model::error::{Error, Result};

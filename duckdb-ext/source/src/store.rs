@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
-use maniac_cluster::{ClusterUrl, open_read_replica};
+use maniac_cluster::{ClusterUrl, ReplicaStart, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_follow::FileCapture;
@@ -29,15 +29,6 @@ const MAX_NODE_WAIT: Duration = Duration::from_secs(10);
 
 /// The rows of a relation that describes a store, such as `maniac_log`.
 pub type Rows = Box<dyn Iterator<Item = Result<relations::Row>> + Send>;
-
-/// The version at which a new replica of a cluster starts.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum ReplicaStart {
-    /// It may lack the older history.
-    Recent,
-    /// It has all versions that the cluster retains.
-    Oldest,
-}
 
 /// The store that a source reads. A replica is replaced when it has been removed from the cache.
 struct OpenStream {
@@ -407,8 +398,7 @@ fn cluster_of(store: &Store) -> Result<Option<u32>> {
 fn open_store(location: &str, keyfile: Option<&str>, start: ReplicaStart) -> Result<Arc<Store>> {
     let key = KeyChoice::of_parameter(keyfile);
     if let Some(cluster) = ClusterUrl::parse(location).map_err(not_opened)? {
-        let with_history = start == ReplicaStart::Oldest;
-        return open_read_replica(&cluster, &key, with_history).map_err(not_opened);
+        return open_read_replica(&cluster, &key, start).map_err(not_opened);
     }
     if SourceKind::of(location) == SourceKind::Bucket {
         let replica = maniac_remote::replica(location, &key)

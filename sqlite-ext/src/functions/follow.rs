@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use maniac_base::BranchId;
 use maniac_disk::os::path_from_bytes;
-use maniac_follow::{FileCapture, Phase};
+use maniac_follow::{FileCapture, OtherContent, Phase};
 use rusqlite::types::{Value, ValueRef};
 
 use super::call::Call;
@@ -73,7 +73,11 @@ pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
     let path: Option<String> = call.get(0)?;
     // The command passes this word for a file that it has just exported from the store.
     let is_deferred = call.raw(1) == ValueRef::Text(b"replace later");
-    let replaces = is_deferred || call.flag(1, "replace")?;
+    let other_content = if is_deferred || call.flag(1, "replace")? {
+        OtherContent::Replace
+    } else {
+        OtherContent::Refuse
+    };
     let mut report = phase_progress(call);
     with_session(call.db, |session| {
         if session.database.has_write_transaction() {
@@ -91,8 +95,7 @@ pub(crate) fn follow(call: &Call<'_>) -> VfsResult<i64> {
             }
             let capture = match session.capture.take() {
                 Some(capture) if capture.follows(Path::new(path)) => capture,
-                // `replaces` accepts a main branch with other content, which stays in the history.
-                previous => match FileCapture::start(&store, Path::new(path), replaces) {
+                previous => match FileCapture::start(&store, Path::new(path), other_content) {
                     Ok(capture) => {
                         drop(previous);
                         capture

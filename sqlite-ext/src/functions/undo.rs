@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, Kind};
-use maniac_follow::{FileCapture, FollowError};
+use maniac_follow::{FileCapture, FollowError, OtherContent};
 use maniac_merge::{MergeError, Undo};
 use maniac_sqlite_host::{Branch, Connection, Vfs};
 use serde_json::json;
@@ -69,7 +69,7 @@ fn undo_file(db: &Connection, request: &str) -> VfsResult<String> {
 
     // The undo is computed from the store, so the store must have all commits of the file.
     // `false` refuses a store that has other content, instead of replacing that.
-    let capture = FileCapture::start(&store, &file, false)?;
+    let capture = FileCapture::start(&store, &file, OtherContent::Refuse)?;
     let catch_up = || {
         let start = Instant::now();
         // An open transaction means that the undo holds the file's write lock, which blocks the

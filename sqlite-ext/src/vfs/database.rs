@@ -210,12 +210,10 @@ impl Database {
                 };
                 match maniac_cluster::ClusterUrl::parse(&url)? {
                     Some(cluster) => {
-                        // `true` selects the replica that starts at the oldest checkpoint, and so
-                        // has the history.
                         return Ok(maniac_cluster::open_read_replica(
                             &cluster,
                             &request.key,
-                            true,
+                            maniac_cluster::ReplicaStart::Oldest,
                         )?);
                     }
                     None => maniac_remote::replica(&url, &request.key)?,

@@ -23,6 +23,12 @@ pub enum ChangeKind {
     TransferLeader,
 }
 
+#[derive(Clone, Copy)]
+pub enum ReplicaStart {
+    Recent,
+    Oldest,
+}
+
 pub struct Config;
 
 impl Config {
@@ -137,6 +143,6 @@ pub fn change(_: &Store, _: (ChangeKind, u64, &str), _: &dyn Fn() -> bool) -> Re
 
 /// # Errors
 /// Always `BadNode`.
-pub fn open_read_replica(_: &ClusterUrl, _: &KeyChoice, _: bool) -> Result<Arc<Store>> {
+pub fn open_read_replica(_: &ClusterUrl, _: &KeyChoice, _: ReplicaStart) -> Result<Arc<Store>> {
     refuse("a read replica")
 }

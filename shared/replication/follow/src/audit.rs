@@ -13,7 +13,7 @@ use maniac_connection::ConnectionError;
 use maniac_disk::os::LockMode;
 use maniac_store::{Snapshot, Store};
 
-use crate::capture::FileCapture;
+use crate::capture::{FileCapture, OtherContent};
 use crate::error::{FollowError, Result};
 use crate::files::app_file::{AppFile, FileRole};
 use crate::files::database::{DatabaseFile, DatabaseHeader};
@@ -47,7 +47,7 @@ pub fn first_difference(
     progress: &dyn Fn(u64, u64) -> bool,
 ) -> Result<Option<PageNo>> {
     // `false` refuses a store that has other content, instead of replacing that.
-    let capture = FileCapture::start(store, file, false)?;
+    let capture = FileCapture::start(store, file, OtherContent::Refuse)?;
     // The pages that have differed in the same way in every round, or `None` before the first one.
     let mut suspects: Option<BTreeMap<u32, Difference>> = None;
     let mut confirmations = 0;

@@ -100,6 +100,15 @@ fn check_format(file: &Path) -> Result<(), FollowError> {
     }
 }
 
+/// What a new capture does if the store's main branch has the content of another database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtherContent {
+    /// It does not start.
+    Refuse,
+    /// The file replaces that content, which remains in the history.
+    Replace,
+}
+
 /// Follows a file in the background. Only one capture runs for a store, and any other *stands by*
 /// until that one stops. Dropping it records the last transactions and stops.
 pub struct FileCapture {
@@ -110,17 +119,16 @@ pub struct FileCapture {
 
 impl FileCapture {
     /// Makes the store's main branch follow `file`, and returns at once. The branch is read-only
-    /// from then on, until [`unfollow`]. `replaces` allows a branch that has other content, which
-    /// remains in the history.
+    /// from then on, until [`unfollow`].
     ///
     /// # Errors
     /// `Refused` if the file or the store is unsuitable, and `Io` or `Store` on an I/O error.
     pub fn start(
         store: &Arc<Store>,
         file: &Path,
-        replaces: bool,
+        other_content: OtherContent,
     ) -> Result<FileCapture, FollowError> {
-        let (location, status) = FileCapture::prepare(store, file, replaces)?;
+        let (location, status) = FileCapture::prepare(store, file, other_content)?;
         let path = location.path.clone();
         let heartbeat = Heartbeat::new(status.clone());
         let thread_error = || FollowError::io(file, "start a thread for");
@@ -136,8 +144,8 @@ impl FileCapture {
         })
     }
 
-    /// Like [`FileCapture::start`] without `replaces`, but returns `None` if this user may only
-    /// read the store. Such a caller relies on [`prove_current`](crate::prove_current).
+    /// Like [`FileCapture::start`] with [`OtherContent::Refuse`], but returns `None` if this user
+    /// may only read the store. Such a caller relies on [`prove_current`](crate::prove_current).
     ///
     /// # Errors
     /// As for [`FileCapture::start`].
@@ -146,7 +154,7 @@ impl FileCapture {
         file: &Path,
     ) -> Result<Option<FileCapture>, FollowError> {
         if !StatusFile::is_read_only(store) {
-            return FileCapture::start(store, file, false).map(Some);
+            return FileCapture::start(store, file, OtherContent::Refuse).map(Some);
         }
         let path = FileLocation::of(file)?.path;
         match store.followed_file().path()? {
@@ -159,13 +167,14 @@ impl FileCapture {
         }
     }
 
-    /// Like [`FileCapture::start`] with `replaces`, but leaves reading the file to the next
-    /// capture.
+    /// Like [`FileCapture::start`] with [`OtherContent::Replace`], but leaves reading the file to
+    /// the next capture.
     ///
     /// # Errors
     /// As for [`FileCapture::start`].
     pub fn assign(store: &Arc<Store>, file: &Path) -> Result<(), FollowError> {
-        let (FileLocation { path, .. }, status) = FileCapture::prepare(store, file, true)?;
+        let (FileLocation { path, .. }, status) =
+            FileCapture::prepare(store, file, OtherContent::Replace)?;
         if let Ok(Some(header)) = DatabaseFile::open(&path).and_then(|database| database.header()) {
             status.set_wal(header.is_wal)?;
         }
@@ -181,7 +190,7 @@ impl FileCapture {
     fn prepare(
         store: &Arc<Store>,
         file: &Path,
-        replaces: bool,
+        other_content: OtherContent,
     ) -> Result<(FileLocation, Arc<StatusFile>), FollowError> {
         check_format(file)?;
         check_in_place(store)?;
@@ -206,7 +215,7 @@ impl FileCapture {
             Some(other) if is_running => {
                 return refuse(&format!("is following another file, {}", other.display()));
             }
-            _ if replaces => {}
+            _ if other_content == OtherContent::Replace => {}
             // The file has been restored, or moved or copied together with its store.
             Some(other) if other == path || default_store(&path) == store.path() => {}
             Some(other) => return refuse(&format!("follows {}. {advice}", other.display())),

@@ -27,13 +27,13 @@
 //! use std::path::Path;
 //! use std::time::Duration;
 //!
-//! use maniac_follow::{FileCapture, FollowError, default_store, open_store};
+//! use maniac_follow::{FileCapture, FollowError, OtherContent, default_store, open_store};
 //! use maniac_store::KeyChoice;
 //!
 //! // An application, in any process, writes this file with an ordinary SQLite.
 //! let file = Path::new("app.db");
 //! let store = open_store(file, &default_store(file), &KeyChoice::None)?;
-//! let capture = FileCapture::start(&store, file, false)?;
+//! let capture = FileCapture::start(&store, file, OtherContent::Refuse)?;
 //! capture.catch_up(Duration::from_secs(60), &mut |_phase, _bytes| true)?;
 //! println!("the store is at version {}", store.head());
 //! # Ok::<(), FollowError>(())
@@ -67,7 +67,7 @@ mod wal;
 mod worker;
 
 pub use audit::first_difference;
-pub use capture::{FileCapture, default_store, is_plain_file, open_store, unfollow};
+pub use capture::{FileCapture, OtherContent, default_store, is_plain_file, open_store, unfollow};
 pub use earlier_version::equal_version;
 pub use error::FollowError;
 pub use fingerprint::FileFingerprint;

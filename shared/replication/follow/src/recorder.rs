@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maniac_base::{PageNo, PageSource};
-use maniac_connection::PageWriter;
+use maniac_connection::{PageWriter, VersionKind};
 use maniac_disk::Access;
 use maniac_disk::os::release_free_memory;
 use maniac_store::{Snapshot, Store};
@@ -109,11 +109,10 @@ impl Recorder {
     }
 
     /// Commits a comparison of all pages. A recorder must begin with one.
-    /// `is_resync` marks a version that may contain several of the file's transactions.
-    pub(crate) fn commit_comparison(&mut self, page_count: u32, is_resync: bool) -> Result<()> {
+    pub(crate) fn commit_comparison(&mut self, page_count: u32, kind: VersionKind) -> Result<()> {
         self.prepare_commit(page_count)?;
         let is_first_copy = self.head().page_count() == 0;
-        self.writer.commit_comparison(page_count, is_resync)?;
+        self.writer.commit_comparison(page_count, kind)?;
         if is_first_copy {
             // The copy has buffered megabytes of pages, which no ordinary commit will need again.
             release_free_memory();

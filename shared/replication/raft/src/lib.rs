@@ -85,7 +85,7 @@ pub use location::ClusterUrl;
 pub use member::{is_started, stop};
 pub use membership::MemberRecord;
 pub use node::{Node, base_config};
-pub use read_replica::open_read_replica;
+pub use read_replica::{ReplicaStart, open_read_replica};
 pub use start::{create, start};
 pub use storage::appender::LeaderAppender;
 pub use storage::log_store::LogStore;

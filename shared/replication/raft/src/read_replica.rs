@@ -54,11 +54,20 @@ const MISSING_HISTORY: Code = Code::OutOfRange;
 const AHEAD: &str = "it is ahead of the cluster, as after a restore: delete the read replica";
 const SILENT: &str = "no node is sending data";
 
+/// The checkpoint of a node at which a new read replica starts.
+#[derive(Clone, Copy, PartialEq)]
+pub enum ReplicaStart {
+    /// The newest checkpoint, so the replica may lack the older history.
+    Recent,
+    /// The oldest checkpoint, so the replica has all versions that the cluster retains.
+    Oldest,
+}
+
 /// Opens or creates the read replica of a cluster, and waits until it has everything committed
 /// before the call. The replica follows the cluster for as long as the store is open.
 ///
-/// A new replica starts at a node's newest checkpoint. `with_history` selects a second replica,
-/// which starts at the oldest one. Once that exists, it serves all callers.
+/// Each `start` has a replica of its own. Once that of [`ReplicaStart::Oldest`] exists, it serves
+/// all callers.
 ///
 /// # Errors
 /// `Cluster` if no node responds or the replica cannot catch up. Also fails if the TLS files or the
@@ -66,7 +75,7 @@ const SILENT: &str = "no node is sending data";
 pub fn open_read_replica(
     location: &ClusterUrl,
     key: &KeyChoice,
-    with_history: bool,
+    start: ReplicaStart,
 ) -> Result<Arc<Store>, StoreError> {
     // The argument is the number of threads.
     let runtime = BackgroundRuntime::start(2)?;
@@ -108,7 +117,7 @@ pub fn open_read_replica(
         .cache(&Os)?
         .join(format!("{:032x}-{cluster:08x}-{user}.maniac", id.0));
     let history_path = path.with_extension("history.maniac");
-    let with_history = with_history || Store::is_at(&history_path);
+    let with_history = start == ReplicaStart::Oldest || Store::is_at(&history_path);
     let path = if with_history { history_path } else { path };
     let store = Store::open_copy(&path, id, node.key_file.as_deref(), key)?;
     // Saving this state marks a new store as a replica, which has no standalone commits.

@@ -50,7 +50,7 @@ pub use error::ConnectionError;
 pub use export::export;
 pub use freshness::{LockPurpose, ReadLevel};
 pub use page_one::check_is_plain;
-pub use page_writer::PageWriter;
+pub use page_writer::{PageWriter, VersionKind};
 pub use peers::{ConnectionId, Journalled};
 pub use process::Process;
 pub use state::Level;

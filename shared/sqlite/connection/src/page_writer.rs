@@ -22,7 +22,8 @@ use crate::{file_attributes, page_checksum, page_one};
 
 /// How a version was found.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum VersionKind {
+pub enum VersionKind {
+    /// The version has exactly one of the source's transactions.
     Transaction,
     /// All pages were compared, because some of the source's transactions may have been missed.
     Resync,
@@ -161,15 +162,15 @@ impl PageWriter {
         self.commit_as(VersionKind::Transaction)
     }
 
-    /// Commits a comparison of all pages. A writer must begin with one. `is_resync` marks the
-    /// version, unless it is the branch's first.
+    /// Commits a comparison of all pages. A writer must begin with one. The branch's first version
+    /// is never marked as a resync, whatever `kind` says.
     ///
     /// # Errors
     /// Fails as [`Store::commit`] does.
     pub fn commit_comparison(
         &mut self,
         page_count: u32,
-        is_resync: bool,
+        kind: VersionKind,
     ) -> Result<(), ConnectionError> {
         self.transaction.truncate(page_count);
         let base = self.transaction.base();
@@ -185,11 +186,7 @@ impl PageWriter {
             .saturating_sub(self.source_cookie);
         // The comparison has read every page, so drop the store's mapped pages from memory.
         base.release();
-        self.commit_as(if is_resync {
-            VersionKind::Resync
-        } else {
-            VersionKind::Transaction
-        })
+        self.commit_as(kind)
     }
 
     /// Returns the pending transaction.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use maniac_base::PageNo;
+use maniac_connection::VersionKind;
 use maniac_disk::os::LockMode;
 
 use crate::error::Result;
@@ -270,8 +271,12 @@ impl RollbackReader {
             let is_next = self
                 .recorded
                 .is_some_and(|old| old.change_counter.wrapping_add(1) == header.change_counter);
-            let is_resync = !is_next || self.journals.database.lock()?.is_some();
-            recorder.commit_comparison(page_count, is_resync)?;
+            let kind = if !is_next || self.journals.database.lock()?.is_some() {
+                VersionKind::Resync
+            } else {
+                VersionKind::Transaction
+            };
+            recorder.commit_comparison(page_count, kind)?;
         }
         self.journals.mark_recorded();
         self.pending = None;

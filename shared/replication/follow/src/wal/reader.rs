@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use maniac_base::PageNo;
+use maniac_connection::VersionKind;
 
 use crate::error::{FollowError, Result};
 use crate::files::database::{DatabaseFile, DatabaseHeader, INCOMPLETE};
@@ -200,8 +201,7 @@ impl WalReader {
                 recorder.write_if_changed(no, &zeroes)?;
             }
         }
-        // `true` marks the version as a resync, which may contain several transactions.
-        recorder.commit_comparison(page_count, true)?;
+        recorder.commit_comparison(page_count, VersionKind::Resync)?;
         self.comparison = None;
         Ok(poll)
     }

@@ -12,8 +12,8 @@ use super::Peer;
 use crate::node_file::NodeFile;
 use crate::runtime::new_runtime;
 use crate::{
-    ChangeKind, ClusterUrl, Config, attach, change, create, membership, open_read_replica, start,
-    stop,
+    ChangeKind, ClusterUrl, Config, ReplicaStart, attach, change, create, membership,
+    open_read_replica, start, stop,
 };
 
 fn config(id: u64, more: &str) -> Config {
@@ -109,7 +109,7 @@ fn snapshots_commits_and_leadership_pass_between_nodes() {
     let replica = open_read_replica(
         &ClusterUrl::parse(&url).unwrap().unwrap(),
         &KeyChoice::None,
-        false,
+        ReplicaStart::Recent,
     )
     .unwrap();
     assert_eq!(read(&replica), 2);
