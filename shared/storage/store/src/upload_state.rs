@@ -92,8 +92,8 @@ pub struct UploadProgress {
     /// The last error, unless a later attempt succeeded.
     pub error: Option<String>,
     /// The time since which the bucket may hold unreferenced objects, in milliseconds since the
-    /// Unix epoch, or 0.
-    pub orphans_ms: i64,
+    /// Unix epoch.
+    pub orphans_ms: Option<i64>,
     /// True if uploads have stopped until the destination is set again.
     pub refused: bool,
     /// Describes objects that were found missing or corrupt. It is kept until they are repaired.
@@ -428,7 +428,7 @@ impl<'a> UploadState<'a> {
             bytes: number("bytes"),
             failures: number("failures"),
             error: lines.get("error").cloned(),
-            orphans_ms: number("orphans") as i64,
+            orphans_ms: Some(number("orphans") as i64).filter(|time_ms| *time_ms > 0),
             // Uploads have stopped until the destination is set again.
             refused: number("refused") > 0,
             corruption: lines.get("corruption").cloned(),
@@ -457,7 +457,7 @@ impl<'a> UploadState<'a> {
                 ("requests", progress.requests.to_string()),
                 ("bytes", progress.bytes.to_string()),
                 ("failures", progress.failures.to_string()),
-                ("orphans", progress.orphans_ms.to_string()),
+                ("orphans", progress.orphans_ms.unwrap_or(0).to_string()),
                 ("interval", progress.interval_ms.to_string()),
                 ("refused", u8::from(progress.refused).to_string()),
                 (
@@ -503,11 +503,11 @@ impl<'a> UploadState<'a> {
     /// `Log` if the file cannot be written.
     pub fn expect_orphans(&self) -> Result<(), StoreError> {
         let progress = self.progress()?;
-        if progress.orphans_ms > 0 {
+        if progress.orphans_ms.is_some() {
             return Ok(());
         }
         self.set_progress(&UploadProgress {
-            orphans_ms: self.log.disk().now_ms(),
+            orphans_ms: Some(self.log.disk().now_ms()),
             ..progress
         })
     }

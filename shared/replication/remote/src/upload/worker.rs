@@ -646,11 +646,11 @@ impl Upload {
                         "upload finished"
                     );
                 }
-                let since_ms = before.orphans_ms;
-                let orphans_ms = if writes {
-                    collect_orphans(since_ms, store, uploader, should_continue)
-                } else {
-                    since_ms
+                let orphans_ms = match before.orphans_ms {
+                    Some(since_ms) if writes => {
+                        collect_orphans(since_ms, store, uploader, should_continue)
+                    }
+                    unchanged => unchanged,
                 };
                 store.upload_state().set_progress(&UploadProgress {
                     version,
@@ -720,17 +720,17 @@ fn collect_orphans(
     store: &Store,
     uploader: &mut Uploader,
     should_continue: ShouldContinue<'_>,
-) -> i64 {
+) -> Option<i64> {
     let now_ms = store.now_ms();
-    if since_ms == 0 || now_ms <= since_ms + GRACE_MS {
-        return since_ms;
+    if now_ms <= since_ms + GRACE_MS {
+        return Some(since_ms);
     }
     // This is no dry run (`false`), and the grace period applies (`true`).
     match uploader.collect(store, false, true, should_continue) {
-        Ok(_) => 0,
+        Ok(_) => None,
         Err(error) => {
             uploader.record_gc_failure(error, now_ms);
-            now_ms
+            Some(now_ms)
         }
     }
 }
