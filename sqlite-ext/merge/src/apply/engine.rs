@@ -15,7 +15,7 @@ use maniac_sql::sql;
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Connection, HostError, is_constraint};
 
-use super::table::{CheckedUpdates, RemovedRow, Statements, TargetTable};
+use super::table::{CheckedUpdates, OnDuplicate, RemovedRow, Statements, TargetTable};
 use crate::conflict::{Conflict, Kind, Policy, Resolution};
 use crate::error::Result;
 use crate::planner::{PreferredRowid, Rowids};
@@ -60,13 +60,29 @@ pub(crate) struct Rejected {
     pub appended: Spool,
 }
 
+/// The key that an inserted row gets.
+#[derive(Clone, Copy, PartialEq)]
+enum InsertKey {
+    /// The one in its change.
+    Given,
+    /// A new rowid, which appends the row to a keyless table.
+    NewRowid,
+}
+
+/// What an insert does if its key exists in another spelling.
+#[derive(Clone, Copy, PartialEq)]
+enum OnRespelling {
+    /// It waits in [`Engine::respelled`].
+    Wait,
+    Conflict,
+}
+
 /// A change and its target table.
 struct TableChange<'c> {
     table: Rc<TargetTable>,
     header: TableHeader<'c>,
     change: Change<'c>,
-    /// True if the change inserts a row of a keyless table under a new rowid.
-    appends: bool,
+    insert_key: InsertKey,
     /// The rowid that the inserted row gets if it is free. Only an undo has one.
     rowid: Option<PreferredRowid>,
     /// The row that was removed to make room for this insert.
@@ -86,7 +102,7 @@ struct Deferred {
     table: Rc<TargetTable>,
     /// The header and the change.
     changeset: Vec<u8>,
-    appends: bool,
+    insert_key: InsertKey,
     rowid: Option<PreferredRowid>,
     replaced: Option<ReplacedRow>,
 }
@@ -99,7 +115,7 @@ impl Deferred {
         Deferred {
             table: step.table,
             changeset: writer.take(),
-            appends: step.appends,
+            insert_key: step.insert_key,
             rowid: step.rowid,
             replaced: step.replaced,
         }
@@ -117,7 +133,7 @@ impl Deferred {
             table: self.table.clone(),
             header,
             change,
-            appends: self.appends,
+            insert_key: self.insert_key,
             rowid: self.rowid,
             replaced: self.replaced.clone(),
         }
@@ -145,25 +161,24 @@ impl<'c> Engine<'c> {
 
     /// Applies a changeset. Its conflicts are added to `conflicts`, and are not errors.
     pub(crate) fn run(&mut self, changeset: &Spool) -> Result<()> {
-        // With `false`, inserts keep their keys instead of getting new rowids.
-        self.apply(changeset, false)
+        self.apply(changeset, InsertKey::Given)
     }
 
     /// Inserts rows into keyless tables under new rowids.
     pub(crate) fn append(&mut self, changeset: &Spool) -> Result<()> {
-        self.apply(changeset, true)
+        self.apply(changeset, InsertKey::NewRowid)
     }
 
-    fn apply(&mut self, changeset: &Spool, appends: bool) -> Result<()> {
+    fn apply(&mut self, changeset: &Spool, insert_key: InsertKey) -> Result<()> {
         for piece in changeset.pieces() {
-            self.apply_piece(&changeset.read(piece)?, appends)?;
+            self.apply_piece(&changeset.read(piece)?, insert_key)?;
         }
         self.insert_respelled()?;
         Ok(self.retry_deferred()?)
     }
 
-    /// Applies a part of a changeset. With `appends`, its inserts get new rowids.
-    fn apply_piece(&mut self, changeset: &[u8], appends: bool) -> Result<()> {
+    /// Applies a part of a changeset.
+    fn apply_piece(&mut self, changeset: &[u8], insert_key: InsertKey) -> Result<()> {
         let mut current_table = None;
         let mut updates = CheckedUpdates::default();
         for item in Reader::new(changeset) {
@@ -202,16 +217,14 @@ impl<'c> Engine<'c> {
                         table: table.clone(),
                         header,
                         change,
-                        appends,
+                        insert_key,
                         rowid,
                         replaced: None,
                     };
                     // An appended row has no key that could conflict, so it needs no comparison.
-                    let outcome = if appends {
-                        self.write_or_defer(step)
-                    } else {
-                        // With `true`, an insert may wait if its key exists in another spelling.
-                        self.apply_change(step, true)
+                    let outcome = match insert_key {
+                        InsertKey::NewRowid => self.write_or_defer(step),
+                        InsertKey::Given => self.apply_change(step, OnRespelling::Wait),
                     };
                     outcome.map_err(with_table_name)?;
                 }
@@ -223,14 +236,18 @@ impl<'c> Engine<'c> {
     /// Applies the inserts that have waited in `respelled`, without letting them wait again.
     fn insert_respelled(&mut self) -> Result<()> {
         for insert in std::mem::take(&mut self.respelled) {
-            self.apply_change(insert.step(), false)?;
+            self.apply_change(insert.step(), OnRespelling::Conflict)?;
         }
         Ok(())
     }
 
     /// Compares a change with its current row, resolves a conflict by the policy, and writes the
-    /// change if it is to be applied. If `may_defer`, an insert can wait in `respelled`.
-    fn apply_change(&mut self, mut step: TableChange<'_>, may_defer: bool) -> rusqlite::Result<()> {
+    /// change if it is to be applied.
+    fn apply_change(
+        &mut self,
+        mut step: TableChange<'_>,
+        on_respelling: OnRespelling,
+    ) -> rusqlite::Result<()> {
         let mut current = step
             .table
             .current(&mut self.statements, step.change.keyed())?;
@@ -259,7 +276,9 @@ impl<'c> Engine<'c> {
         let kind = match (step.change.op, &current) {
             // `None` means that there is no conflict.
             (Op::Insert, None) => None,
-            (Op::Insert, Some(now)) if may_defer && step.respells(now) => {
+            (Op::Insert, Some(now))
+                if on_respelling == OnRespelling::Wait && step.respells(now) =>
+            {
                 self.respelled.push(Deferred::new(step));
                 return Ok(());
             }
@@ -308,21 +327,23 @@ impl<'c> Engine<'c> {
 
     /// Writes a change without REPLACE. If a constraint rejects it, keeps it for a retry.
     fn write_or_defer(&mut self, step: TableChange<'_>) -> rusqlite::Result<()> {
-        match self.write(&step, false) {
+        match self.write(&step, OnDuplicate::Abort) {
             Err(error) if is_constraint(&error) => self.deferred.push(Deferred::new(step)),
             other => other?,
         }
         Ok(())
     }
 
-    /// Runs the statement of a change. `or_replace` deletes the rows that have its unique values.
-    fn write(&mut self, step: &TableChange<'_>, or_replace: bool) -> rusqlite::Result<()> {
+    /// Runs the statement of a change.
+    fn write(&mut self, step: &TableChange<'_>, on_duplicate: OnDuplicate) -> rusqlite::Result<()> {
         let table = &step.table;
         let statements = &mut self.statements;
         match (step.change.old, step.change.new) {
-            (Some(old), Some(new)) => table.update(statements, old, new, or_replace)?,
-            (None, Some(new)) if step.appends => table.append(statements, new, or_replace)?,
-            (None, Some(new)) => table.insert(statements, new, step.rowid, or_replace)?,
+            (Some(old), Some(new)) => table.update(statements, old, new, on_duplicate)?,
+            (None, Some(new)) if step.insert_key == InsertKey::NewRowid => {
+                table.append(statements, new, on_duplicate)?
+            }
+            (None, Some(new)) => table.insert(statements, new, step.rowid, on_duplicate)?,
             (old, None) => table.delete(statements, old.unwrap_or(step.change.keyed()))?,
         };
         self.rows += 1;
@@ -377,10 +398,9 @@ impl<'c> Engine<'c> {
         if let Some(rejected) = &mut self.rejected
             && !step.table.is_virtual
         {
-            let spool = if step.appends {
-                &mut rejected.appended
-            } else {
-                &mut rejected.changes
+            let spool = match step.insert_key {
+                InsertKey::Given => &mut rejected.changes,
+                InsertKey::NewRowid => &mut rejected.appended,
             };
             spool.push(&step.header, &step.change);
             return Ok(());
@@ -390,17 +410,20 @@ impl<'c> Engine<'c> {
             .table
             .current(&mut self.statements, step.change.keyed())?;
         // An appended row gets a new rowid, so the row at its old rowid is unrelated.
-        let current = if step.appends { None } else { current };
+        let current = match step.insert_key {
+            InsertKey::Given => current,
+            InsertKey::NewRowid => None,
+        };
         // Try once more, without OR REPLACE, to get SQLite's message for the report.
-        let violation = match self.write(&step, false) {
+        let violation = match self.write(&step, OnDuplicate::Abort) {
             Err(error) if is_constraint(&error) => error.to_string(),
             written => return written,
         };
         let resolution = match self.policy {
             Policy::Abort => Resolution::Aborted,
             Policy::Ours => Resolution::Omitted,
-            // With `true`, the statement uses OR REPLACE. That still fails for a CHECK constraint.
-            Policy::Theirs => match self.write(&step, true) {
+            // OR REPLACE still fails for a CHECK constraint.
+            Policy::Theirs => match self.write(&step, OnDuplicate::Replace) {
                 Ok(()) => Resolution::Replaced,
                 Err(error) if is_constraint(&error) => {
                     self.restore_replaced(&step)?;
@@ -467,7 +490,7 @@ impl<'c> Engine<'c> {
         let rows_before = self.rows;
         for step in steps {
             if step.change.op == Op::Insert
-                && let Err(error) = self.write(step, false)
+                && let Err(error) = self.write(step, OnDuplicate::Abort)
             {
                 // The caller rolls the inserts back, so they must not be counted.
                 self.rows = rows_before;

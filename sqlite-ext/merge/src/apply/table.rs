@@ -102,10 +102,23 @@ fn key_collations(
         .collect()
 }
 
-/// Returns the conflict clause. `OR ABORT` is explicit, because a table's own `ON CONFLICT` clause
-/// could hide a conflict or end the transaction.
-fn resolution(or_replace: bool) -> &'static str {
-    if or_replace { "OR REPLACE" } else { "OR ABORT" }
+/// What a statement does if other rows have the unique values that it writes.
+#[derive(Clone, Copy)]
+pub(crate) enum OnDuplicate {
+    Abort,
+    /// It deletes those rows.
+    Replace,
+}
+
+impl OnDuplicate {
+    /// Returns the conflict clause. `OR ABORT` is explicit, because a table's own `ON CONFLICT`
+    /// clause could hide a conflict or end the transaction.
+    fn clause(self) -> &'static str {
+        match self {
+            OnDuplicate::Abort => "OR ABORT",
+            OnDuplicate::Replace => "OR REPLACE",
+        }
+    }
 }
 
 /// A temporarily removed row, as two records: the changeset's columns, and the remaining ones.
@@ -357,22 +370,21 @@ impl TargetTable {
         )
     }
 
-    /// Inserts a row. `or_replace` deletes the rows that it conflicts with.
-    /// The row gets the rowid `rowid` if that is free.
+    /// Inserts a row. It gets the rowid `rowid` if that is free.
     pub(crate) fn insert(
         &self,
         statements: &mut Statements<'_>,
         new: Record<'_>,
         rowid: Option<PreferredRowid>,
-        or_replace: bool,
+        on_duplicate: OnDuplicate,
     ) -> rusqlite::Result<usize> {
         let Some(rowid) = rowid else {
-            return self.insert_into(statements, &self.columns, new.values(), or_replace);
+            return self.insert_into(statements, &self.columns, new.values(), on_duplicate);
         };
         let table = &self.quoted;
         let columns = self.columns.iter().joined(", ");
         let marks = Sql::from_iter(std::iter::repeat_n(", ?", self.columns.len()));
-        let resolution = resolution(or_replace);
+        let resolution = on_duplicate.clause();
         let value = rowid.expression(table, "?1");
         let sql = sql!(
             "INSERT {resolution} INTO {table}({}, {columns}) VALUES({value}{marks})",
@@ -391,13 +403,13 @@ impl TargetTable {
         &self,
         statements: &mut Statements<'_>,
         new: Record<'_>,
-        or_replace: bool,
+        on_duplicate: OnDuplicate,
     ) -> rusqlite::Result<usize> {
         self.insert_into(
             statements,
             &self.columns[1..],
             new.values().skip(1),
-            or_replace,
+            on_duplicate,
         )
     }
 
@@ -406,9 +418,9 @@ impl TargetTable {
         statements: &mut Statements<'_>,
         columns: &[Sql],
         values: impl Iterator<Item = Option<Value<'v>>>,
-        or_replace: bool,
+        on_duplicate: OnDuplicate,
     ) -> rusqlite::Result<usize> {
-        let resolution = resolution(or_replace);
+        let resolution = on_duplicate.clause();
         let marks = placeholders(columns.len());
         let sql = sql!(
             "INSERT {resolution} INTO {}({}) VALUES({marks})",
@@ -419,13 +431,13 @@ impl TargetTable {
     }
 
     /// Sets the fields that `new` defines in the row with the key of `old`, without comparing its
-    /// values. `or_replace` deletes the rows that it conflicts with.
+    /// values.
     pub(crate) fn update(
         &self,
         statements: &mut Statements<'_>,
         old: Record<'_>,
         new: Record<'_>,
-        or_replace: bool,
+        on_duplicate: OnDuplicate,
     ) -> rusqlite::Result<usize> {
         let mut sets = Vec::new();
         let mut values = Vec::new();
@@ -436,7 +448,7 @@ impl TargetTable {
         let row = self.by_key(values.len() + 1);
         let sql = sql!(
             "UPDATE {} {} SET {}{row}",
-            resolution(or_replace),
+            on_duplicate.clause(),
             self.quoted,
             sets.iter().joined(", ")
         );
@@ -480,7 +492,7 @@ impl TargetTable {
         let bytes = [&row.known[..], &row.rest].concat();
         let record =
             Record::parse(&bytes, columns.len()).expect("a record that was made of these columns");
-        self.insert_into(statements, &columns, record.values(), false)
+        self.insert_into(statements, &columns, record.values(), OnDuplicate::Abort)
     }
 
     /// Moves a row to an unused rowid. This is safe because the row is identified by its declared
