@@ -76,7 +76,11 @@ impl Writer {
         compression: Compression,
         dictionary_pack: Option<u32>,
     ) -> Result<Writer, ChunkError> {
-        let dictionary_pack = dictionary_pack.filter(|_| compression.method == Method::Zstd);
+        let dictionary_pack = if compression.method == Method::Zstd {
+            dictionary_pack
+        } else {
+            None
+        };
         let trained = match dictionary_pack {
             Some(pack) => Some(packs.dictionary(pack)?),
             None => None,

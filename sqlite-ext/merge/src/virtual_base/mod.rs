@@ -106,14 +106,12 @@ impl Builder<'_> {
 
     /// Merges one more base into `merged`. `below` is the base of that merge.
     fn add_base(&self, merged: MergeBase, next: &Node, below: &MergeBase) -> Result<MergeBase> {
-        let (node, conflicts) = (self.merge)(
-            below,
-            Pair {
-                ours: &merged.node,
-                theirs: next,
-            },
-            Policy::Ours,
-        )?;
+        let merge = self.merge;
+        let sides = Pair {
+            ours: &merged.node,
+            theirs: next,
+        };
+        let (node, conflicts) = merge(below, sides, Policy::Ours)?;
 
         // From the first conflict on, also follow the other policy.
         let earlier_rival = match merged.rival {
@@ -123,14 +121,11 @@ impl Builder<'_> {
         };
         let mut rival = None;
         if let Some(earlier) = earlier_rival {
-            let (node, _) = (self.merge)(
-                below,
-                Pair {
-                    ours: &earlier,
-                    theirs: next,
-                },
-                Policy::Theirs,
-            )?;
+            let sides = Pair {
+                ours: &earlier,
+                theirs: next,
+            };
+            let (node, _) = merge(below, sides, Policy::Theirs)?;
             rival = Some(node);
         }
 
