@@ -1,11 +1,11 @@
 //! Reads the system tables of an open store for monitoring, in either extension.
 //!
 //! [`StoreTables`] answers the queries of `maniac-monitor` from a store in this process. The other
-//! items declare and fill three tables that both extensions offer: `maniac_cluster`,
-//! `maniac_write_locks` and `maniac_metrics`.
+//! items declare and fill three tables. Both extensions offer `maniac_metrics`, and only the SQLite
+//! extension offers `maniac_cluster` and `maniac_write_locks`.
 //!
-//! The other system tables are defined in `maniac-history` and `maniac-follow`. Deriving metrics
-//! and health from the rows is left to `maniac-monitor`.
+//! The other tables that the monitor reads are defined in `maniac-history` and `maniac-follow`.
+//! Deriving metrics and health from the rows is left to `maniac-monitor`.
 
 #![warn(missing_docs)]
 
