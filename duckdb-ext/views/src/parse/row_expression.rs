@@ -176,3 +176,49 @@ fn term_of(expression: &Expression) -> Option<Term<'_>> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::Fixture;
+
+    #[test]
+    fn an_expression_has_its_names_or_is_refused() {
+        let fixture = Fixture::open("row_uses");
+        let set = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
+        let expected = Uses {
+            names: set(&["a", "b"]),
+            functions: set(&["+", "abs"]),
+            types: set(&["mood"]),
+        };
+        let text = "(A.abs() + b)::STRUCT(x Mood[]) -- comment";
+        assert_eq!(uses(&fixture, text).unwrap(), Ok(expected));
+
+        for (text, refusal) in [
+            ("1), (2", Refusal::NotOneExpression),
+            ("1) WHERE (true", Refusal::NotOneExpression),
+            ("1) UNION SELECT (2", Refusal::NotOneExpression),
+            ("1); SELECT (2", Refusal::NotOneExpression),
+            ("1 + (SELECT 1)", Refusal::ReadsOtherRows),
+            ("sum(a) OVER ()", Refusal::ReadsOtherRows),
+            ("#1", Refusal::UnnamedColumns),
+        ] {
+            assert_eq!(uses(&fixture, text).unwrap(), Err(refusal), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_chosen_terms_are_substituted() {
+        let fixture = Fixture::open("row_substitution");
+        let choose = |term: Term<'_>| match term {
+            Term::Call("f") => Some(0),
+            Term::Column("a") => Some(1),
+            _ => None,
+        };
+        let replacements = ["1", "2"].map(String::from);
+        let rewrite = |text| substitute(&fixture, text, &replacements, choose).unwrap();
+        let rewritten = rewrite("f() BETWEEN a AND g(f)").unwrap();
+        assert_eq!(rewritten, "(1 BETWEEN 2 AND g(f))");
+        assert!(rewrite("f(").is_none());
+    }
+}

@@ -714,7 +714,7 @@ fn report_progress(store: &Store, bytes: u64, error: Option<String>) {
 }
 
 /// Deletes the objects that interrupted uploads may have left since `since_ms`, once the grace
-/// period has passed. Returns the new value of `since_ms`, where 0 means that there are none.
+/// period has passed. Returns the time since which the bucket may still hold such objects.
 fn collect_orphans(
     since_ms: i64,
     store: &Store,
