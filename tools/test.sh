@@ -50,7 +50,7 @@ else
     unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
 fi
 # A Python case names the variable with its outside data. Without that, it counts as skipped too.
-for variable in $(sed -n 's/^@case(.*needs="\([A-Z_]*\)".*/\1/p' sql-tests/tests/*/*.py | sort -u); do
+for variable in $(sed -n 's/^@case(.*needs="\([A-Z_]*\)".*/\1/p' sql-tests/tests/*/*.py sql-tests/tests/*/*/*.py | sort -u); do
     [ "$tier" = test ] || printenv "$variable" >/dev/null ||
         echo "SKIPPED the cases that need outside data in $variable, which is not set." >>"$logs/skipped"
 done

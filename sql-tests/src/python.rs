@@ -128,12 +128,18 @@ pub fn prints(output: &Output, expected: &str) {
     assert_eq!((stdout.trim(), stderr.trim()), (expected, ""));
 }
 
-/// Runs one function of a Python program in a new directory, and panics if it fails.
+/// Runs one function of a Python program in a new directory, and returns its output. Panics if it
+/// fails.
 ///
 /// `program` is a path below `sql-tests/tests/`. Its arguments are the SQLite extension and the
 /// function's name, and it can import the libraries in `sql-tests/support/`. A function that needs
 /// nothing from Rust is marked with `@case` instead (sql-tests/README.md#python-cases).
-pub fn run_case(python: &Path, program: &str, case: &str, environment: &[(&str, &OsStr)]) {
+pub fn run_case(
+    python: &Path,
+    program: &str,
+    case: &str,
+    environment: &[(&str, &OsStr)],
+) -> Output {
     let directory = tempfile::tempdir().unwrap();
     let output = Command::new(python)
         .arg(workspace_root().join("sql-tests/tests").join(program))
@@ -145,10 +151,15 @@ pub fn run_case(python: &Path, program: &str, case: &str, environment: &[(&str, 
         .output()
         .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{case}: {errors}");
+    assert!(
+        output.status.success(),
+        "{case}: {}: {errors}",
+        output.status
+    );
+    output
 }
 
-/// Returns a `PYTHONPATH` with the tests' libraries, followed by the one in `environment`.
+/// Returns a `PYTHONPATH` with the tests' libraries, followed by each one in `environment`.
 fn module_path(environment: &[(&str, &OsStr)]) -> OsString {
     let mut path = workspace_root().join("sql-tests/support").into_os_string();
     for (name, value) in environment {

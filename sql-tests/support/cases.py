@@ -16,7 +16,12 @@ def case(function=None, **options):
     - `needs`: a variable that names outside data. Without it, the case is skipped.
     - `python="venv"`: runs in the project's virtual environment, and not in the system's Python.
     - `duckdb`: the version of the package `duckdb` that the case imports.
+    - `packages`: the folders of .venv/hosts/ from which the case imports, separated by spaces.
+    - `stderr="empty"`: fails the case if it writes to standard error.
     - `server="s3"`: starts an S3 server, whose address is in S3_ADDRESS.
+    - `lake`: MANIAC_LAKE gets the statements that attach a lake. Its catalog is in "sqlite" or
+      "postgres", or its data is in "s3", which also sets S3_ADDRESS.
+    - `bucket`: a variable that gets the URL of an empty prefix in S3. HOME has the credentials.
     - A name in capitals: the default of that environment variable.
     """
     return function or case

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
-use maniac_sql_tests::lakes::s3;
+use maniac_sql_tests::bucket::Bucket;
+use maniac_sql_tests::lakes::{Lake, s3};
 use maniac_sql_tests::python::run_case;
 use maniac_sql_tests::tools::python;
 use maniac_sql_tests::{Tools, workspace_root};
@@ -22,7 +23,14 @@ struct Case {
     runs_in_venv: bool,
     /// The version of the package `duckdb` that the program imports.
     duckdb: Option<String>,
+    /// The other folders of `.venv/hosts/` from which the program imports.
+    packages: Vec<String>,
     needs_s3: bool,
+    /// The lake that the statements in `MANIAC_LAKE` attach.
+    lake: Option<Lake>,
+    /// The environment variable that gets the URL of an empty prefix in a bucket.
+    bucket_variable: Option<String>,
+    requires_empty_stderr: bool,
     /// The environment variables that the case gets unless they are set.
     defaults: Vec<(String, String)>,
 }
@@ -56,7 +64,13 @@ impl Case {
             ("needs", variable) => self.is_ignored |= std::env::var_os(variable).is_none(),
             ("python", "venv") => self.runs_in_venv = true,
             ("duckdb", version) => self.duckdb = Some(version.to_owned()),
+            ("packages", folders) => self.packages = folders.split(' ').map(Into::into).collect(),
+            ("stderr", "empty") => self.requires_empty_stderr = true,
             ("server", "s3") => self.needs_s3 = true,
+            ("lake", "sqlite") => self.lake = Some(Lake::Sqlite),
+            ("lake", "postgres") => self.lake = Some(Lake::Postgres),
+            ("lake", "s3") => self.lake = Some(Lake::S3),
+            ("bucket", variable) => self.bucket_variable = Some(variable.to_owned()),
             _ if name == name.to_uppercase() => self.defaults.push((name.into(), value.into())),
             _ => panic!(
                 "{}: {} has the unknown option {name}={value:?}; see sql-tests/support/cases.py",
@@ -78,14 +92,30 @@ impl Case {
                 variables.push((name, value.into()));
             }
         }
-        if let Some(version) = &self.duckdb {
-            variables.push(("PYTHONPATH", venv.join("hosts").join(version).into()));
+        for folder in self.duckdb.iter().chain(&self.packages) {
+            // `run_case` joins all these values into one search path.
+            variables.push(("PYTHONPATH", venv.join("hosts").join(folder).into()));
+        }
+        if self.duckdb.is_some() {
             variables.push(("DUCKLAKE", Tools::find().ducklake.into()));
         }
-        if self.needs_s3 {
+        if self.needs_s3 || self.lake == Some(Lake::S3) {
             let (address, _bucket) = s3().unwrap();
             variables.push(("S3_ADDRESS", address.into()));
         }
+        if let Some(lake) = self.lake {
+            let attach = lake.attach(&Tools::find(), Lake::next()).unwrap();
+            variables.push(("MANIAC_LAKE", attach.into()));
+        }
+        // Dropping the bucket removes its credentials, so keep it until the case has ended.
+        let _bucket = if let Some(variable) = &self.bucket_variable {
+            let bucket = Bucket::new(&self.name().replace("::", "/"));
+            variables.push((variable, bucket.url.clone().into()));
+            variables.push(("HOME", bucket.home().into()));
+            Some(bucket)
+        } else {
+            None
+        };
 
         let python = if self.runs_in_venv {
             venv.join("bin/python")
@@ -96,25 +126,32 @@ impl Case {
             .iter()
             .map(|(name, value)| (*name, value.as_os_str()))
             .collect();
-        run_case(&python, &self.program, &self.function, &environment);
+        let output = run_case(&python, &self.program, &self.function, &environment);
+        if self.requires_empty_stderr {
+            assert_eq!(String::from_utf8_lossy(&output.stderr).trim(), "");
+        }
     }
 }
 
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("the folder can be read");
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    paths
+/// Returns the Python files in a folder and below it, in the order of their paths.
+fn python_files(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).expect("the folder can be read") {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            files.extend(python_files(&path));
+        } else if path.extension() == Some("py".as_ref()) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    files
 }
 
 fn discover() -> Vec<Case> {
     let tests = workspace_root().join("sql-tests/tests");
-    let folders = entries(&tests).into_iter().filter(|path| path.is_dir());
     let mut cases = Vec::new();
-    for path in folders.flat_map(|folder| entries(&folder)) {
-        if path.extension() != Some("py".as_ref()) {
-            continue;
-        }
+    for path in python_files(&tests) {
         let program = path.strip_prefix(&tests).unwrap().to_string_lossy();
         let source = fs::read_to_string(&path).unwrap();
         for text in source.split("\n@case").skip(1) {
