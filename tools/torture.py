@@ -53,10 +53,11 @@ def process_tests():
         ("rs", r"^#\[test\]\n((?:#.*\n)*)fn (\w+)", "#[ignore"),
         ("py", r"^@case((?s:.*?))^def (\w+)", "torture="),
     )
+    folder = ROOT / "sql-tests/tests"
     return {
-        f"{path.parent.name}::{path.stem}::{name}": marker in attributes
+        "::".join([*path.parent.relative_to(folder).parts, path.stem, name]): marker in attributes
         for extension, pattern, marker in forms
-        for path in ROOT.glob(f"sql-tests/tests/*/*.{extension}")
+        for path in folder.glob(f"*/**/*.{extension}")
         for attributes, name in re.findall(pattern, path.read_text(), re.MULTILINE)
     }
 
@@ -172,7 +173,7 @@ SUITES = {
     "fast_forwards": sql("merge_options::random_", SCALE=4),
     "row_identity": sql("production_merges::random_", SCALE=4),
     "migrations": sql("(migrations|migration_histories)::random_", SCALE=3),
-    "wagtail": sql("orms::wagtail_", "", ["tools/setup.sh wagtail"]),
+    "wagtail": sql("orms::online_wagtail::", "", ["tools/setup.sh wagtail"]),
     "undo": sql("(undo|undo_advice)::random_", max_scale=8, CASES=50),
     "undo_programs": sql("undo_programs::", "", ["tools/setup.sh programs"]),
     "clones": sql("(clones|merge_rules)::random_"),
@@ -189,7 +190,7 @@ SUITES = {
     "lake_takeovers": sql("lake_waits::random_", max_scale=8, CASES=4),
     "tenants": sql("tenants::random_", ROUNDS=8),
     "iceberg": sql("iceberg_lifecycle::random_", max_scale=16, SCALE=2),
-    "iceberg_catalogs": sql("iceberg::maintenance_"),
+    "iceberg_catalogs": sql("iceberg_lifecycle::maintenance_"),
     "catalog_faults": sql("catalog_faults::random_", max_scale=16, SCALE=3),
     "trino": Suite(
         ".venv/bin/python tools/demo_trino.py", ["tools/setup.sh trino"], {"ROUNDS": 1}, 4
@@ -219,7 +220,7 @@ SUITES = {
     "other_servers": Suite("tools/bucket_servers.sh", ["tools/bucket_servers.sh install"], {}, 1),
     "all_features": sql("all_features::", max_scale=8, STEPS=60),
     "large_entries": sql("cluster_faults::a_large", max_scale=8, MEGABYTES=80),
-    "duckdb_versions": sql("(python_hosts|checkpoints)::|host_features::secondary_"),
+    "duckdb_versions": sql("(python_hosts|checkpoints|indexes)::"),
     "translated_views": sql("translated_views::"),
     "mirror_histories": sql("mirror_histories::", LONG, CASES=1),
     # In this build, the mirror reloads every changed table instead of applying its changes.
@@ -236,10 +237,10 @@ SUITES = {
     "located_keys": sql("located_keys::", max_scale=4, STEPS=15),
     "branches_over": sql("branches_over::", LONG, CASES=2),
     "materialized_views": sql("materialized_views::(views|random)_", "MANIAC_STEPS=30", CASES=5),
-    "composed_views": sql("materialized_views::composed_", max_scale=4, STEPS=5),
-    "view_state": sql("materialized_views::state_in_memory", max_scale=1, COMMITS=10_000),
-    "dashboard_views": sql("materialized_views::(time_windows|wide_tables)", max_scale=4, STEPS=12),
-    "tpc_views": sql("materialized_views::tpc"),
+    "composed_views": sql("composed_views::|view_lifecycle::.*_in_a_lake", max_scale=4, STEPS=5),
+    "view_state": sql("view_state::state_in_memory", max_scale=1, COMMITS=10_000),
+    "dashboard_views": sql("view_(clock|pivot)::", max_scale=4, STEPS=12),
+    "tpc_views": sql("tpc_views::"),
     "tier_times": sql("tier_times::", LONG, CASES=1),
     "tier_readers": sql("tier_readers::", ROUNDS=40),
     "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),

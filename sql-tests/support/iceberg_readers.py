@@ -31,9 +31,9 @@ LAKE = os.environ.get(
     "MANIAC_LAKE", f"{DUCKLAKE}; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake files')"
 )
 S3 = {"s3.access-key-id": "test", "s3.secret-access-key": "test", "s3.region": "us-east-1"}
-PROPERTIES = (
-    {**S3, "s3.endpoint": "http://" + os.environ["MANIAC_S3"]} if "MANIAC_S3" in os.environ else {}
-)
+PROPERTIES = {}
+if "S3_ADDRESS" in os.environ:
+    PROPERTIES = {**S3, "s3.endpoint": "http://" + os.environ["S3_ADDRESS"]}
 
 _loader = apsw.Connection(":memory:")
 _loader.enable_load_extension(True)

@@ -123,6 +123,21 @@ def maintenance():
     assert_no_garbage(run)
 
 
+@case(python="venv", lake="s3")
+def maintenance_keeps_published_files_in_s3():
+    maintenance()
+
+
+@case(python="venv", lake="sqlite", torture="it repeats another case")
+def maintenance_keeps_published_files_with_a_sqlite_catalog():
+    maintenance()
+
+
+@case(python="venv", lake="postgres", torture="it repeats another case")
+def maintenance_keeps_published_files_with_a_postgres_catalog():
+    maintenance()
+
+
 @case(python="venv")
 def cost():
     """A publication writes files only for what has changed."""

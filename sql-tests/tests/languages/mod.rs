@@ -2,6 +2,5 @@
 
 mod c_client;
 mod node_duckdb;
-mod orms;
 mod plain_names;
 mod python_hosts;

@@ -329,6 +329,16 @@ def concurrent_pushes():
     assert rows(hub, "SELECT count(*), count(DISTINCT token) FROM notes") == [(35, 35)]
 
 
+@case(bucket="MANIAC_ORIGIN")
+def round_trip_in_s3():
+    round_trip()
+
+
+@case(bucket="MANIAC_ORIGIN")
+def concurrent_pushes_in_s3():
+    concurrent_pushes()
+
+
 @case(torture="it repeats a test in another configuration; `make torture` runs it")
 def random_devices_converge():
     """Ten devices write unique tokens. Each is in the result once, or a listed conflict has it."""

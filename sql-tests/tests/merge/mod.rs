@@ -1,7 +1,6 @@
 //! Merges, clones, undo and online migrations.
 
 mod branches_differ;
-mod clones;
 mod merge_graphs;
 mod schema_merges;
 mod virtual_merges;

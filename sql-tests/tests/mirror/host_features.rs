@@ -1,9 +1,6 @@
 //! Mirrors beside the transactions and triggers of their host.
 
-use maniac_sql_tests::dice::sample;
-use maniac_sql_tests::python::{Host, VERSIONS, prints, run_case, sampled_versions};
-use maniac_sql_tests::tools::python;
-use maniac_sql_tests::tools::workspace_root;
+use maniac_sql_tests::python::{Host, VERSIONS, prints};
 
 #[test]
 fn a_wait_fails_inside_a_transaction() {
@@ -42,17 +39,4 @@ print(con.execute("FROM totals").fetchall())
         &Host::new().python(VERSIONS[2], script),
         "[(300000,), (300000,)]",
     );
-}
-
-#[test]
-fn secondary_indexes_serve_lookups_beside_old_readers_and_after_crashes() {
-    for version in sampled_versions() {
-        let host = workspace_root().join(".venv/hosts").join(version);
-        let count = if version == VERSIONS[0] { 3 } else { 2 };
-        let cases = ["schema_changes", "readers_without_a_mirror", "evolutions"];
-        for case in sample(count, cases) {
-            let environment = [("PYTHONPATH", host.as_os_str())];
-            run_case(&python(), "mirror/indexes.py", case, &environment);
-        }
-    }
 }

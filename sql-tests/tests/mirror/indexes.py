@@ -1,7 +1,4 @@
-"""Secondary indexes under schema changes, evolutions, old readers and crashes.
-
-PYTHONPATH selects the version of DuckDB.
-"""
+"""Secondary indexes under schema changes, evolutions, old readers and crashes."""
 
 import contextlib
 import glob
@@ -10,7 +7,7 @@ import shutil
 
 import duckdb
 
-from cases import run_case
+from cases import case, run_case
 from lake_catalog import DIST, open_store
 from polling import eventually
 
@@ -100,6 +97,7 @@ class Mirror:
         self.check(indexed)
 
 
+@case(duckdb="1.5.5")
 def schema_changes():
     """The indexes survive changes of the schema, and an attach restores one that was dropped."""
     mirror = Mirror(3000)
@@ -123,6 +121,7 @@ def schema_changes():
     mirror.check()
 
 
+@case(duckdb="1.5.5")
 def evolutions():
     """The table exceeds a row group, and the size up to which any table gets its primary key."""
     mirror = Mirror(130_000)
@@ -144,6 +143,7 @@ def evolutions():
     mirror.survives(lambda: mirror.evolve("maniac_evolve('shop', 't')"), "")
 
 
+@case(duckdb="1.5.5")
 def readers_without_a_mirror():
     """A DuckDB without the extension finds the right rows in the mirror's file."""
 
@@ -162,6 +162,36 @@ def readers_without_a_mirror():
     eventually(connect).close()
     rows = duckdb.connect("olap0.db").execute("SELECT id FROM shop.t WHERE a = 7").fetchall()
     assert sorted(rows) == sorted(mirror.app.execute("SELECT id FROM t WHERE a = 7"))
+
+
+@case(duckdb="2.0.1")
+def schema_changes_in_the_newest_duckdb():
+    schema_changes()
+
+
+@case(duckdb="2.0.1", torture="it repeats another case")
+def evolutions_in_the_newest_duckdb():
+    evolutions()
+
+
+@case(duckdb="2.0.1")
+def readers_without_a_mirror_in_the_newest_duckdb():
+    readers_without_a_mirror()
+
+
+@case(duckdb="1.5.6", torture="it repeats another case")
+def schema_changes_in_duckdb_1_5_6():
+    schema_changes()
+
+
+@case(duckdb="1.5.6", torture="it repeats another case")
+def evolutions_in_duckdb_1_5_6():
+    evolutions()
+
+
+@case(duckdb="1.5.6", torture="it repeats another case")
+def readers_without_a_mirror_in_duckdb_1_5_6():
+    readers_without_a_mirror()
 
 
 run_case(globals())

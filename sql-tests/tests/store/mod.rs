@@ -1,7 +1,5 @@
 //! Stores: commits, crashes, retention and formats.
 
-mod file_controls;
-mod incremental_blobs;
 mod interrupts;
 mod kill_nine;
 mod live_copies;

@@ -1,6 +1,10 @@
-"""Queries at the edges of the decomposition. Follows view_oracle.py. The test defines LAKE."""
+"""Queries at the edges of the decomposition."""
 
+import os
 import random
+
+from cases import case, run_case
+from view_oracle import Oracle
 
 QUERIES = """
 WITH t AS (SELECT id, k + 1 AS k FROM t), v(a, b) AS (SELECT * FROM t) SELECT a, b FROM v WHERE b > 1
@@ -90,6 +94,8 @@ REFUSED = {
     "SELECT k, x FROM t GROUP BY GROUPING SETS ((t.k), (k, x))": "one key in two ways",
     "SELECT id FROM t LIMIT 10%": "percentage",
 }
+TABLES = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT, f REAL, s TEXT);
+    CREATE TABLE u(id INTEGER PRIMARY KEY, k INT, z INT, code TEXT);"""
 
 dice = random.Random(os.environ.get("MANIAC_SEED", 1))
 FLOATS = ["NULL", "0.1", "0.5", "1.0", "2.7", "1e16", "3e-9", "1e-30", "1e300", "9e999"]
@@ -114,42 +120,66 @@ def change():
     return dice.choice([insert_t] * 2 + [insert_u] * 2 + others)
 
 
-TABLES = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT, f REAL, s TEXT);
-    CREATE TABLE u(id INTEGER PRIMARY KEY, k INT, z INT, code TEXT);"""
-oracle = Oracle(lambda db: db.execute(TABLES + ";".join(change() for _ in range(40))), LAKE)
+def compare_views(lake):
+    """Makes a view of each query, and compares them while the tables change at random."""
+    oracle = Oracle(lambda db: db.execute(TABLES + ";".join(change() for _ in range(40))), lake)
 
-# Each supported query becomes a view. Anything that is printed fails the test.
-for prefix, queries in ("q", QUERIES), ("o", ORDERED), ("r", READERS):
-    for index, query in enumerate(queries):
-        reason = oracle.create(f"{prefix}{index}", query)
-        if reason:
-            print(query, reason)
+    # Each supported query becomes a view.
+    for prefix, queries in ("q", QUERIES), ("o", ORDERED), ("r", READERS):
+        for index, query in enumerate(queries):
+            reason = oracle.create(f"{prefix}{index}", query)
+            assert reason is None, (query, reason)
 
-# A refusal gives its reason, and suggests a view with a refresh interval.
-for query, expected in REFUSED.items():
-    reason = oracle.create("refused", query) or "accepted"
-    if expected not in reason or "refresh :=" not in reason:
-        print(query, reason)
+    # A refusal gives its reason, and suggests a view with a refresh interval.
+    for query, expected in REFUSED.items():
+        reason = oracle.create("refused", query) or "accepted"
+        assert expected in reason and "refresh :=" in reason, (query, reason)
 
-# The mirror must ignore these defaults. The oracle's connection keeps DuckDB's.
-# A lake refuses DESC, which view_sort_settings.py tests.
-for setting, session_value, global_value in (
-    ("default_order", "ASC", "ASC" if LAKE else "DESC"),
-    ("default_null_order", "NULLS_LAST", "NULLS_FIRST"),
-):
-    oracle.run(
-        f"SET GLOBAL {setting} = '{global_value}'; SET SESSION {setting} = '{session_value}'"
-    )
+    # The mirror must ignore these defaults. The oracle's connection keeps DuckDB's.
+    # A lake refuses DESC, which view_sort_settings.py tests.
+    for setting, session_value, global_value in (
+        ("default_order", "ASC", "ASC" if lake else "DESC"),
+        ("default_null_order", "NULLS_LAST", "NULLS_FIRST"),
+    ):
+        oracle.run(
+            f"SET GLOBAL {setting} = '{global_value}'; SET SESSION {setting} = '{session_value}'"
+        )
 
-# After each batch of changes, all views equal their queries.
-for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
-    if step % 10 == 1:
-        statements = "DELETE FROM u"
-    else:
-        statements = ";".join(change() for _ in range(dice.choice([1, 4, 12])))
-    oracle.change(statements)
+    # After each batch of changes, all views equal their queries.
+    for step in range(int(os.environ.get("MANIAC_STEPS", 3))):
+        if step % 10 == 1:
+            statements = "DELETE FROM u"
+        else:
+            statements = ";".join(change() for _ in range(dice.choice([1, 4, 12])))
+        oracle.change(statements)
 
-    differences = oracle.differences([f"o{index}" for index in range(len(ORDERED))])
-    if differences:
-        sys.exit("\n".join([statements, *differences]))
-print("compared")
+        differences = oracle.differences([f"o{index}" for index in range(len(ORDERED))])
+        assert not differences, "\n".join([statements, *differences])
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", MANIAC_RECOMPUTE_EVERY="3")
+def views_match_with_recomputed_steps():
+    compare_views(lake=False)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def views_match_natively():
+    compare_views(lake=False)
+
+
+@case(python="venv", duckdb="2.0.1", stderr="empty", torture="it repeats another case")
+def views_match_in_the_newest_duckdb():
+    compare_views(lake=False)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+def views_match_in_a_lake():
+    compare_views(lake=True)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", MANIAC_RECOMPUTE_EVERY="3", torture="slow")
+def views_match_in_a_lake_with_recomputed_steps():
+    compare_views(lake=True)
+
+
+run_case(globals())

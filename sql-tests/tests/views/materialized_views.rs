@@ -9,13 +9,14 @@
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how many
 //! batches each has. Cases with an even seed mix deltas with recomputed steps.
 
+use std::ffi::OsStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use maniac_sql_tests::dice::Dice;
-use maniac_sql_tests::python::{Host, VERSIONS, WITH_DUCKLAKE, prints};
+use maniac_sql_tests::python::{VERSIONS, prints, run_case};
 use maniac_sql_tests::view_queries::composed::composed;
 use maniac_sql_tests::view_queries::{Fill, Relation, TABLES, changes, tables};
-use maniac_sql_tests::{Kind, Session, Tools, Value, number, sample};
+use maniac_sql_tests::{Kind, Session, Tools, Value, number, workspace_root};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 /// Forces recomputations, which small tables would never cause.
@@ -290,12 +291,6 @@ fn views_match_their_queries() {
     }
 }
 
-/// Runs `script` after the oracle, with these Python statements before it.
-fn compare_in(version: &str, settings: &str, script: &str) {
-    let script = format!("{}\n{settings}\n{script}", include_str!("view_oracle.py"));
-    prints(&Host::new().python(version, &script), "compared");
-}
-
 #[test]
 fn random_views_match_in_the_newest_duckdb() {
     let mut dice = Dice::seeded(number("MANIAC_SEED", 1));
@@ -306,202 +301,21 @@ fn random_views_match_in_the_newest_duckdb() {
     let batches: Vec<String> = (0..number("MANIAC_STEPS", 5))
         .map(|_| changes(&mut dice, 8))
         .collect();
-    let script = "
-oracle = Oracle(lambda db: db.execute(SETUP), in_memory=IS_MIXED)
-for index, query in enumerate(QUERIES):
-    assert (reason := oracle.create(f'v{index}', query)) is None, (query, reason)
-for batch in BATCHES:
-    oracle.change(batch)
-    assert not (differences := oracle.differences()), (batch, differences)
-(incremental, recomputed), = oracle.run('SELECT sum(incremental_updates), sum(recomputations) FROM maniac_views()')
-assert incremental > 0 and (not IS_MIXED or recomputed * 4 > incremental), (incremental, recomputed)
-print('compared')";
+    let inputs = format!("{setup:?}, {queries:?}, {batches:?}");
 
-    let inputs = format!("SETUP, QUERIES, BATCHES = {setup:?}, {queries:?}, {batches:?}");
-    compare_in(VERSIONS[2], &format!("{inputs}\nIS_MIXED = False"), script);
-    compare_in(
-        VERSIONS[2],
-        &with_recomputations(&format!("{inputs}\nIS_MIXED = True")),
-        script,
-    );
-}
+    let venv = workspace_root().join(".venv");
+    let python = venv.join("bin/python");
+    let duckdb = venv.join("hosts").join(VERSIONS[2]);
+    let compare = |environment: &[(&str, &OsStr)]| {
+        let output = run_case(&python, "views/random_views.py", "compare", environment);
+        prints(&output, "");
+    };
+    let mut environment = vec![
+        ("PYTHONPATH", duckdb.as_os_str()),
+        ("VIEW_INPUTS", OsStr::new(&inputs)),
+    ];
+    compare(&environment);
 
-/// Adds a statement to `settings` that makes views recompute some of their steps.
-fn with_recomputations(settings: &str) -> String {
-    format!("{settings}\nos.environ['{RECOMPUTE_EVERY}'] = '3'")
-}
-
-#[test]
-fn composed_views_match_with_recomputed_steps() {
-    compare_in(
-        WITH_DUCKLAKE,
-        &with_recomputations("LAKE = False"),
-        include_str!("composed_views.py"),
-    );
-}
-
-#[test]
-fn work_follows_what_has_changed() {
-    compare_in(
-        WITH_DUCKLAKE,
-        "IN_MEMORY = True",
-        include_str!("view_costs.py"),
-    );
-    compare_in(
-        VERSIONS[2],
-        "IN_MEMORY = False",
-        include_str!("view_costs.py"),
-    );
-}
-
-#[test]
-fn a_database_closes_while_views_are_planned() {
-    compare_in(WITH_DUCKLAKE, "", include_str!("view_closing.py"));
-}
-
-/// Checks that the state of `views` in `target` stays bounded over `commits` commits.
-fn compare_state(version: &str, target: &str, commits: u64, views: &[&str]) {
-    let settings = format!("TARGET, COMMITS, NAMES = '{target}', {commits}, {views:?}");
-    compare_in(version, &settings, include_str!("view_state.py"));
-}
-
-#[test]
-fn state_in_memory_is_bounded() {
-    for view in sample(
-        3,
-        [
-            "joined", "totals", "balances", "extremes", "medians", "latest", "newest", "ranks",
-        ],
-    ) {
-        compare_state(
-            WITH_DUCKLAKE,
-            "memory",
-            number("MANIAC_COMMITS", 45),
-            &[view],
-        );
-    }
-}
-
-#[test]
-fn state_in_a_file_or_a_lake_is_bounded() {
-    compare_state(VERSIONS[2], "file", 15, &["totals", "balances"]);
-    compare_state(WITH_DUCKLAKE, "lake", 8, &["totals", "balances"]);
-}
-
-#[test]
-#[ignore = "the random views cover this version too; `make torture` runs it"]
-fn composed_views_match_in_the_newest_duckdb() {
-    compare_in(
-        VERSIONS[2],
-        "LAKE = False",
-        include_str!("composed_views.py"),
-    );
-}
-
-#[test]
-fn a_lake_waits_while_the_default_order_is_descending() {
-    compare_in(WITH_DUCKLAKE, "", include_str!("view_sort_settings.py"));
-}
-
-#[test]
-#[ignore = "it repeats a test in another configuration; `make torture` runs it"]
-fn composed_views_match_natively() {
-    compare_in(
-        WITH_DUCKLAKE,
-        "LAKE = False",
-        include_str!("composed_views.py"),
-    );
-}
-
-#[test]
-#[ignore = "it takes a minute; `make torture` runs it"]
-fn composed_views_match_in_a_lake() {
-    compare_in(
-        WITH_DUCKLAKE,
-        "LAKE = True",
-        include_str!("composed_views.py"),
-    );
-    compare_in(
-        WITH_DUCKLAKE,
-        &with_recomputations("LAKE = True"),
-        include_str!("composed_views.py"),
-    );
-    compare_in(
-        WITH_DUCKLAKE,
-        "LAKE = True",
-        include_str!("view_lifecycle.py"),
-    );
-}
-
-#[test]
-fn steps_survive_the_life_of_a_mirror_in_the_newest_duckdb() {
-    compare_in(
-        VERSIONS[2],
-        "LAKE = False",
-        include_str!("view_lifecycle.py"),
-    );
-}
-
-#[test]
-fn time_windows_follow_the_clock() {
-    for (version, lake) in sample(
-        1,
-        [
-            (WITH_DUCKLAKE, "False"),
-            (WITH_DUCKLAKE, "True"),
-            (VERSIONS[2], "False"),
-        ],
-    ) {
-        compare_in(
-            version,
-            &format!("LAKE = {lake}"),
-            include_str!("view_clock.py"),
-        );
-    }
-}
-
-#[test]
-fn wide_tables_equal_the_pivot_of_sqlite() {
-    for settings in sample(1, ["LAKE = False", "LAKE = True"]) {
-        compare_in(WITH_DUCKLAKE, settings, include_str!("view_pivot.py"));
-    }
-}
-
-/// Requires `accepted` views of the benchmark's queries, and compares them after each round.
-fn compare_benchmark(
-    version: &str,
-    (benchmark, scale, accepted): (&str, f64, u32),
-    is_lake: bool,
-    rounds: u64,
-) {
-    let lake = if is_lake { "True" } else { "False" };
-    let settings = format!(
-        "BENCHMARK, SCALE, MIN_ACCEPTED, LAKE, ROUNDS = '{benchmark}', {scale}, {accepted}, {lake}, {rounds}"
-    );
-    compare_in(
-        version,
-        &settings,
-        concat!(
-            include_str!("../../support/tpc.py"),
-            include_str!("tpc_views.py")
-        ),
-    );
-}
-
-#[test]
-fn tpch_queries_are_views() {
-    compare_benchmark(WITH_DUCKLAKE, ("tpch", 0.01, 22), false, 1);
-}
-
-#[test]
-#[ignore = "it takes several minutes; `make torture` runs it"]
-fn tpc_queries_are_views_everywhere() {
-    for (version, is_lake) in [
-        (WITH_DUCKLAKE, false),
-        (VERSIONS[2], false),
-        (WITH_DUCKLAKE, true),
-    ] {
-        compare_benchmark(version, ("tpch", 0.01, 22), is_lake, 2);
-        compare_benchmark(version, ("tpcds", 0.01, 99), is_lake, 1);
-    }
+    environment.push((RECOMPUTE_EVERY, OsStr::new("3")));
+    compare(&environment);
 }

@@ -1,20 +1,17 @@
-"""Makes a view of each query of TPC-H or TPC-DS, and changes all tables. Follows view_oracle.py
-and tpc.py. The test defines BENCHMARK, SCALE, LAKE, ROUNDS and MIN_ACCEPTED."""
+"""Makes a view of each query of TPC-H or TPC-DS, and changes all tables."""
 
+import os
 import random
 
-queries = {}
-oracle = Oracle(lambda db: queries.update(generate(db, BENCHMARK, SCALE)), LAKE)
-refused = {}
-for number, query in queries.items():
-    reason = oracle.create(f"q{number}", query)
-    if reason:
-        refused[number] = reason
-if len(oracle.views) < MIN_ACCEPTED:
-    print(refused)
+from cases import case, run_case
+from tpc import generate
+from view_oracle import Oracle
+
+SCALE = 0.01
+MIN_ACCEPTED = {"tpch": 22, "tpcds": 99}
 
 
-def is_determined(query):
+def is_determined(oracle, query):
     """Returns false if rows tie at the query's LIMIT, where any choice is right."""
     head, limit, count = query.rstrip("; \n").rpartition("LIMIT")
     if not limit or not count.strip().isdigit():
@@ -32,34 +29,83 @@ def is_determined(query):
     return sorted(answers[0][1]) == sorted(answers[1][1])
 
 
-dice = random.Random(os.environ.get("MANIAC_SEED", 1))
-tables = [
-    name for (name,) in oracle.source.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")
-]
-for _ in range(ROUNDS):
-    statements = []
-    for table in tables:
-        columns = [
-            name
-            for (name,) in oracle.source.execute(
-                f"SELECT name FROM pragma_table_info('{table}') WHERE NOT pk"
+def compare_benchmark(benchmark, lake, rounds):
+    """Makes views of the benchmark's queries, and compares them after each round of changes."""
+    queries = {}
+    oracle = Oracle(lambda db: queries.update(generate(db, benchmark, SCALE)), lake)
+    refused = {}
+    for number, query in queries.items():
+        reason = oracle.create(f"q{number}", query)
+        if reason:
+            refused[number] = reason
+    assert len(oracle.views) >= MIN_ACCEPTED[benchmark], refused
+
+    dice = random.Random(os.environ.get("MANIAC_SEED", 1))
+    tables = [
+        name
+        for (name,) in oracle.source.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")
+    ]
+    for _ in range(rounds):
+        statements = []
+        for table in tables:
+            columns = [
+                name
+                for (name,) in oracle.source.execute(
+                    f"SELECT name FROM pragma_table_info('{table}') WHERE NOT pk"
+                )
+            ]
+            ((last,),) = oracle.source.execute(f"SELECT coalesce(max(rowid), 1) FROM {table}")
+            # Rows get the values of other rows, so they move between groups and pass other filters.
+            if last < 20_000 or dice.random() < 0.5:
+                some = f"rowid % 97 = {dice.randrange(97)}"
+            else:
+                some = f"rowid % 9973 = {dice.randrange(9973)}"
+            changed = ", ".join(dice.sample(columns[1:] or columns, max(1, len(columns) // 3)))
+            statements.append(
+                f"UPDATE {table} SET ({changed}) = (SELECT {changed} FROM {table} AS other WHERE other.rowid >= {table}.rowid * 31 % {last} LIMIT 1) WHERE {some}"
             )
-        ]
-        ((last,),) = oracle.source.execute(f"SELECT coalesce(max(rowid), 1) FROM {table}")
-        # Rows get the values of other rows, so they move between groups and pass other filters.
-        if last < 20_000 or dice.random() < 0.5:
-            some = f"rowid % 97 = {dice.randrange(97)}"
-        else:
-            some = f"rowid % 9973 = {dice.randrange(9973)}"
-        changed = ", ".join(dice.sample(columns[1:] or columns, max(1, len(columns) // 3)))
-        statements.append(
-            f"UPDATE {table} SET ({changed}) = (SELECT {changed} FROM {table} AS other WHERE other.rowid >= {table}.rowid * 31 % {last} LIMIT 1) WHERE {some}"
-        )
-        statements.append(f"DELETE FROM {table} WHERE rowid % 499 = {dice.randrange(30, 499)}")
+            statements.append(f"DELETE FROM {table} WHERE rowid % 499 = {dice.randrange(30, 499)}")
 
-    oracle.change(";".join(statements))
+        oracle.change(";".join(statements))
 
-    for difference in oracle.differences():
-        if is_determined(oracle.views.get(difference.split(":")[0], "")):
-            print(difference)
-print("compared")
+        for difference in oracle.differences():
+            query = oracle.views.get(difference.split(":")[0], "")
+            assert not is_determined(oracle, query), difference
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def tpch_queries_are_views():
+    compare_benchmark("tpch", lake=False, rounds=1)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+def tpch_queries_are_views_natively():
+    compare_benchmark("tpch", lake=False, rounds=2)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+def tpcds_queries_are_views_natively():
+    compare_benchmark("tpcds", lake=False, rounds=1)
+
+
+@case(python="venv", duckdb="2.0.1", stderr="empty", torture="slow")
+def tpch_queries_are_views_in_the_newest_duckdb():
+    compare_benchmark("tpch", lake=False, rounds=2)
+
+
+@case(python="venv", duckdb="2.0.1", stderr="empty", torture="slow")
+def tpcds_queries_are_views_in_the_newest_duckdb():
+    compare_benchmark("tpcds", lake=False, rounds=1)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+def tpch_queries_are_views_in_a_lake():
+    compare_benchmark("tpch", lake=True, rounds=2)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+def tpcds_queries_are_views_in_a_lake():
+    compare_benchmark("tpcds", lake=True, rounds=1)
+
+
+run_case(globals())

@@ -1,34 +1,20 @@
-"""Compares SQLite's views with their translations. `translated_views.rs` provides connect()."""
+"""A view of SQLite gives SQLite's answer in every supported DuckDB, or is not available."""
 
 import itertools
 import numbers
 import os
 import random
 
-import apsw
+from cases import case, run_case
+from view_oracle import connect, open_store
 
-loader = apsw.Connection(":memory:")
-loader.enable_load_extension(True)
-loader.load_extension(os.environ["DIST"] + "/maniac")
-source = apsw.Connection(
-    "file:views.maniac?vfs=maniac",
-    flags=apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE,
-)
-source.execute("""BEGIN;
+TABLES = """
 CREATE TABLE a(id INTEGER PRIMARY KEY, i INT, j INT, r REAL, n NUMERIC, m DECIMAL(9, 2), f BOOLEAN,
     s TEXT, c TEXT COLLATE NOCASE, p TEXT COLLATE RTRIM, d DATETIME, e TEXT, u);
 CREATE TABLE b(i INT, s TEXT, w INT);
 CREATE TABLE g(x INT, y INT AS (x + 1));
 INSERT INTO b VALUES (2, 'ada', 1), (2, 'ADA', 2), (NULL, NULL, 3), (99, 'z', 4);
-""")
-dice = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
-integers = [0, 1, 2, -1, -3, 5, -7]
-reals = [0, 2, 2.5, -0.25, -7]
-texts = ["", "ada", "Ada", "ADA ", "ada ", " é", "É", "a%", "a_a", "Zoe", "_"]
-times = ["2024-02-29 00:00:00", "2024-02-29 23:59:59", "2023-01-01 12:30:00"]
-domains = [integers] * 2 + [reals] * 3 + [[0, 1]] + [texts] * 3 + [times, times + [""], [1, "1"]]
-rows = [[dice.choice(values + [None]) for values in domains] for _ in range(300)]
-source.executemany(f"INSERT INTO a VALUES (NULL{', ?' * len(domains)})", rows)
+"""
 
 
 def pairs(operands, operators):
@@ -92,9 +78,6 @@ REFUSED = [
     )
 ]
 REFUSED += ["SELECT * FROM g", "SELECT c FROM a UNION SELECT s FROM a"]
-for number, query in enumerate(OFFERED + REFUSED):
-    source.execute(f"CREATE VIEW v{number} AS {query}")
-source.execute("COMMIT")
 
 
 def answer(columns, cursor):
@@ -111,22 +94,57 @@ def answer(columns, cursor):
     ]
 
 
-mirror = connect(":memory:")
-mirror.execute("CALL maniac_attach('views.maniac')").fetchall()
+def create_store():
+    """Returns the connection of a store with random rows, and a view for each query."""
+    source = open_store("views")
+    source.execute(f"BEGIN; {TABLES}")
 
-# Exactly the offered views are available, and each gives SQLite's answer. A difference is printed.
-reasons = dict(mirror.execute("SELECT view, reason FROM maniac_views()").fetchall())
-for number, query in enumerate(OFFERED + REFUSED):
-    if (reasons[f"v{number}"] is None) != (query in OFFERED):
-        print(query, reasons[f"v{number}"])
-    elif query in OFFERED:
-        # APSW has no description of a result without rows.
-        columns = source.execute(f"SELECT name FROM pragma_table_info('v{number}')").fetchall()
-        translated = mirror.execute(f"FROM views.v{number}")
-        expected = answer(columns, source.execute(f"SELECT * FROM v{number}"))
-        actual = answer(translated.description, translated)
-        for pair in itertools.zip_longest(expected, actual):
-            if pair[0] != pair[1]:
-                print(query, pair)
-                break
-print("compared")
+    dice = random.Random(int(os.environ.get("MANIAC_SEED", 1)))
+    integers = [0, 1, 2, -1, -3, 5, -7]
+    reals = [0, 2, 2.5, -0.25, -7]
+    texts = ["", "ada", "Ada", "ADA ", "ada ", " é", "É", "a%", "a_a", "Zoe", "_"]
+    times = ["2024-02-29 00:00:00", "2024-02-29 23:59:59", "2023-01-01 12:30:00"]
+    domains = (
+        [integers] * 2 + [reals] * 3 + [[0, 1]] + [texts] * 3 + [times, times + [""], [1, "1"]]
+    )
+    rows = [[dice.choice(values + [None]) for values in domains] for _ in range(300)]
+    source.executemany(f"INSERT INTO a VALUES (NULL{', ?' * len(domains)})", rows)
+
+    for number, query in enumerate(OFFERED + REFUSED):
+        source.execute(f"CREATE VIEW v{number} AS {query}")
+    source.execute("COMMIT")
+    return source
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def views_agree_with_sqlite():
+    source = create_store()
+    mirror = connect(":memory:")
+    mirror.execute("CALL maniac_attach('views.maniac')").fetchall()
+
+    # Exactly the offered views are available, and each gives SQLite's answer.
+    reasons = dict(mirror.execute("SELECT view, reason FROM maniac_views()").fetchall())
+    for number, query in enumerate(OFFERED + REFUSED):
+        reason = reasons[f"v{number}"]
+        assert (reason is None) == (query in OFFERED), (query, reason)
+        if query in OFFERED:
+            # APSW has no description of a result without rows.
+            columns = source.execute(f"SELECT name FROM pragma_table_info('v{number}')").fetchall()
+            translated = mirror.execute(f"FROM views.v{number}")
+            expected = answer(columns, source.execute(f"SELECT * FROM v{number}"))
+            actual = answer(translated.description, translated)
+            for pair in itertools.zip_longest(expected, actual):
+                assert pair[0] == pair[1], (query, pair)
+
+
+@case(python="venv", duckdb="1.5.6", stderr="empty")
+def views_agree_with_sqlite_in_duckdb_1_5_6():
+    views_agree_with_sqlite()
+
+
+@case(python="venv", duckdb="2.0.1", stderr="empty")
+def views_agree_with_sqlite_in_the_newest_duckdb():
+    views_agree_with_sqlite()
+
+
+run_case(globals())

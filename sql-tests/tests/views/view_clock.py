@@ -1,11 +1,15 @@
-"""Views of the current time, while libfaketime moves the clock. Follows view_oracle.py. The test
-defines LAKE."""
+"""Views of the current time, while libfaketime moves the clock."""
 
+import os
 import pathlib
 import random
+import sys
 import time
 
-# libfaketime must be loaded when a process starts, so the script restarts itself with it.
+from cases import case, run_case
+from view_oracle import Oracle
+
+# libfaketime must be loaded when a process starts, so the program restarts itself with it.
 if "FAKETIME_TIMESTAMP_FILE" not in os.environ:
     pathlib.Path("clock").write_text("+0\n")
     os.environ.update(
@@ -67,7 +71,7 @@ def change():
     return f"DELETE FROM t WHERE id = {dice.randrange(200)};"
 
 
-def compare(hour):
+def compare(oracle, hour):
     """Compares all views with their queries at this hour, and returns the first view's rows."""
     set_clock(hour)
     oracle.run(f"SET TimeZone = '{dice.choice(ZONES)}'")
@@ -87,64 +91,87 @@ def compare(hour):
     return oracle.run("FROM composed0")
 
 
-set_clock(0)
 SETUP = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT, day DATE, ts DATETIME, seconds INT);
     CREATE TABLE u(id INTEGER PRIMARY KEY, name TEXT); INSERT INTO u VALUES (0, 'a'), (1, 'b'), (2, 'c'), (7, 'a');"""
 SETUP += "".join(
     f"CREATE VIEW s{index} AS SELECT id FROM t WHERE {condition};"
     for index, condition in enumerate(CONDITIONS)
 )
-oracle = Oracle(lambda db: db.execute(SETUP + "".join(change() for _ in range(300))), LAKE)
 
-# Each view's name begins with the class that it must get.
-for kind, queries in ("composed", STORED), ("query", UNSTORED):
-    for index, query in enumerate(queries):
-        reason = oracle.create(f"{kind}{index}", query)
-        assert reason is None, (query, reason)
-misclassified = oracle.run(
-    "SELECT sql, class FROM maniac_views() WHERE kind = 'maintained' AND NOT view ^@ class"
-)
-assert not misclassified, misclassified
 
-# The views follow the clock, with and without commits.
-assert compare(96) != compare(150), "the window must move without a commit"
-for _ in range(int(os.environ.get("MANIAC_STEPS", 3))):
-    oracle.change("".join(change() for _ in range(dice.choice([1, 20]))))
-    compare(dice.randrange(HOURS))
-differences = oracle.differences()
-assert not differences, differences
+def follow_the_clock(lake):
+    """Compares the views at many times, through commits, restarts and an evolution."""
+    set_clock(0)
+    oracle = Oracle(lambda db: db.execute(SETUP + "".join(change() for _ in range(300))), lake)
 
-# An earlier snapshot of a lake still shows the earlier rows.
-if LAKE:
-    ((snapshot,),) = oracle.run("SELECT max(snapshot_id) FROM lake.snapshots()")
-    before = oracle.run("FROM composed4")
-    oracle.change("UPDATE t SET x = x + 1")
-    assert oracle.run(f"FROM composed4 AT (VERSION => {snapshot})") == before
+    # Each view's name begins with the class that it must get.
+    for kind, queries in ("composed", STORED), ("query", UNSTORED):
+        for index, query in enumerate(queries):
+            reason = oracle.create(f"{kind}{index}", query)
+            assert reason is None, (query, reason)
+    misclassified = oracle.run(
+        "SELECT sql, class FROM maniac_views() WHERE kind = 'maintained' AND NOT view ^@ class"
+    )
+    assert not misclassified, misclassified
 
-# They follow it while the mirror is detached, and after a restart.
-oracle.run("CALL maniac_detach('db')")
-compare(101)
-oracle.mirror.close()
-set_clock(170)
-oracle.attach(LAKE)
-compare(170)
+    # The views follow the clock, with and without commits.
+    assert compare(oracle, 96) != compare(oracle, 150), "the window must move without a commit"
+    for _ in range(int(os.environ.get("MANIAC_STEPS", 3))):
+        oracle.change("".join(change() for _ in range(dice.choice([1, 20]))))
+        compare(oracle, dice.randrange(HOURS))
+    differences = oracle.differences()
+    assert not differences, differences
 
-# They follow it after an evolution and a change of the schema.
-oracle.run("CALL maniac_evolve('db', 'composed1', query := ?)", STORED[1].replace("2 DAY", "1 DAY"))
-assert oracle.run("SELECT state FROM maniac_evolve_status('db', wait := true)") == [("Done",)]
-oracle.views["composed1"] = STORED[1].replace("2 DAY", "1 DAY")
-oracle.change("ALTER TABLE t ADD note TEXT; UPDATE t SET x = x + 1")
-compare(180)
-differences = oracle.differences()
-assert not differences, differences
-assert oracle.run("SELECT sum(missing + extra) FROM maniac_view_check('db')") == [(0,)]
+    # An earlier snapshot of a lake still shows the earlier rows.
+    if lake:
+        ((snapshot,),) = oracle.run("SELECT max(snapshot_id) FROM lake.snapshots()")
+        before = oracle.run("FROM composed4")
+        oracle.change("UPDATE t SET x = x + 1")
+        assert oracle.run(f"FROM composed4 AT (VERSION => {snapshot})") == before
 
-# A view with an interval stores the rows of its last refresh, also if an input reads the clock.
-oracle.run(
-    "SET TimeZone = 'UTC'; CALL maniac_view('db', 'hourly', 'FROM composed0', refresh := '1 hour')"
-)
-set_clock(230)
-assert oracle.run("FROM hourly") != oracle.run("FROM composed0")
-oracle.run("CALL maniac_view_refresh('db', 'hourly')")
-assert oracle.run("FROM hourly") == oracle.run("FROM composed0")
-print("compared")
+    # They follow it while the mirror is detached, and after a restart.
+    oracle.run("CALL maniac_detach('db')")
+    compare(oracle, 101)
+    oracle.mirror.close()
+    set_clock(170)
+    oracle.attach(lake)
+    compare(oracle, 170)
+
+    # They follow it after an evolution and a change of the schema.
+    oracle.run(
+        "CALL maniac_evolve('db', 'composed1', query := ?)", STORED[1].replace("2 DAY", "1 DAY")
+    )
+    assert oracle.run("SELECT state FROM maniac_evolve_status('db', wait := true)") == [("Done",)]
+    oracle.views["composed1"] = STORED[1].replace("2 DAY", "1 DAY")
+    oracle.change("ALTER TABLE t ADD note TEXT; UPDATE t SET x = x + 1")
+    compare(oracle, 180)
+    differences = oracle.differences()
+    assert not differences, differences
+    assert oracle.run("SELECT sum(missing + extra) FROM maniac_view_check('db')") == [(0,)]
+
+    # A view with an interval stores the rows of its last refresh, also if an input reads the clock.
+    oracle.run(
+        "SET TimeZone = 'UTC'; CALL maniac_view('db', 'hourly', 'FROM composed0', refresh := '1 hour')"
+    )
+    set_clock(230)
+    assert oracle.run("FROM hourly") != oracle.run("FROM composed0")
+    oracle.run("CALL maniac_view_refresh('db', 'hourly')")
+    assert oracle.run("FROM hourly") == oracle.run("FROM composed0")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def time_windows_follow_the_clock():
+    follow_the_clock(lake=False)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def time_windows_follow_the_clock_in_a_lake():
+    follow_the_clock(lake=True)
+
+
+@case(python="venv", duckdb="2.0.1", stderr="empty", torture="it repeats another case")
+def time_windows_follow_the_clock_in_the_newest_duckdb():
+    follow_the_clock(lake=False)
+
+
+run_case(globals())

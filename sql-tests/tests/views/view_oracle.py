@@ -1,15 +1,37 @@
-"""Compares materialized views with their queries. The test provides connect(), and appends a
-script that uses the class below."""
+"""Compares materialized views with their queries.
+
+The programs that import it take two arguments: the SQLite extension, and the name of a case.
+"""
 
 import collections
 import decimal
 import math
 import os
+import sys
 
-import apsw
+# The cases fail if anything is written to standard error, where the extensions log. Turn their log
+# off before they are loaded.
+os.environ["MANIAC_LOG"] = "off"
 
-# This is shorter than the script's own timeout, so that a stalled mirror reports its state.
+import duckdb
+
+from apsw_host import open_uri
+
+# This is shorter than the test's own timeout, so that a stalled mirror reports its state.
 TIMEOUT = "25 minutes" if os.environ.get("NEXTEST_PROFILE") == "torture" else "4 minutes"
+
+
+def open_store(name):
+    """Creates or opens a store, and returns its connection."""
+    return open_uri(f"file:{name}.maniac?vfs=maniac")
+
+
+def connect(database):
+    """Returns a connection to a database of DuckDB, with the extension loaded."""
+    connection = duckdb.connect(database, config={"allow_unsigned_extensions": "true"})
+    connection.execute("SET enable_progress_bar = false")
+    connection.execute(f"LOAD '{sys.argv[1]}.duckdb_extension'")
+    return connection
 
 
 def canonical(value):
@@ -28,11 +50,7 @@ class Oracle:
     """A store, and its mirror in a native database or a lake."""
 
     def __init__(self, setup, lake=False, in_memory=False):
-        loader = apsw.Connection(":memory:")
-        loader.enable_load_extension(True)
-        loader.load_extension(os.environ["DIST"] + "/maniac")
-        flags = apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
-        self.source = apsw.Connection("file:db.maniac?vfs=maniac", flags=flags)
+        self.source = open_store("db")
         self.source.execute("PRAGMA synchronous = OFF")
         with self.source:
             setup(self.source)

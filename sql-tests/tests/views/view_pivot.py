@@ -1,7 +1,10 @@
-"""Compares the wide table of docs/guides/wide-tables.md with SQLite's own pivot. Follows view_oracle.py.
-The test defines LAKE."""
+"""Compares the wide table of docs/guides/wide-tables.md with SQLite's own pivot."""
 
+import os
 import random
+
+from cases import case, run_case
+from view_oracle import Oracle
 
 dice = random.Random(os.environ.get("MANIAC_SEED", 1))
 VALUES = [
@@ -25,6 +28,8 @@ CASTS = {
         "iif(typeof(value) IN ('integer', 'real'), value, NULL)",
     ),
 }
+TABLE = "CREATE TABLE facts(entity INTEGER, attribute TEXT NOT NULL, value, PRIMARY KEY (entity, attribute));"
+MAPS = "SELECT entity, map_from_entries(list((attribute, value::VARCHAR) ORDER BY attribute)) AS attributes FROM facts GROUP BY entity"
 DUCKDB_SPELLING = 0
 SQLITE_SPELLING = 1
 listed = [0, 1, 2]
@@ -55,7 +60,7 @@ def change():
     )
 
 
-def commit(statements):
+def commit(oracle, statements):
     """Commits the statements, and compares both views with SQLite's answers."""
     oracle.change(statements)
 
@@ -74,31 +79,43 @@ def commit(statements):
     )
 
 
-TABLE = "CREATE TABLE facts(entity INTEGER, attribute TEXT NOT NULL, value, PRIMARY KEY (entity, attribute));"
-oracle = Oracle(lambda db: db.execute(TABLE + "".join(change() for _ in range(80))), LAKE)
-MAPS = "SELECT entity, map_from_entries(list((attribute, value::VARCHAR) ORDER BY attribute)) AS attributes FROM facts GROUP BY entity"
-for name, query in ("wide", pivot("any_value", DUCKDB_SPELLING)), ("maps", MAPS):
-    reason = oracle.create(name, query)
-    assert reason is None, reason
+def compare_wide_tables(lake):
+    """Changes the facts and the listed attributes, and compares after each commit."""
+    oracle = Oracle(lambda db: db.execute(TABLE + "".join(change() for _ in range(80))), lake)
+    for name, query in ("wide", pivot("any_value", DUCKDB_SPELLING)), ("maps", MAPS):
+        reason = oracle.create(name, query)
+        assert reason is None, reason
 
-for step in range(int(os.environ.get("MANIAC_STEPS", 12))):
-    commit("".join(change() for _ in range(dice.choice([1, 5, 30]))))
-    if step % 4 == 1:
-        # The view is replaced by one with another attribute.
-        listed.append(listed[-1] + 1)
-        assert oracle.create("wide", pivot("any_value", DUCKDB_SPELLING)) is None
-        commit(f"DELETE FROM facts WHERE attribute = 'a{listed[0]}'")
-    elif step % 4 == 3:
-        # The view evolves to one without its first attribute.
-        del listed[0]
-        oracle.run(
-            "CALL maniac_evolve('db', 'wide', query := ?)", pivot("any_value", DUCKDB_SPELLING)
-        )
-        oracle.change(change())
-        assert oracle.run(
-            "SELECT DISTINCT state FROM maniac_evolve_status('db', wait := true)"
-        ) == [("Done",)]
-        commit(change())
+    for step in range(int(os.environ.get("MANIAC_STEPS", 12))):
+        commit(oracle, "".join(change() for _ in range(dice.choice([1, 5, 30]))))
+        if step % 4 == 1:
+            # The view is replaced by one with another attribute.
+            listed.append(listed[-1] + 1)
+            assert oracle.create("wide", pivot("any_value", DUCKDB_SPELLING)) is None
+            commit(oracle, f"DELETE FROM facts WHERE attribute = 'a{listed[0]}'")
+        elif step % 4 == 3:
+            # The view evolves to one without its first attribute.
+            del listed[0]
+            oracle.run(
+                "CALL maniac_evolve('db', 'wide', query := ?)", pivot("any_value", DUCKDB_SPELLING)
+            )
+            oracle.change(change())
+            assert oracle.run(
+                "SELECT DISTINCT state FROM maniac_evolve_status('db', wait := true)"
+            ) == [("Done",)]
+            commit(oracle, change())
 
-assert oracle.run("SELECT repaired_tables FROM maniac_status()") == [(0,)]
-print("compared")
+    assert oracle.run("SELECT repaired_tables FROM maniac_status()") == [(0,)]
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def wide_tables_equal_the_pivot_of_sqlite():
+    compare_wide_tables(lake=False)
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def wide_tables_equal_the_pivot_of_sqlite_in_a_lake():
+    compare_wide_tables(lake=True)
+
+
+run_case(globals())

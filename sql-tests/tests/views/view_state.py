@@ -1,5 +1,13 @@
-"""The state of a view stays within twice its first size while the data keeps its size. Follows
-view_oracle.py. The test defines TARGET, COMMITS and NAMES."""
+"""The state of a view stays within twice its first size while the data keeps its size.
+
+MANIAC_COMMITS sets the number of commits of the cases in memory.
+"""
+
+import collections
+import os
+
+from cases import case, run_case
+from view_oracle import Oracle
 
 VIEWS = {
     "joined": "SELECT e.id, memo, name FROM entry e JOIN account a ON a.id = account",
@@ -15,8 +23,7 @@ VIEWS = {
 # that its tolerated dead rows exceed it.
 ROWS = 3000
 ACCOUNTS = 300
-# Even a short run replaces all rows three times.
-ROWS_PER_COMMIT = -(-3 * ROWS // COMMITS)
+COMMITS_IN_MEMORY = int(os.environ.get("MANIAC_COMMITS", 45))
 
 
 def insert(first, count):
@@ -25,15 +32,15 @@ def insert(first, count):
         INSERT INTO entry SELECT i, i % {ACCOUNTS}, i % 1009, printf('%040d', i) FROM g;"""
 
 
-def measure(name, commits):
+def measure(name, target, commits, rows_per_commit):
     """Returns the view's stored rows, of which some may be dead, and in memory its bytes, also by tag."""
     directory = f"{name}_{commits}"
     os.mkdir(directory)
     os.chdir(directory)
     tables = f"""CREATE TABLE entry(id INTEGER PRIMARY KEY, account INT, cents INT, memo TEXT); {insert(0, ROWS)}
         CREATE TABLE account(id INTEGER PRIMARY KEY, name TEXT); INSERT INTO account SELECT DISTINCT account, 'a' || account FROM entry"""
-    oracle = Oracle(lambda db: db.execute(tables), TARGET == "lake", in_memory=TARGET == "memory")
-    if TARGET == "memory":
+    oracle = Oracle(lambda db: db.execute(tables), target == "lake", in_memory=target == "memory")
+    if target == "memory":
         # A checkpoint adds a row group of a constant size (findings/duckdb-in-memory-checkpoint.sh).
         oracle.run("SET wal_autocheckpoint = '1 TB'")
 
@@ -51,9 +58,9 @@ def measure(name, commits):
     state_tables = table_names() - other_tables
 
     # Each commit replaces the oldest rows by new ones.
-    for first in range(0, commits * ROWS_PER_COMMIT, ROWS_PER_COMMIT):
+    for first in range(0, commits * rows_per_commit, rows_per_commit):
         oracle.change(
-            f"{insert(ROWS + first, ROWS_PER_COMMIT)} DELETE FROM entry WHERE id < {first + ROWS_PER_COMMIT}"
+            f"{insert(ROWS + first, rows_per_commit)} DELETE FROM entry WHERE id < {first + rows_per_commit}"
         )
     differences = oracle.differences()
     assert not differences, differences
@@ -62,13 +69,13 @@ def measure(name, commits):
     )
 
     # Measure the state.
-    if TARGET == "lake":
+    if target == "lake":
         oracle.run("CALL maniac_maintain('db')")
     # Without the mirror's transactions, DuckDB frees a dropped table at once.
     oracle.run("CALL maniac_detach('db')")
     size = collections.Counter()
     for table in state_tables:
-        if TARGET == "lake":
+        if target == "lake":
             files = [
                 file
                 for (file,) in oracle.run(
@@ -78,7 +85,7 @@ def measure(name, commits):
             size["rows"] += value(f"SELECT count(*) FROM read_parquet({files})")
         else:
             size["rows"] += value(f"SELECT max(rowid) + 1 FROM {table}")
-        if TARGET == "memory":
+        if target == "memory":
             memory = "SELECT tag, memory_usage_bytes FROM duckdb_memory() WHERE tag NOT IN ('BASE_TABLE', 'TRANSACTION')"
             # A commit may free the memory of earlier transactions, which is not the view's.
             oracle.run("CREATE TABLE cleanup(i INT); DROP TABLE cleanup")
@@ -94,12 +101,69 @@ def measure(name, commits):
     return size
 
 
-for name in NAMES:
-    start = measure(name, 0)
-    end = measure(name, COMMITS)
+def assert_bounded(target, commits, *names):
+    """Compares the state of each view in "memory", a "file" or a "lake" with its first size."""
+    # Even a short run replaces all rows three times.
+    rows_per_commit = -(-3 * ROWS // commits)
 
-    for unit in ["rows", "bytes"] if TARGET == "memory" else ["rows"]:
-        assert 0 < end[unit] <= 2 * start[unit], (
-            f"the {unit} of {name} grew in {COMMITS} commits: {start} to {end}"
-        )
-print("compared")
+    for name in names:
+        start = measure(name, target, 0, rows_per_commit)
+        end = measure(name, target, commits, rows_per_commit)
+
+        for unit in ["rows", "bytes"] if target == "memory" else ["rows"]:
+            assert 0 < end[unit] <= 2 * start[unit], (
+                f"the {unit} of {name} grew in {commits} commits: {start} to {end}"
+            )
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def state_in_memory_is_bounded_for_joined():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "joined")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def state_in_memory_is_bounded_for_totals():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "totals")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def state_in_memory_is_bounded_for_balances():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "balances")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def state_in_memory_is_bounded_for_extremes():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "extremes")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def state_in_memory_is_bounded_for_medians():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "medians")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def state_in_memory_is_bounded_for_latest():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "latest")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def state_in_memory_is_bounded_for_newest():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "newest")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+def state_in_memory_is_bounded_for_ranks():
+    assert_bounded("memory", COMMITS_IN_MEMORY, "ranks")
+
+
+@case(python="venv", duckdb="2.0.1", stderr="empty")
+def state_in_a_file_is_bounded():
+    assert_bounded("file", 15, "totals", "balances")
+
+
+@case(python="venv", duckdb="1.5.5", stderr="empty")
+def state_in_a_lake_is_bounded():
+    assert_bounded("lake", 8, "totals", "balances")
+
+
+run_case(globals())

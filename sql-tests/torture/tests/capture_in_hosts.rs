@@ -2,9 +2,6 @@
 //! line, in Python's module, in apsw with its own newer SQLite and in a program in Rust record the
 //! same changes.
 
-use std::process::Command;
-
-use maniac_sql_tests::{Tools, tools};
 use maniac_torture::engine::scratch;
 use maniac_torture::host::{Host, HostKind};
 
@@ -102,25 +99,4 @@ fn every_host_leaves_the_same_changes_behind() {
             }
         }
     }
-}
-
-#[test]
-fn apsw_applies_inverts_and_joins_what_a_store_gives() {
-    let directory = scratch();
-    let tools = Tools::find();
-    let root = tools::workspace_root();
-
-    let output = Command::new(root.join(".venv/bin/python"))
-        .arg(root.join("sql-tests/torture/hosts/changesets.py"))
-        .arg(tools.sqlite_extension())
-        .current_dir(directory.path())
-        .output()
-        .unwrap();
-
-    assert_eq!(
-        String::from_utf8_lossy(&output.stdout),
-        "ok\n",
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
 }

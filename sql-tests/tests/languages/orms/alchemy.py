@@ -1,4 +1,5 @@
-"""SQLAlchemy on a store: its unit of work, savepoints, reflection, isolation levels, and a migration by alembic."""
+"""SQLAlchemy on a store: its unit of work, savepoints, reflection and isolation levels, and a
+migration by Alembic."""
 
 import extension  # noqa: F401
 from alembic.migration import MigrationContext
@@ -27,6 +28,9 @@ from sqlalchemy.orm import (
     relationship,
     selectinload,
 )
+
+from cases import case, run_case
+from expecting import assert_equal, raises
 
 URL = "sqlite:///file:shop.maniac?vfs=maniac&uri=true"
 
@@ -72,103 +76,128 @@ def scalar(connection, sql):
     return connection.execute(text(sql)).scalar()
 
 
-# The second call finds the tables, and creates nothing.
-Base.metadata.create_all(engine)
-Base.metadata.create_all(engine)
+def use_the_unit_of_work():
+    """The unit of work handles savepoints, rollbacks, cascades and foreign keys."""
+    with Session(engine) as session, session.begin():
+        orders = [Order(cents=5, meta={"a": [1, 2]}), Order(cents=7)]
+        session.add(Customer(name="ann", orders=orders))
 
-# The unit of work handles savepoints, rollbacks, cascades and foreign keys.
-with Session(engine) as session, session.begin():
-    session.add(Customer(name="ann", orders=[Order(cents=5, meta={"a": [1, 2]}), Order(cents=7)]))
-with Session(engine) as session:
-    session.add(Customer(name="bob"))
-    session.flush()
-    try:
-        with session.begin_nested():
-            session.add(Customer(name="ann"))
-            session.flush()
-    except IntegrityError as error:
-        print("savepoint:", error.orig)
-    session.commit()
-with Session(engine) as session:
-    session.add(Customer(name="zoe"))
-    session.flush()
-    session.rollback()
-    print("names:", session.scalars(select(Customer.name).order_by(Customer.id)).all())
-    ann = session.scalars(
-        select(Customer).where(Customer.name == "ann").options(selectinload(Customer.orders))
-    ).one()
-    print("orders:", [(order.cents, order.meta, order.made is not None) for order in ann.orders])
-    session.delete(ann)
-    session.commit()
-    print("cascade:", session.scalar(select(func.count()).select_from(Order)))
-    session.add(Order(customer_id=99, cents=1))
-    try:
+    with Session(engine) as session:
+        session.add(Customer(name="bob"))
+        session.flush()
+        with raises(IntegrityError, "UNIQUE constraint failed: customer.name"):
+            with session.begin_nested():
+                session.add(Customer(name="ann"))
+                session.flush()
         session.commit()
-    except IntegrityError as error:
-        print("foreign key:", error.orig)
 
-# Pragmas, RETURNING, reflection and the isolation levels work.
-with engine.connect() as connection:
-    print(
-        "pragmas:",
-        scalar(connection, "PRAGMA journal_mode"),
-        scalar(connection, "PRAGMA foreign_keys"),
-    )
-    rows = connection.execute(
-        insert(Customer).returning(Customer.id), [{"name": "x"}, {"name": "y"}]
-    )
-    print("returning:", rows.scalars().all())
-    connection.commit()
+    with Session(engine) as session:
+        session.add(Customer(name="zoe"))
+        session.flush()
+        session.rollback()
+        names = session.scalars(select(Customer.name).order_by(Customer.id)).all()
+        assert_equal(names, ["ann", "bob"])
 
-schema = inspect(engine)
-print(
-    "reflected:",
-    schema.get_table_names(),
-    schema.get_foreign_keys("orders")[0]["referred_table"],
-    schema.get_unique_constraints("customer")[0]["column_names"],
-)
+        ann = session.scalars(
+            select(Customer).where(Customer.name == "ann").options(selectinload(Customer.orders))
+        ).one()
+        orders = [(order.cents, order.meta, order.made is not None) for order in ann.orders]
+        assert_equal(orders, [(5, {"a": [1, 2]}, True), (7, None, True)])
 
-for level in ["SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT"]:
-    with engine.connect().execution_options(isolation_level=level) as connection:
-        print(f"{level}:", scalar(connection, "SELECT count(*) FROM customer"))
+        session.delete(ann)
+        session.commit()
+        assert_equal(session.scalar(select(func.count()).select_from(Order)), 0)
 
-# A second writer is refused until the first one has committed.
-first = engine.connect()
-second = engine.connect()
-first.execute(text("INSERT INTO customer(name) VALUES ('a')"))
-second.execute(text("PRAGMA busy_timeout = 0"))
-try:
+        session.add(Order(customer_id=99, cents=1))
+        with raises(IntegrityError, "FOREIGN KEY constraint failed"):
+            session.commit()
+
+
+def use_connections():
+    """Pragmas, RETURNING, reflection and the isolation levels work."""
+    with engine.connect() as connection:
+        assert_equal(scalar(connection, "PRAGMA journal_mode"), "wal")
+        assert_equal(scalar(connection, "PRAGMA foreign_keys"), 1)
+        rows = connection.execute(
+            insert(Customer).returning(Customer.id), [{"name": "x"}, {"name": "y"}]
+        )
+        assert_equal(rows.scalars().all(), [3, 4])
+        connection.commit()
+
+    schema = inspect(engine)
+    assert_equal(schema.get_table_names(), ["customer", "orders"])
+    assert_equal(schema.get_foreign_keys("orders")[0]["referred_table"], "customer")
+    assert_equal(schema.get_unique_constraints("customer")[0]["column_names"], ["name"])
+
+    for level in ["SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT"]:
+        with engine.connect().execution_options(isolation_level=level) as connection:
+            assert scalar(connection, "SELECT count(*) FROM customer") == 3, level
+
+
+def write_twice():
+    """A second writer is refused until the first one has committed."""
+    first = engine.connect()
+    second = engine.connect()
+    first.execute(text("INSERT INTO customer(name) VALUES ('a')"))
+    second.execute(text("PRAGMA busy_timeout = 0"))
+    with raises(OperationalError, "database is locked"):
+        second.execute(text("INSERT INTO customer(name) VALUES ('b')"))
+    second.rollback()
+
+    first.commit()
     second.execute(text("INSERT INTO customer(name) VALUES ('b')"))
-except OperationalError as error:
-    print("busy:", error.orig)
-second.rollback()
-first.commit()
-second.execute(text("INSERT INTO customer(name) VALUES ('b')"))
-second.commit()
-first.close()
-second.close()
+    second.commit()
+    first.close()
+    second.close()
 
-# Alembic migrates the table.
-with engine.begin() as connection:
-    Operations(MigrationContext.configure(connection)).add_column(
-        "customer", Column("city", String, server_default="Wien")
-    )
-with engine.begin() as connection:
-    # A batch operation replaces the table with a new one that has the same rows.
-    with Operations(MigrationContext.configure(connection)).batch_alter_table("customer") as batch:
-        batch.alter_column("name", new_column_name="label", type_=String(60))
-        batch.create_index("by_city", ["city"])
-with engine.connect() as connection:
-    rows = connection.execute(text("SELECT id, label, city FROM customer ORDER BY id"))
-    print("migrated:", [tuple(row) for row in rows], scalar(connection, "PRAGMA integrity_check"))
-    scalar(connection, "SELECT maniac_branch_create('dev')")
 
-# Another engine writes to a branch, and leaves main unchanged.
-dev = create_engine(URL.replace("&uri", "&branch=dev&uri"))
-with dev.begin() as connection:
-    connection.execute(text("DELETE FROM customer"))
-with dev.connect() as branch, engine.connect() as main:
-    count = "SELECT count(*) FROM customer"
-    print("branches:", scalar(branch, count), scalar(main, count))
-dev.dispose()
-engine.dispose()
+def migrate():
+    """Alembic migrates the table."""
+    with engine.begin() as connection:
+        Operations(MigrationContext.configure(connection)).add_column(
+            "customer", Column("city", String, server_default="Wien")
+        )
+    with engine.begin() as connection:
+        # A batch operation replaces the table with a new one that has the same rows.
+        operations = Operations(MigrationContext.configure(connection))
+        with operations.batch_alter_table("customer") as batch:
+            batch.alter_column("name", new_column_name="label", type_=String(60))
+            batch.create_index("by_city", ["city"])
+
+    with engine.connect() as connection:
+        rows = connection.execute(text("SELECT id, label, city FROM customer ORDER BY id"))
+        labels = {2: "bob", 3: "x", 4: "y", 5: "a", 6: "b"}
+        expected = [(key, label, "Wien") for key, label in labels.items()]
+        assert_equal([tuple(row) for row in rows], expected)
+        assert_equal(scalar(connection, "PRAGMA integrity_check"), "ok")
+
+
+def use_a_branch():
+    """Another engine writes to a branch, and leaves main unchanged."""
+    with engine.connect() as connection:
+        scalar(connection, "SELECT maniac_branch_create('dev')")
+
+    dev = create_engine(URL.replace("&uri", "&branch=dev&uri"))
+    with dev.begin() as connection:
+        connection.execute(text("DELETE FROM customer"))
+    with dev.connect() as branch, engine.connect() as main:
+        assert_equal(scalar(branch, "SELECT count(*) FROM customer"), 0)
+        assert_equal(scalar(main, "SELECT count(*) FROM customer"), 5)
+    dev.dispose()
+
+
+@case(packages="orms", stderr="empty")
+def sqlalchemy_runs_on_a_store():
+    # The second call finds the tables, and creates nothing.
+    Base.metadata.create_all(engine)
+    Base.metadata.create_all(engine)
+
+    use_the_unit_of_work()
+    use_connections()
+    write_twice()
+    migrate()
+    use_a_branch()
+    engine.dispose()
+
+
+run_case(globals())

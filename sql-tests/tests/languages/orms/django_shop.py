@@ -1,15 +1,17 @@
-"""Runs Django on a store, in an empty directory to which it writes the application `shop`.
+"""Runs Django on a store, in an empty directory to which it writes the application `shop`."""
 
-`django_shop.py first` creates the tables by a migration, and fills them. `django_shop.py second`
-migrates them to other models and back.
-"""
-
+import subprocess
 import sys
 from pathlib import Path
 
 import django
 import extension  # noqa: F401
 from django.conf import settings
+from django.core.management import call_command
+from django.db import IntegrityError, connection, connections, transaction
+
+from cases import case, run_case
+from expecting import assert_equal, raises
 
 STORE = "file:shop.maniac?vfs=maniac"
 
@@ -46,36 +48,28 @@ def database(name, **options):
     return {"ENGINE": "django.db.backends.sqlite3", "NAME": name, "OPTIONS": options}
 
 
-first = sys.argv[1] == "first"
-shop = Path("shop")
-shop.mkdir(exist_ok=True)
-(shop / "__init__.py").touch()
-(shop / "models.py").write_text(MODELS if first else LATER)
-sys.path.insert(0, ".")
-init = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;"
-settings.configure(
-    INSTALLED_APPS=["shop"],
-    DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
-    USE_TZ=True,
-    DATABASES={
-        "default": database(STORE, timeout=5, transaction_mode="IMMEDIATE", init_command=init),
-        "dev": database(f"{STORE}&branch=dev"),
-    },
-)
-django.setup()
+def migrate_to(models):
+    """Writes the application with these models, starts Django, and migrates the store to them."""
+    shop = Path("shop")
+    shop.mkdir(exist_ok=True)
+    (shop / "__init__.py").touch()
+    (shop / "models.py").write_text(models)
+    sys.path.insert(0, ".")
 
-from django.core.management import call_command  # noqa: E402
-from django.db import IntegrityError, connection, connections, transaction  # noqa: E402
-from shop.models import Customer, Order  # noqa: E402
+    init = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;"
+    settings.configure(
+        INSTALLED_APPS=["shop"],
+        DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
+        USE_TZ=True,
+        DATABASES={
+            "default": database(STORE, timeout=5, transaction_mode="IMMEDIATE", init_command=init),
+            "dev": database(f"{STORE}&branch=dev"),
+        },
+    )
+    django.setup()
 
-
-def refused(what, **values):
-    """Tries to create an order, and prints the error of the constraint that rejects it."""
-    try:
-        with transaction.atomic():
-            Order.objects.create(price=1, **values)
-    except IntegrityError as error:
-        print(f"{what}:", error)
+    call_command("makemigrations", "shop", verbosity=0)
+    call_command("migrate", verbosity=0)
 
 
 def sql(text):
@@ -84,46 +78,64 @@ def sql(text):
         return cursor.fetchall()
 
 
-call_command("makemigrations", "shop", verbosity=0)
-call_command("migrate", verbosity=0)
-if first:
+def create_and_fill():
+    """Creates the tables by a migration, and uses transactions and constraints."""
+    migrate_to(MODELS)
+    from shop.models import Customer, Order
+
     ann = Customer.objects.create(name="ann", meta={"a": [1]})
     Order.objects.bulk_create([Order(customer=ann, cents=n, price="1.50") for n in range(1, 401)])
 
     with transaction.atomic():
         Customer.objects.create(name="bob")
-        try:
+        with raises(IntegrityError, "UNIQUE constraint failed: shop_customer.name"):
             with transaction.atomic():
                 Customer.objects.create(name="ann")
-        except IntegrityError as error:
-            print("savepoint:", error)
 
-    try:
-        with transaction.atomic():
-            Customer.objects.create(name="zoe")
-            raise ValueError("undone")
-    except ValueError as error:
-        print(error)
+    with raises(ValueError, "undone"), transaction.atomic():
+        Customer.objects.create(name="zoe")
+        raise ValueError("undone")
 
-    refused("check", customer=ann, cents=0)
-    refused("foreign key", customer_id=99, cents=1)
-    print(
-        list(Customer.objects.order_by("id").values_list("name", "meta__a")),
-        Order.objects.filter(made__year__gt=2000).count(),
-    )
-    print(sql("PRAGMA journal_mode"), sql("PRAGMA foreign_keys"))
-else:
-    from shop.models import Tag
+    with raises(IntegrityError, "CHECK constraint failed: positive"), transaction.atomic():
+        Order.objects.create(price=1, customer=ann, cents=0)
+    with raises(IntegrityError, "FOREIGN KEY constraint failed"), transaction.atomic():
+        Order.objects.create(price=1, customer_id=99, cents=1)
+
+    customers = list(Customer.objects.order_by("id").values_list("name", "meta__a"))
+    assert_equal(customers, [("ann", [1]), ("bob", None)])
+    assert_equal(Order.objects.filter(made__year__gt=2000).count(), 400)
+    assert_equal(sql("PRAGMA journal_mode"), [("wal",)])
+    assert_equal(sql("PRAGMA foreign_keys"), [(1,)])
+    connections.close_all()
+
+
+def migrate_and_return():
+    """Migrates the tables to other models, uses a branch, and migrates back."""
+    migrate_to(LATER)
+    from shop.models import Customer, Order, Tag
 
     order = Order.objects.select_related("customer").get(cents=7)
-    print(order.city, order.price, order.customer.name, Order.objects.count())
+    assert_equal((order.city, str(order.price), order.customer.name), ("Wien", "1.50", "ann"))
+    assert_equal(Order.objects.count(), 400)
     Tag.objects.create().orders.add(order)
 
     sql("SELECT maniac_branch_create('dev')")
     Customer.objects.using("dev").filter(name="ann").delete()
-    print("branches:", Order.objects.using("dev").count(), Order.objects.count())
+    assert_equal(Order.objects.using("dev").count(), 0)
+    assert_equal(Order.objects.count(), 400)
 
     call_command("migrate", "shop", "0001", verbosity=0)
-    print(sql("PRAGMA integrity_check"), sql("PRAGMA foreign_key_check"))
-    print(sql("SELECT count(*), sum(price) FROM shop_order"))
-connections.close_all()
+    assert_equal(sql("PRAGMA integrity_check"), [("ok",)])
+    assert_equal(sql("PRAGMA foreign_key_check"), [])
+    assert_equal(sql("SELECT count(*), sum(price) FROM shop_order"), [(400, 600.0)])
+    connections.close_all()
+
+
+@case(packages="orms", stderr="empty")
+def django_runs_on_a_store():
+    # Django loads an application's models only once, so each step gets a process of its own.
+    for step in create_and_fill, migrate_and_return:
+        subprocess.run([sys.executable, __file__, sys.argv[1], step.__name__], check=True)
+
+
+run_case(globals())

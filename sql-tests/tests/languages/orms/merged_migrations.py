@@ -1,7 +1,7 @@
-"""Merges the migrations that a real tool emits: `merged_migrations.py django|alembic|rails|sqlite_utils`.
+"""Merges the migrations that a real tool emits.
 
 The oracle: migrating a branch and merging it into a main that has changed gives the same database
-as migrating main itself, or the merge is refused. Prints the outcome of each migration.
+as migrating main itself, or the merge is refused.
 """
 
 import contextlib
@@ -13,6 +13,9 @@ import sys
 
 import extension  # noqa: F401
 
+from cases import case, run_case
+from expecting import assert_equal
+
 SCHEMA = """
 CREATE TABLE "person" ("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "name" varchar(50) NULL,
     "age" integer NULL, "city" varchar(50) NULL);
@@ -23,16 +26,7 @@ UPDATE person SET city = 'Kyiv', age = 37 WHERE id = 1;
 DELETE FROM person WHERE id = 3;
 INSERT INTO person(name, age, city) VALUES ('Bo', 20, 'Lima');
 """
-# The renames to give if a migration is refused without them.
 TOWN = {"person.city": "town"}
-RENAMES = {
-    "rename": TOWN,
-    "rename and retype": TOWN if sys.argv[1] == "django" else {"person.age": "years"},
-    "rename and reuse the name": TOWN,
-    "rename and reorder": TOWN | {"person.name": "title"},
-    "rename beside a drop": TOWN,
-    "swap": {"person.city": "name", "person.name": "city"},
-}
 
 
 def connect(uri):
@@ -127,7 +121,8 @@ def rails():
 
     def run(change):
         script = os.path.join(os.path.dirname(__file__), "migrate.rb")
-        return lambda uri: subprocess.run(["/usr/bin/ruby", script, uri, change], check=True)
+        command = ["/usr/bin/ruby", script, sys.argv[1]]
+        return lambda uri: subprocess.run([*command, uri, change], check=True)
 
     return {
         "rename the table": run("rename_table :person, :people"),
@@ -188,8 +183,11 @@ def merges(db, policy, renames=None):
         assert "nothing changed" in str(error), error
 
 
-for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
-    uri = f"file:{number}.maniac?vfs=maniac"
+def merge_migration(uri, name, migrate, renames):
+    """Migrates a branch of a new store, merges it, checks the result, and returns the outcome.
+
+    If the merge is refused, it is tried again with `renames`, unless that is None.
+    """
     with connect(uri) as main:
         main.executescript(f"{SCHEMA} SELECT maniac_branch_create('migrated'); {MEANWHILE}")
         main.executescript("SELECT maniac_branch_create('expected')")
@@ -197,24 +195,94 @@ for number, (name, migrate) in enumerate(globals()[sys.argv[1]]().items()):
         before = content(main)
 
         is_recorded = merges(main, "abort")
-        if is_recorded or (name in RENAMES and merges(main, "abort", RENAMES[name])):
+        if is_recorded or (renames and merges(main, "abort", renames)):
             migrate(f"{uri}&branch=expected")
             with connect(f"{uri}&branch=expected") as expected:
                 assert content(main) == content(expected), (name, content(main), content(expected))
-            print(f"{name}: merged" + ("" if is_recorded else " with renames"))
-        else:
-            # The policy 'ours' must keep main's values.
-            merges(main, "ours")
-            if name == "backfill":
-                assert main.execute("SELECT tag FROM person ORDER BY id").fetchall() == [
-                    ("ADA",),
-                    ("BO",),
-                    (None,),
-                ]
-                main.execute("ALTER TABLE person DROP COLUMN tag")
-            assert values(content(main)) == values(before), (
-                name,
-                "'ours' has changed our rows",
-                content(main),
-            )
-            print(f"{name}: refused")
+            return "merged" if is_recorded else "merged with renames"
+
+        # The policy 'ours' must keep main's values.
+        merges(main, "ours")
+        if name == "backfill":
+            tags = main.execute("SELECT tag FROM person ORDER BY id").fetchall()
+            assert_equal(tags, [("ADA",), ("BO",), (None,)])
+            main.execute("ALTER TABLE person DROP COLUMN tag")
+        assert values(content(main)) == values(before), (
+            name,
+            "'ours' has changed our rows",
+            content(main),
+        )
+        return "refused"
+
+
+def assert_outcomes(migrations, expected, renames):
+    """Asserts the outcome of each migration. `renames` has those to give after a refusal."""
+    outcomes = {}
+    for number, (name, migrate) in enumerate(migrations.items()):
+        uri = f"file:{number}.maniac?vfs=maniac"
+        outcomes[name] = merge_migration(uri, name, migrate, renames.get(name))
+    assert_equal(outcomes, expected)
+
+
+@case(packages="orms", stderr="empty")
+def of_django():
+    expected = {
+        "rename": "merged",
+        "rename the table": "merged",
+        "rename and retype": "merged with renames",
+        "rename and reuse the name": "merged with renames",
+        "swap": "merged with renames",
+        "retype": "refused",
+        "drop and add": "refused",
+        "add NOT NULL": "refused",
+        "backfill": "refused",
+        "add UNIQUE": "refused",
+    }
+    renames = {
+        "rename and retype": TOWN,
+        "rename and reuse the name": TOWN,
+        "swap": {"person.city": "name", "person.name": "city"},
+    }
+    assert_outcomes(django(), expected, renames)
+
+
+@case(packages="orms", stderr="empty")
+def of_alembic():
+    expected = {
+        "rename": "merged with renames",
+        "rename and retype": "refused",
+        "drop and add": "refused",
+    }
+    renames = {"rename": TOWN, "rename and retype": {"person.age": "years"}}
+    assert_outcomes(alembic(), expected, renames)
+
+
+@case(packages="orms", stderr="empty")
+def of_rails():
+    expected = {
+        "rename the table": "merged",
+        "add with a default": "merged",
+        "change a default": "merged",
+        "rename": "merged with renames",
+        "retype": "refused",
+        "drop and add": "refused",
+    }
+    assert_outcomes(rails(), expected, {"rename": TOWN})
+
+
+@case(packages="orms", stderr="empty")
+def of_sqlite_utils():
+    expected = {
+        "rename": "merged with renames",
+        "rename and reorder": "merged with renames",
+        "rename beside a drop": "refused",
+    }
+    renames = {
+        "rename": TOWN,
+        "rename and reorder": TOWN | {"person.name": "title"},
+        "rename beside a drop": TOWN,
+    }
+    assert_outcomes(sqlite_utils(), expected, renames)
+
+
+run_case(globals())

@@ -1,6 +1,7 @@
 """What the tests of online migrations through Django and Alembic share.
 
-Each command runs in a child process, on the store or on a plain file for comparison.
+Each command runs in a child process, on the store or on a plain file for comparison. The
+programs that import this take the SQLite extension as their first argument.
 """
 
 import contextlib
@@ -19,7 +20,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[4] / "clients/py
 import sqlite_maniac
 from sqlite_maniac._online import engine, pending, step
 
-sqlite_maniac._LIB = pathlib.Path(os.environ["EXTENSION"]).parent
+sqlite_maniac._LIB = pathlib.Path(sys.argv[1]).parent
 STORE = "db.maniac"
 PLAIN = "db.sqlite3"
 #: The engine refuses an aggregate of a table of this size.

@@ -7,6 +7,8 @@ import sqlalchemy as sa
 from alembic import config, op
 from online import LARGE, REFUSED, STORE, Tool, assert_equals_plain, both, in_child, retained, sql
 
+from cases import case, run_case
+
 REVISIONS = {}
 EVENTS = {}
 
@@ -79,40 +81,6 @@ def without_transaction():
         op.execute("VACUUM")
 
 
-sa.dialects.registry.register("sqlite.maniac", "sqlite_maniac.sqlalchemy", "ManiacDialect")
-in_child(lambda: config.main(["init", "scripts"]))
-tool = Tool(alembic)
-tool.migrates(define("first", create), "Revision first: ran online as alembic/first")
-both("INSERT INTO review VALUES (1), (2)")
-
-# The batch operation reflects a column that only the same revision has added.
-tool.run(
-    define("stock", add("stock"), require("stock"), down=[lambda: op.drop_column("book", "stock")])
-)
-assert retained() == ["alembic/stock"]
-
-both("UPDATE book SET cover = x'01' WHERE id = 1")
-sql("SELECT maniac_migration_rollback('alembic/stock')")
-assert_equals_plain()
-
-tool.survives_kills("stock")
-tool.migrates(
-    "downgrade first", "as alembic/stock.backwards", write="INSERT INTO book VALUES (3, NULL, 5)"
-)
-tool.migrates("stock", "online", write="UPDATE book SET cover = x'03' WHERE id = 3")
-tool.yields_to_another_command(define("once", "UPDATE book SET stock = stock * 2"))
-
-# A revision that fails or is killed leaves no partial change.
-tool.fails(define("python", add("a"), require("cover")), "NOT NULL constraint failed")
-tool.fails(define("python", add("a"), bump, lambda: 1 / 0), "ZeroDivisionError")
-tool.fails(
-    define("python", add("a"), lambda: op.get_bind().connection.rollback()),
-    "rolled back its transaction",
-)
-tool.survives_kills(define("python", add("a"), bump, require("a")))
-assert retained() == []
-
-
 def join():
     """Runs a query that returns no column of a table, but still needs its rows."""
     op.execute(
@@ -127,67 +95,109 @@ def script():
     )
 
 
-# The revisions that cannot run online block writers instead, and say so.
-define("before", add("b"))
-define("join", join)
-tool.migrates(
-    define("after", add("c")),
-    "before: ran online",
-    "join: blocks writers: its Python",
-    "after: ran online",
-)
-tool.migrates(define("driver", add("d"), script), "blocks writers")
-both(LARGE)
-tool.migrates(
-    define("refused", REFUSED, "DELETE FROM large WHERE i > 20005"),
-    "blocks writers",
-    "cannot run online",
-)
-tool.migrates(
-    define("parts", add("e"), without_transaction, add("f")),
-    "one part ran online",
-    "blocks writers",
-)
-assert retained() == []
+@case(packages="orms", stderr="empty")
+def alembic_migrates_online():
+    sa.dialects.registry.register("sqlite.maniac", "sqlite_maniac.sqlalchemy", "ManiacDialect")
+    in_child(lambda: config.main(["init", "scripts"]))
+    tool = Tool(alembic)
+    tool.migrates(define("first", create), "Revision first: ran online as alembic/first")
+    both("INSERT INTO review VALUES (1), (2)")
 
-tool.migrates("stamp refused")
-tool.migrates("stamp head")
+    # The batch operation reflects a column that only the same revision has added.
+    tool.run(
+        define(
+            "stock", add("stock"), require("stock"), down=[lambda: op.drop_column("book", "stock")]
+        )
+    )
+    assert retained() == ["alembic/stock"]
 
-# A rebuild deletes the reviews, unless the revision's pragma takes effect.
-EVENTS["connect"] = lambda db, _: db.execute("PRAGMA foreign_keys = ON")
-off = "PRAGMA foreign_keys = OFF"
-on = "PRAGMA foreign_keys = ON"
-tool.migrates(define("pragma", off, require("b"), on), "as alembic/pragma")
-tool.migrates(
-    define("late_pragma", "SELECT * FROM book", off, require("c"), on),
-    "blocks writers",
-    "ran online",
-)
-assert sql("SELECT * FROM review") == [(1,), (2,)]
+    both("UPDATE book SET cover = x'01' WHERE id = 1")
+    sql("SELECT maniac_migration_rollback('alembic/stock')")
+    assert_equals_plain()
 
-tool.migrates(
-    define("cascade", "DELETE FROM book WHERE id = 2"),
-    "ran online",
-    write="INSERT INTO review VALUES (2)",
-)
-assert sql("SELECT * FROM review") == [(1,)]
+    tool.survives_kills("stock")
+    tool.migrates(
+        "downgrade first",
+        "as alembic/stock.backwards",
+        write="INSERT INTO book VALUES (3, NULL, 5)",
+    )
+    tool.migrates("stock", "online", write="UPDATE book SET cover = x'03' WHERE id = 3")
+    tool.yields_to_another_command(define("once", "UPDATE book SET stock = stock * 2"))
 
-# SQLAlchemy's manual recommends these listeners for transactional DDL.
-EVENTS.update(
-    connect=lambda db, _: setattr(db, "isolation_level", None),
-    begin=lambda db: db.exec_driver_sql("BEGIN"),
-)
-define("begin", require("e"))
-tool.migrates(define("again", require("f")), "as alembic/begin", "as alembic/again")
+    # A revision that fails or is killed leaves no partial change.
+    tool.fails(define("python", add("a"), require("cover")), "NOT NULL constraint failed")
+    tool.fails(define("python", add("a"), bump, lambda: 1 / 0), "ZeroDivisionError")
+    tool.fails(
+        define("python", add("a"), lambda: op.get_bind().connection.rollback()),
+        "rolled back its transaction",
+    )
+    tool.survives_kills(define("python", add("a"), bump, require("a")))
+    assert retained() == []
 
-# The caller may use SQLAlchemy's begin(), but a transaction that is really open blocks writers.
-del EVENTS["connect"], EVENTS["begin"]
-environment = pathlib.Path("scripts/env.py")
-assert "connectable.connect()" in environment.read_text()
+    # The revisions that cannot run online block writers instead, and say so.
+    define("before", add("b"))
+    define("join", join)
+    tool.migrates(
+        define("after", add("c")),
+        "before: ran online",
+        "join: blocks writers: its Python",
+        "after: ran online",
+    )
+    tool.migrates(define("driver", add("d"), script), "blocks writers")
+    both(LARGE)
+    tool.migrates(
+        define("refused", REFUSED, "DELETE FROM large WHERE i > 20005"),
+        "blocks writers",
+        "cannot run online",
+    )
+    tool.migrates(
+        define("parts", add("e"), without_transaction, add("f")),
+        "one part ran online",
+        "blocks writers",
+    )
+    assert retained() == []
 
-environment.write_text(
-    environment.read_text().replace("connectable.connect()", "connectable.begin()")
-)
-tool.migrates(define("outer", add("g")), "as alembic/outer")
-EVENTS["begin"] = lambda db: db.exec_driver_sql("BEGIN")
-tool.migrates(define("open", add("h")), "blocks writers: the caller")
+    tool.migrates("stamp refused")
+    tool.migrates("stamp head")
+
+    # A rebuild deletes the reviews, unless the revision's pragma takes effect.
+    EVENTS["connect"] = lambda db, _: db.execute("PRAGMA foreign_keys = ON")
+    off = "PRAGMA foreign_keys = OFF"
+    on = "PRAGMA foreign_keys = ON"
+    tool.migrates(define("pragma", off, require("b"), on), "as alembic/pragma")
+    tool.migrates(
+        define("late_pragma", "SELECT * FROM book", off, require("c"), on),
+        "blocks writers",
+        "ran online",
+    )
+    assert sql("SELECT * FROM review") == [(1,), (2,)]
+
+    tool.migrates(
+        define("cascade", "DELETE FROM book WHERE id = 2"),
+        "ran online",
+        write="INSERT INTO review VALUES (2)",
+    )
+    assert sql("SELECT * FROM review") == [(1,)]
+
+    # SQLAlchemy's manual recommends these listeners for transactional DDL.
+    EVENTS.update(
+        connect=lambda db, _: setattr(db, "isolation_level", None),
+        begin=lambda db: db.exec_driver_sql("BEGIN"),
+    )
+    define("begin", require("e"))
+    tool.migrates(define("again", require("f")), "as alembic/begin", "as alembic/again")
+
+    # The caller may use SQLAlchemy's begin(), but a transaction that is really open blocks writers.
+    del EVENTS["connect"], EVENTS["begin"]
+    environment = pathlib.Path("scripts/env.py")
+    assert "connectable.connect()" in environment.read_text()
+
+    environment.write_text(
+        environment.read_text().replace("connectable.connect()", "connectable.begin()")
+    )
+    tool.migrates(define("outer", add("g")), "as alembic/outer")
+    EVENTS["begin"] = lambda db: db.exec_driver_sql("BEGIN")
+    tool.migrates(define("open", add("h")), "blocks writers: the caller")
+
+
+run_case(globals())

@@ -21,6 +21,8 @@ from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 from online import PLAIN, STORE, assert_equals_plain, connect, in_child, retained
 
+from cases import case, run_case
+
 TABLES = "auth_user", "taggit_tag", "wagtailredirects_redirect", "wagtailembeds_embed"
 
 
@@ -104,14 +106,15 @@ def migrate_plain():
     assert not writes, "the writer has seen a part of a migration's bookkeeping"
 
 
-def main():
+@case(packages="orms wagtail", stderr="empty", torture="it takes several minutes")
+def wagtail_migrates_online_beside_a_writer():
     subprocess.run(
         [sys.executable, "-m", "wagtail.bin.wagtail", "start", "cms", "."],
         check=True,
         capture_output=True,
     )
 
-    writer = subprocess.Popen([sys.executable, __file__, "write"])
+    writer = subprocess.Popen([sys.executable, __file__, sys.argv[1], "write"])
     options = {"online_migrations": True, "timeout": 300}
     status, output = in_child(
         lambda: migrate({"ENGINE": "sqlite_maniac.django", "NAME": STORE, "OPTIONS": options})
@@ -132,7 +135,4 @@ def main():
     assert len(retained()) <= 1, output
 
 
-if sys.argv[1:]:
-    write()
-else:
-    main()
+run_case(globals())

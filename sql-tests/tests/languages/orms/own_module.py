@@ -1,12 +1,10 @@
-"""Merges the creation, a change and the drop of a virtual table whose module the application defines."""
+"""Merges the creation, a change and the drop of a virtual table of an application's own module."""
 
-import os
+from apsw_host import open_uri
+from cases import case, run_case
+from expecting import assert_equal
 
-import apsw
-
-loader = apsw.Connection(":memory:")
-loader.enable_load_extension(True)
-loader.load_extension(os.environ["EXTENSION"])
+ROWS = "SELECT rowid, x FROM v_rows ORDER BY rowid"
 
 
 class Module:
@@ -34,20 +32,28 @@ class Module:
 
 
 def connect(branch):
-    flags = apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
-    db = apsw.Connection(f"file:shop.maniac?vfs=maniac&branch={branch}", flags=flags)
+    db = open_uri(f"file:shop.maniac?vfs=maniac&branch={branch}")
     db.create_module("own", Module())
     return db
 
 
-main = connect("main")
-main.execute("CREATE TABLE t(x); SELECT maniac_branch_create('dev')").fetchall()
-ROWS = "SELECT rowid, x FROM v_rows ORDER BY rowid"
-for change, query in [
-    ("CREATE VIRTUAL TABLE v USING own; INSERT INTO v(rowid, x) VALUES (7, 'a')", ROWS),
-    ("INSERT INTO v(rowid, x) VALUES (20, 'b')", ROWS),
-    ("DROP TABLE v", "SELECT name FROM sqlite_schema"),
-]:
-    connect("dev").execute(change)
-    main.execute("INSERT INTO t VALUES (1); SELECT maniac_merge('dev')").fetchall()
-    print(main.execute(query).fetchall())
+@case(python="venv", stderr="empty")
+def tables_of_an_unknown_module_are_merged_exactly():
+    main = connect("main")
+    main.execute("CREATE TABLE t(x); SELECT maniac_branch_create('dev')").fetchall()
+
+    def merge(change):
+        connect("dev").execute(change)
+        main.execute("INSERT INTO t VALUES (1); SELECT maniac_merge('dev')").fetchall()
+
+    merge("CREATE VIRTUAL TABLE v USING own; INSERT INTO v(rowid, x) VALUES (7, 'a')")
+    assert_equal(main.execute(ROWS).fetchall(), [(1, "initial"), (7, "a")])
+
+    merge("INSERT INTO v(rowid, x) VALUES (20, 'b')")
+    assert_equal(main.execute(ROWS).fetchall(), [(1, "initial"), (7, "a"), (20, "b")])
+
+    merge("DROP TABLE v")
+    assert_equal(main.execute("SELECT name FROM sqlite_schema").fetchall(), [("t",)])
+
+
+run_case(globals())

@@ -1,14 +1,14 @@
-"""Hands a store's changesets to the session functions of apsw's SQLite: `changesets.py EXTENSION`, in an empty directory.
+"""Hands a store's changesets to the session functions of apsw's SQLite.
 
-Applied, inverted and concatenated there, they must lead from one version of the store to the other. Prints `ok`.
+Applied, inverted and concatenated there, they must lead from one version of the store to the other.
 """
-
-import sys
 
 import apsw
 
+from apsw_host import open_uri
+from cases import case, run_case
+
 STORE = "file:shop.maniac?vfs=maniac"
-FLAGS = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
 TABLES = ["items", "pairs", "rowless", "loose"]
 SCHEMA = """
     CREATE TABLE items(id INTEGER PRIMARY KEY, name TEXT, price REAL);
@@ -62,11 +62,9 @@ def expect(connection, expected, what):
     assert rows(connection) == expected, f"{what}: {rows(connection)}"
 
 
-def main():
-    loader = apsw.Connection(":memory:")
-    loader.enable_load_extension(True)
-    loader.load_extension(sys.argv[1])
-    store = apsw.Connection(STORE, flags=FLAGS)
+@case(python="venv")
+def apsw_applies_inverts_and_joins_what_a_store_gives():
+    store = open_uri(STORE)
 
     # Make three versions, and keep the rows of each.
     versions = []
@@ -105,8 +103,5 @@ def main():
     apply(both, connection)
     expect(connection, states[2], "the range")
 
-    print("ok")
 
-
-if __name__ == "__main__":
-    main()
+run_case(globals())
