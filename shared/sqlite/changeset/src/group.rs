@@ -11,6 +11,8 @@
 
 use std::collections::HashMap;
 
+use maniac_sql::Name;
+
 use crate::record::{Field, Record};
 use crate::{Change, ChangesetError, Item, Op, Reader, TableHeader, Writer};
 
@@ -24,7 +26,7 @@ struct Entry {
 }
 
 struct TableGroup {
-    name: String,
+    name: Name,
     /// One byte per column: its 1-based position in the primary key, or 0.
     key: Vec<u8>,
     /// One entry per row, in order of first appearance; `None` if the row's changes cancelled out.
@@ -71,7 +73,7 @@ impl Group {
         let existing = self
             .tables
             .iter()
-            .position(|table| table.name.eq_ignore_ascii_case(header.name));
+            .position(|table| table.name == header.name);
         if let Some(index) = existing {
             if self.tables[index].key != header.key {
                 return Err(ChangesetError::ShapeChanged {
@@ -81,7 +83,7 @@ impl Group {
             return Ok(index);
         }
         self.tables.push(TableGroup {
-            name: header.name.to_string(),
+            name: header.name.into(),
             key: header.key.to_vec(),
             entries: Vec::new(),
             by_key: HashMap::new(),

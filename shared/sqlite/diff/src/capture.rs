@@ -165,7 +165,7 @@ impl Tracker {
                 rows.add(pages)?;
                 counts.extend(rows.counts().map(|(table, rows)| (table.to_owned(), rows)));
             } else {
-                counts.push((pages.table.name.clone(), pages.estimate()?));
+                counts.push((pages.table.name.to_string(), pages.estimate()?));
             }
             // Only the counts are wanted, and no changeset.
             Ok(false)

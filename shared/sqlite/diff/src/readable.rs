@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use maniac_base::{PageNo, PageSource};
+use maniac_sql::Name;
 use maniac_sqlite_format::{
     Database, FormatError, InvalidSchemaRow, RecordFields, Schema, Selection, Table, TreeWalk,
     full_payload,
@@ -34,7 +35,7 @@ pub struct UnreadableTable {
     /// The table's rowid in `sqlite_schema`.
     pub rowid: i64,
     /// The table name.
-    pub name: String,
+    pub name: Name,
     /// A message that describes the problem.
     pub reason: String,
 }
@@ -51,7 +52,7 @@ pub enum Trees {
 /// A row of `sqlite_schema` with a root page.
 struct Owner {
     rowid: i64,
-    name: String,
+    name: Name,
     is_table: bool,
     root: PageNo,
 }
@@ -167,11 +168,9 @@ impl Readable {
         let new = Database::open(new).map_err(DiffError::New)?;
         let mut changeset = Vec::new();
         for pair in match_tables(older.schema(), self.schema()) {
-            let Some(new_table) = pair
-                .new
-                .as_ref()
-                .filter(|new_table| new_table.is_tracked() && new_table.name == table.name)
-            else {
+            let Some(new_table) = pair.new.as_ref().filter(|new_table| {
+                new_table.is_tracked() && new_table.name.is_spelled(&table.name)
+            }) else {
                 continue;
             };
             let selection = self.tracker.schema.selection;
@@ -214,7 +213,7 @@ impl Excluded {
         if self.rowids.insert(rowid) {
             self.unreadable.push(UnreadableTable {
                 rowid,
-                name: name.to_owned(),
+                name: name.into(),
                 reason,
             });
         }

@@ -70,7 +70,7 @@ pub fn count_references(
     each_table(old, new, references, |rows| {
         let count = rows.count()?;
         if count.total() > 0 {
-            counts.push((rows.table.name.clone(), count));
+            counts.push((rows.table.name.to_string(), count));
         }
         Ok(())
     })?;

@@ -112,7 +112,7 @@ impl TableShape {
             key.insert(0, 1);
         }
         TableShape {
-            name: table.name.clone(),
+            name: table.name.to_string(),
             key,
             old: old_layout,
             new: new_layout,

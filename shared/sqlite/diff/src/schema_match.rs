@@ -16,6 +16,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Changed, Column, Generated, KeyForm, Schema, Table};
 
 /// A table before and after a schema change. At least one side is present.
@@ -115,10 +116,10 @@ fn match_lists(olds: &[Arc<Table>], news: &[Arc<Table>]) -> Vec<TableMatch> {
     matches
 }
 
-/// Tables indexed by lower-case name and by `sqlite_schema` rowid.
+/// Tables indexed by name and by `sqlite_schema` rowid.
 struct TableLookup<'s> {
     tables: &'s [Arc<Table>],
-    by_name: HashMap<String, usize>,
+    by_name: HashMap<&'s Name, usize>,
     by_rowid: HashMap<i64, usize>,
 }
 
@@ -127,17 +128,15 @@ impl<'s> TableLookup<'s> {
         let numbered = || tables.iter().enumerate();
         TableLookup {
             tables,
-            by_name: numbered()
-                .map(|(i, table)| (table.name.to_ascii_lowercase(), i))
-                .collect(),
+            by_name: numbered().map(|(i, table)| (&table.name, i)).collect(),
             by_rowid: numbered()
                 .map(|(i, table)| (table.schema_rowid, i))
                 .collect(),
         }
     }
 
-    fn by_name(&self, name: &str) -> Option<usize> {
-        self.by_name.get(&name.to_ascii_lowercase()).copied()
+    fn by_name(&self, name: &Name) -> Option<usize> {
+        self.by_name.get(name).copied()
     }
 
     /// Returns the index of the old table that matches the new `table`, and the column mapping.
@@ -165,8 +164,7 @@ fn match_columns(old: &Table, new: &Table) -> Vec<Option<usize>> {
     // columns were renamed, so they do not match by name.
     let match_by_name = |after: &Column| {
         old.columns.iter().position(|before| {
-            before.name.eq_ignore_ascii_case(&after.name)
-                && is_generated(before) == is_generated(after)
+            before.name == after.name && is_generated(before) == is_generated(after)
         })
     };
     let mut columns: Vec<Option<usize>> = new.columns.iter().map(match_by_name).collect();
@@ -225,8 +223,8 @@ mod tests {
             SchemaRow {
                 rowid,
                 kind: "table".into(),
-                table_name: name.clone(),
-                name,
+                table_name: name.into(),
+                name: name.into(),
                 root,
                 sql: Some(sql.into()),
             }
@@ -238,7 +236,7 @@ mod tests {
     type Matched = (Option<String>, Option<String>, Vec<Option<usize>>);
 
     fn matched(old: &[(i64, &str)], new: &[(i64, &str)]) -> Vec<Matched> {
-        let name = |table: &Option<Arc<Table>>| table.as_ref().map(|table| table.name.clone());
+        let name = |table: &Option<Arc<Table>>| table.as_ref().map(|table| table.name.to_string());
         let matches = match_tables(&schema(old), &schema(new));
         matches
             .iter()

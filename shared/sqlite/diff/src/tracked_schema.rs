@@ -227,7 +227,7 @@ fn shared_root(row: &SchemaRow, schema: &Schema, other: i64) -> FormatError {
         .map_or("another object", |row| &row.name);
     let reason = format!("it shares root page {} with {other}", row.root);
     FormatError::Schema {
-        table: row.name.clone(),
+        table: row.name.to_string(),
         reason,
     }
 }
@@ -241,7 +241,7 @@ pub(crate) fn check_root(db: &Database<'_>, table: &Table) -> Result<(), FormatE
             table.root
         );
         return Err(FormatError::Schema {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             reason,
         });
     }

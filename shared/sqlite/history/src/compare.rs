@@ -58,7 +58,7 @@ pub(crate) fn derive_changesets(
     let filter: TableFilter<'_> = &mut |table, extent| {
         let is_wanted = wanted(entry.version, table, extent);
         if !is_wanted {
-            left_out.push(table.name.clone());
+            left_out.push(table.name.to_string());
         }
         is_wanted
     };

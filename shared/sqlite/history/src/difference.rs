@@ -7,6 +7,7 @@ use maniac_changeset::{Item, Reader};
 use maniac_diff::{
     DiffError, Readable, TableFilter, Tracker, Trees, changed_rows, resolve_references,
 };
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Selection};
 use maniac_store::{EntryKind, Snapshot};
 
@@ -58,7 +59,7 @@ pub fn table_difference(
     let pages = from.differing_pages(to)?;
     let list = || {
         let tracker = Tracker::with_selection(from, selection)?;
-        let is_wanted: TableFilter<'_> = &mut |other, _| other.name.eq_ignore_ascii_case(table);
+        let is_wanted: TableFilter<'_> = &mut |other, _| other.name == table;
         list_rows(tracker, [from, to], &pages, Some(is_wanted))
     };
     let (_, rows) = list().map_err(|source| HistoryError::Diff {
@@ -150,7 +151,7 @@ fn logged(from: &Snapshot, to: &Snapshot) -> Option<(Vec<u8>, Vec<u8>)> {
 pub fn difference_rows(
     from: &Snapshot,
     to: &Snapshot,
-    only: Option<String>,
+    only: Option<Name>,
 ) -> Result<impl Iterator<Item = Result<TableRow, HistoryError>> + use<>, HistoryError> {
     let (of_schema, of_tables) = difference_in_pieces(from, to)?;
     let version = to.version();
@@ -177,10 +178,7 @@ pub fn difference_rows(
         _ => Vec::new(),
     };
 
-    settings.retain(|row| {
-        only.as_ref()
-            .is_none_or(|only| only.eq_ignore_ascii_case(&row.table))
-    });
+    settings.retain(|row| only.as_ref().is_none_or(|only| *only == row.table));
     let of_schema = Pieces::Whole(of_schema).rows(version, schema.clone(), only.clone());
     let of_tables = of_tables.rows(version, schema, only);
     Ok(of_schema

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use maniac_base::{Value, Version};
 use maniac_diff::{DiffError, Readable, Trees, UnreadableTable};
+use maniac_sql::Name;
 use maniac_sqlite_format::{Selection, Table};
 use maniac_store::{Entry, Snapshot, Unreadable};
 
@@ -34,7 +35,7 @@ struct Gap {
     /// The version up to which the table's changes were reported. Its leaves were not checked.
     since: Version,
     /// The table's name at that version, if it existed.
-    was: Option<String>,
+    was: Option<Name>,
     now: UnreadableTable,
 }
 
@@ -43,11 +44,14 @@ impl Gap {
     fn report(&self) -> Unreadable {
         let Gap { was, now, .. } = self;
         let mut names = [&now.name].into_iter().chain(was);
-        let name = names.find(|name| !name.is_empty()).cloned();
+        let name = names.find(|name| !name.is_empty()).map(Name::to_string);
         // An invalid row of the schema may have no name.
         let table = name.unwrap_or_else(|| format!("row {} of sqlite_schema", now.rowid));
         Unreadable {
-            was: was.clone().filter(|was| *was != table),
+            was: was
+                .as_ref()
+                .map(Name::to_string)
+                .filter(|was| *was != table),
             table: Some(table),
             reason: now.reason.clone(),
         }
@@ -190,9 +194,8 @@ impl GapReader<'_> {
                 let Some((rowid, name)) = table else {
                     return Ok(version);
                 };
-                let is_same_table = |other: &UnreadableTable| {
-                    other.rowid == rowid || other.name.eq_ignore_ascii_case(name)
-                };
+                let is_same_table =
+                    |other: &UnreadableTable| other.rowid == rowid || other.name == name;
                 let is_unreadable = side.readable.unreadable().iter().any(is_same_table);
                 if !is_unreadable && self.fault(&side, find_table(&side, rowid, name))?.is_none() {
                     return Ok(version);
@@ -459,11 +462,7 @@ impl GapReader<'_> {
 fn find_table<'s>(side: &'s ReadableVersion, rowid: i64, name: &str) -> Option<&'s Arc<Table>> {
     let tables = &side.readable.schema().tables;
     let by_rowid = tables.iter().find(|table| table.schema_rowid == rowid);
-    by_rowid.or_else(|| {
-        tables
-            .iter()
-            .find(|table| table.name.eq_ignore_ascii_case(name))
-    })
+    by_rowid.or_else(|| tables.iter().find(|table| table.name == name))
 }
 
 /// Returns a JSON object with the reason why a table is unreadable, and its former name if any.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Kind, Version};
 use maniac_changeset::Op;
 use maniac_diff::{DiffError, TableFilter, Tracker, match_tables};
+use maniac_sql::Name;
 use maniac_store::{Entry, Snapshot, Store};
 
 use crate::compare::list_rows;
@@ -42,7 +43,7 @@ pub(crate) type Summaries = Box<dyn Iterator<Item = Result<Summary, HistoryError
 pub(crate) struct LogSearch {
     store: Arc<Store>,
     branch: BranchId,
-    table: Option<String>,
+    table: Option<Name>,
     /// Lower-case names of operations. An empty list admits all.
     operations: Vec<String>,
 }
@@ -52,7 +53,7 @@ impl LogSearch {
     pub(crate) fn new(
         store: &Arc<Store>,
         branch: BranchId,
-        table: Option<String>,
+        table: Option<Name>,
         operations: Option<&str>,
     ) -> Result<LogSearch, HistoryError> {
         let names = operations.into_iter().flat_map(|list| list.split(','));
@@ -172,9 +173,7 @@ impl LogSearch {
     }
 
     fn has_table(&self, name: &str) -> bool {
-        self.table
-            .as_ref()
-            .is_none_or(|table| table.eq_ignore_ascii_case(name))
+        self.table.as_ref().is_none_or(|table| table == name)
     }
 
     fn has_operation(&self, name: &str) -> bool {
@@ -221,14 +220,15 @@ impl LogSearch {
         let pairs = match_tables(&*sound_schema_of(before)?, &*sound_schema_of(after)?);
         let mut tables: Vec<_> = pairs
             .into_iter()
-            .filter_map(|pair| Some(pair.old.and(pair.new)?.name.clone()))
+            .filter_map(|pair| Some(pair.old.and(pair.new)?.name.to_string()))
             .collect();
         tables.retain(|table| self.has_table(table));
         if tables.is_empty() || self.operations == ["schema"] {
             return Ok(());
         }
 
-        let is_wanted: TableFilter<'_> = &mut |table, _| tables.contains(&table.name);
+        let is_wanted: TableFilter<'_> =
+            &mut |table, _| tables.iter().any(|name| table.name.is_spelled(name));
         let diff_error = |source: DiffError| HistoryError::Diff {
             version: entry.version,
             source,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_changeset::{ChangesetError, Item, Reader, Target};
 use maniac_diff::RowList;
+use maniac_sql::Name;
 use maniac_sqlite_format::Schema;
 use maniac_store::Snapshot;
 
@@ -58,16 +59,8 @@ impl Pieces {
     }
 
     /// Decodes the rows of all tables or `only` of one. `schema` belongs to `version`.
-    pub fn rows(
-        mut self,
-        version: Version,
-        schema: Arc<Schema>,
-        only: Option<String>,
-    ) -> PieceRows {
-        self.narrow(|name| {
-            only.as_ref()
-                .is_none_or(|only| only.eq_ignore_ascii_case(name))
-        });
+    pub fn rows(mut self, version: Version, schema: Arc<Schema>, only: Option<Name>) -> PieceRows {
+        self.narrow(|name| only.as_ref().is_none_or(|only| only == name));
         PieceRows {
             pieces: self,
             rows: TableRows::new(Vec::new(), schema, only),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_diff::match_tables;
+use maniac_sql::Name;
 use maniac_sqlite_format::Schema;
 use maniac_store::{Snapshot, StoreError};
 
@@ -20,9 +21,9 @@ const MAX_MERGE_DEPTH: u32 = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableRename {
     /// The earlier name, which no table has in the later snapshot.
-    pub from: String,
+    pub from: Name,
     /// The later name.
-    pub to: String,
+    pub to: Name,
 }
 
 /// Returns the tables of `before` that `after` has under other names, as far as the retained
@@ -90,7 +91,7 @@ fn trace(
         // A name stays in the trace while its table is missing, because a migration may drop a
         // table and then give its name to the replacement.
         for table in &mut tables {
-            let is_of_table = |rename: &&TableRename| rename.from.eq_ignore_ascii_case(&table.to);
+            let is_of_table = |rename: &&TableRename| rename.from == table.to;
             if let Some(rename) = renames.iter().find(is_of_table) {
                 table.to.clone_from(&rename.to);
             }
@@ -129,10 +130,12 @@ fn renames_in_change(
     let mut created = Vec::new();
     for pair in match_tables(&before.schema, &after.schema) {
         match (pair.old, pair.new) {
-            (Some(old), Some(new)) if old.name != new.name => renames.push(TableRename {
-                from: old.name.clone(),
-                to: new.name.clone(),
-            }),
+            (Some(old), Some(new)) if !old.name.is_spelled(&new.name) => {
+                renames.push(TableRename {
+                    from: old.name.clone(),
+                    to: new.name.clone(),
+                })
+            }
             (Some(old), None) => dropped.push(old.name.clone()),
             (None, Some(new)) => created.push(new.name.clone()),
             _ => {}
@@ -144,7 +147,9 @@ fn renames_in_change(
 
     // A merge may carry out the rename of its source by dropping the table and creating another.
     for rename in renames_of_merged_branch(before, after, depth)? {
-        if dropped.contains(&rename.from) && created.contains(&rename.to) {
+        if dropped.iter().any(|name| name.is_spelled(&rename.from))
+            && created.iter().any(|name| name.is_spelled(&rename.to))
+        {
             renames.push(rename);
         }
     }

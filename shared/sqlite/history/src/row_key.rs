@@ -4,6 +4,7 @@ use std::fmt;
 
 use maniac_base::Value;
 use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target};
+use maniac_sql::Name;
 use maniac_sqlite_format::{Affinity, KeyForm, Table};
 use serde_json::Value as Json;
 
@@ -42,11 +43,12 @@ impl RowKey {
             .key_columns()
             .into_iter()
             .map(|index| &table.columns[index]);
+        let rowid = Name::from(ROWID_COLUMN);
         let columns: Vec<_> = if null_key || table.key.is_empty() {
-            vec![(ROWID_COLUMN, Affinity::Integer)]
+            vec![(&rowid, Affinity::Integer)]
         } else {
             declared
-                .map(|column| (column.name.as_str(), column.affinity))
+                .map(|column| (&column.name, column.affinity))
                 .collect()
         };
 
@@ -54,10 +56,10 @@ impl RowKey {
             Json::Array(values) => values.iter().map(value).collect(),
             Json::Object(members) if members.len() != columns.len() => None,
             Json::Object(members) => {
-                let member = |name| {
+                let member = |name: &Name| {
                     members
                         .iter()
-                        .find(|(member_name, _)| member_name.eq_ignore_ascii_case(name))
+                        .find(|(member_name, _)| *name == **member_name)
                 };
                 columns
                     .iter()
@@ -74,11 +76,11 @@ impl RowKey {
         let Some(values) = values.filter(|values| values.len() == columns.len()) else {
             let columns = columns
                 .iter()
-                .map(|(name, _)| *name)
+                .map(|(name, _)| name.as_str())
                 .collect::<Vec<_>>()
                 .join(", ");
             return Err(HistoryError::BadKey {
-                table: table.name.clone(),
+                table: table.name.to_string(),
                 columns,
             });
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use maniac_base::Value;
 use maniac_changeset::{Item, Op, ROWID_COLUMN, Reader, Target};
 use maniac_diff::{TableMatch, match_tables, referenced_tables};
+use maniac_sql::Name;
 use maniac_sqlite_format::{
     Collation, Database, FormatError, RecordFields, RowLayout, Rows, Schema, Selection, Table,
     full_payload,
@@ -21,7 +22,7 @@ pub(crate) type Values = Vec<Option<Value<'static>>>;
 
 /// A row, by the name of its table and its key.
 pub(crate) struct RowProbe {
-    pub table: String,
+    pub table: Name,
     /// The key, as the user has written it.
     text: String,
     /// The parsed `text`, once a definition of the table has been seen.
@@ -34,14 +35,14 @@ pub(crate) struct RowStep {
     pub old: Option<Values>,
     pub new: Option<Values>,
     key: RowKey,
-    shadow_of: Option<String>,
+    shadow_of: Option<Name>,
 }
 
 impl RowProbe {
     /// The key refers to the table's columns at `snapshot`, if the table exists there.
     pub(crate) fn new(
         snapshot: &Snapshot,
-        table: String,
+        table: Name,
         text: String,
     ) -> Result<RowProbe, HistoryError> {
         let key = match part_of(snapshot, [&*table])?.table(&table) {
@@ -53,7 +54,7 @@ impl RowProbe {
 
     /// Returns false if the log shows that an entry has not changed the row.
     pub(crate) fn may_change(&self, entry: &Entry) -> bool {
-        let is_table = |name: &str| name.eq_ignore_ascii_case(&self.table);
+        let is_table = |name: &str| self.table == name;
         // The entry has only the positions of its changed rows, which show the tables but not the
         // keys.
         if let Some(Ok(tables)) = entry.references.as_deref().map(referenced_tables) {
@@ -198,12 +199,12 @@ impl RowStep {
             rowid.is_none() && table.key_position(column) != 0
         });
         Some(TableRow {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             op,
             key,
             old,
             new,
-            shadow_of: self.shadow_of.clone(),
+            shadow_of: self.shadow_of.clone().map(String::from),
         })
     }
 }

@@ -44,9 +44,7 @@ impl<'a> RowStatements<'a> {
         for (_, column) in table.changeset_columns() {
             fields.push(StatementField {
                 quoted_name: quote_identifier(&column.name),
-                may_be_unique: unique
-                    .iter()
-                    .any(|word| word.eq_ignore_ascii_case(&column.name)),
+                may_be_unique: unique.iter().any(|word| column.name == *word),
             });
         }
         Ok(RowStatements {
@@ -106,7 +104,7 @@ impl<'a> RowStatements<'a> {
             null_key: !self.table.without_rowid,
         };
         let missing = || HistoryError::NoSuchRow {
-            table: self.table.name.clone(),
+            table: self.table.name.to_string(),
             version: self.to.version(),
         };
         let row = read_row(self.to, self.schema, self.table, &key)?.ok_or_else(missing)?;
@@ -158,16 +156,13 @@ fn rowid_name(table: &Table) -> Result<Sql, HistoryError> {
         return Ok(quote_identifier(&table.columns[alias].name));
     }
     for name in ["rowid", "_rowid_", "oid"] {
-        let is_taken = table
-            .columns
-            .iter()
-            .any(|column| column.name.eq_ignore_ascii_case(name));
+        let is_taken = table.columns.iter().any(|column| column.name == *name);
         if !is_taken {
             return Ok(Sql::new(name));
         }
     }
     Err(HistoryError::HiddenRowid {
-        table: table.name.clone(),
+        table: table.name.to_string(),
     })
 }
 
@@ -199,7 +194,7 @@ fn names_in_unique_constraints(schema: &Schema, table: &Table) -> Vec<String> {
     let indexes = schema
         .rows
         .iter()
-        .filter(|row| row.kind == "index" && row.table_name.eq_ignore_ascii_case(&table.name));
+        .filter(|row| row.kind == "index" && row.table_name == table.name);
     parts.extend(indexes.filter_map(|row| row.sql.clone()));
     // AS marks a generated column, through which a unique constraint can depend on other columns.
     parts.retain(|part| {

@@ -7,6 +7,7 @@ use maniac_changeset::{
     Change, ChangesetError, Item, NULL_KEY_PREFIX, Op, ROWID_COLUMN, Reader, Record, TableHeader,
     Target,
 };
+use maniac_sql::Name;
 use maniac_sqlite_format::{
     Database, FormatError, KeyForm, Rows, Schema, Selection, Table, TableKind,
 };
@@ -38,7 +39,7 @@ pub struct TableRows {
     /// The schema that the changeset was written under.
     schema: Arc<Schema>,
     /// If set, the rows of other tables are skipped.
-    only: Option<String>,
+    only: Option<Name>,
     /// The offset of the next item in `changeset`.
     at: usize,
     table: Option<CurrentTable>,
@@ -56,7 +57,7 @@ struct CurrentTable {
 
 impl TableRows {
     /// Creates an iterator over a changeset of `schema`, for all tables or `only` for one.
-    pub fn new(changeset: Vec<u8>, schema: Arc<Schema>, only: Option<String>) -> TableRows {
+    pub fn new(changeset: Vec<u8>, schema: Arc<Schema>, only: Option<Name>) -> TableRows {
         TableRows {
             changeset,
             schema,
@@ -89,11 +90,8 @@ impl TableRows {
                         header: start,
                         name: name.to_owned(),
                         columns: columns(&self.schema, &header),
-                        shadow_of: shadow_of(&self.schema, name),
-                        wanted: self
-                            .only
-                            .as_ref()
-                            .is_none_or(|only| only.eq_ignore_ascii_case(name)),
+                        shadow_of: shadow_of(&self.schema, name).map(String::from),
+                        wanted: self.only.as_ref().is_none_or(|only| only == name),
                     });
                 }
                 Item::Change(change) => {
@@ -143,7 +141,7 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
         let declared = table
             .iter()
             .flat_map(|table| table.changeset_columns())
-            .map(|(_, column)| column.name.clone());
+            .map(|(_, column)| column.name.to_string());
         rowid.into_iter().chain(declared).collect()
     };
     for n in names.len()..header.columns() {
@@ -153,7 +151,7 @@ pub fn columns(schema: &Schema, header: &TableHeader<'_>) -> Vec<String> {
 }
 
 /// Returns the virtual table whose content `table` stores, if any.
-pub(crate) fn shadow_of(schema: &Schema, table: &str) -> Option<String> {
+pub(crate) fn shadow_of(schema: &Schema, table: &str) -> Option<Name> {
     match &schema.table(table)?.kind {
         TableKind::Shadow { of } => Some(of.clone()),
         _ => None,

@@ -40,11 +40,11 @@ pub(crate) fn schema_diff(
 ) -> Vec<u8> {
     let mut unmatched: HashMap<_, _> = before
         .iter()
-        .map(|row| ((&row.kind, &row.name), &**row))
+        .map(|row| ((&row.kind, row.name.as_str()), &**row))
         .collect();
     let by_name: Vec<_> = after
         .iter()
-        .map(|row| (unmatched.remove(&(&row.kind, &row.name)), &**row))
+        .map(|row| (unmatched.remove(&(&row.kind, row.name.as_str())), &**row))
         .collect();
 
     // A renamed object keeps its rowid, so match the remaining objects by that.
@@ -55,7 +55,9 @@ pub(crate) fn schema_diff(
     let mut changes = Vec::new();
     for (old, new) in by_name {
         let old = match old {
-            Some(old) if old.table_name == new.table_name && old.sql == new.sql => continue,
+            Some(old) if old.table_name.is_spelled(&new.table_name) && old.sql == new.sql => {
+                continue;
+            }
             Some(old) => Some(old),
             None => dropped.remove(&new.rowid),
         };

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
 use maniac_diff::changed_rows;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Database, Schema};
 use maniac_store::{Entry, Header, Snapshot, Store, StoreError};
 use parking_lot::Mutex;
@@ -161,7 +162,7 @@ impl Stream {
         &self,
         at: Version,
         changeset: Vec<u8>,
-        only: Option<String>,
+        only: Option<Name>,
     ) -> Result<TableRows, HistoryError> {
         let schema = if changeset.is_empty() {
             Arc::default()

@@ -87,9 +87,7 @@ impl<'t> StatementText<'t> {
             Some("it is more than one statement")
         } else if !has(&["FROM"]) {
             Some("it reads no table")
-        } else if has_pair(|name, next| {
-            next.is_sign("(") && name.unquoted().to_ascii_lowercase().starts_with("maniac_")
-        }) {
+        } else if has_pair(|name, next| next.is_sign("(") && name.name().has_prefix("maniac_")) {
             Some("it calls a function of Maniac")
         } else if self.hint() == Some(Engine::Store) {
             Some("a hint asks for the store")
@@ -102,7 +100,7 @@ impl<'t> StatementText<'t> {
     pub fn mentions(&self, name: &str) -> bool {
         self.tokens
             .iter()
-            .any(|token| token.can_be_name() && token.unquoted().eq_ignore_ascii_case(name))
+            .any(|token| token.can_be_name() && token.name() == name)
     }
 
     /// Returns a hash that is equal for statements that differ only in literals and comments.

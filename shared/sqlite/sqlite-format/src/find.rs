@@ -48,7 +48,7 @@ impl<'s> Database<'s> {
 
         // Find the key in its index, and then the row by the rowid with which the entry ends.
         let no_index = || FormatError::Schema {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             reason: "its key has no index".into(),
         };
         let index = schema.key_index(table).ok_or_else(no_index)?;

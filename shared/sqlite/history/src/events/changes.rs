@@ -160,7 +160,7 @@ impl Changes {
                         scans.push(ChangeSource::Scan(
                             TableScan::new(&after, new, "c").except(before, old),
                         ));
-                        skipped.push(new.definition.name.clone());
+                        skipped.push(new.definition.name.to_string());
                     }
                     continue;
                 }
@@ -171,7 +171,7 @@ impl Changes {
                 if let Some(new) = &new {
                     definitions.push(schema_change(new, new.defined(None)));
                     scans.push(ChangeSource::Scan(TableScan::new(&after, new, "c")));
-                    skipped.push(new.definition.name.clone());
+                    skipped.push(new.definition.name.to_string());
                 }
             }
         }

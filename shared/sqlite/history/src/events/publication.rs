@@ -199,7 +199,7 @@ impl Publication {
     /// Returns the form of a table's events, or `None` if the table is not published.
     pub(crate) fn table(&mut self, table: &Arc<Table>) -> Option<Arc<EventTable>> {
         // The cached form is valid only for the same definition of the table.
-        if let Some(cached) = self.tables.get(&table.name)
+        if let Some(cached) = self.tables.get(table.name.as_str())
             && Arc::ptr_eq(&cached.definition, table)
         {
             return Some(cached.clone());
@@ -208,7 +208,8 @@ impl Publication {
             return None;
         }
         let published = self.describe(table)?;
-        self.tables.insert(table.name.clone(), published.clone());
+        self.tables
+            .insert(table.name.to_string(), published.clone());
         Some(published)
     }
 }

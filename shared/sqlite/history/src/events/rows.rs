@@ -166,7 +166,9 @@ impl ChangesetRows {
                         .table(name)
                         .ok_or_else(|| mismatch("the schema lacks the table"))?;
                     let section = match publication.table(table) {
-                        Some(published) if !self.skipped.contains(&table.name) => {
+                        Some(published)
+                            if !self.skipped.iter().any(|name| table.name.is_spelled(name)) =>
+                        {
                             // Rows without a declared key, or with NULL in it, are identified by
                             // their rowid.
                             let has_rowid = null_key || published.key.is_empty();

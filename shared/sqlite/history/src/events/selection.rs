@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use maniac_base::checksum;
+use maniac_sql::Name;
 
 /// The hexadecimal digits of a name's hash.
 const DIGITS: usize = 12;
@@ -15,7 +16,7 @@ const DIGITS: usize = 12;
 pub(crate) struct TableSelection(BTreeSet<u64>);
 
 fn hash(name: &str) -> u64 {
-    checksum(name.to_ascii_lowercase().as_bytes()) % (1 << (4 * DIGITS))
+    checksum(Name::from(name).folded().as_bytes()) % (1 << (4 * DIGITS))
 }
 
 impl TableSelection {

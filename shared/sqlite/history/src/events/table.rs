@@ -60,11 +60,7 @@ fn topic(prefix: &str, table: &str) -> String {
 /// Returns a JSON string that starts with `name` and differs from all column names.
 fn unused_name(table: &Table, name: &str) -> String {
     let mut name = name.to_owned();
-    while table
-        .columns
-        .iter()
-        .any(|column| column.name.eq_ignore_ascii_case(&name))
-    {
+    while table.columns.iter().any(|column| column.name == name) {
         name.push('_');
     }
     quoted(&name)
@@ -172,11 +168,11 @@ impl EventTable {
                 .first()
                 .and_then(|index| self.definition.changeset_columns().nth(*index))
         {
-            let table = self.definition.name.clone();
+            let table = self.definition.name.to_string();
             let declared = column.declared_type.clone();
             return Err(HistoryError::EventMismatch {
                 table,
-                column: column.name.clone(),
+                column: column.name.to_string(),
                 declared,
             });
         }

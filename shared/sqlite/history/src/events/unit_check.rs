@@ -69,8 +69,8 @@ impl UnitCheck {
             .nth(table.guessed_times[mixed])
         {
             Some((_, column)) => Err(HistoryError::EventTimeUnit {
-                table: table.definition.name.clone(),
-                column: column.name.clone(),
+                table: table.definition.name.to_string(),
+                column: column.name.to_string(),
             }),
             None => Ok(()),
         }

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
+use maniac_sql::Name;
 use maniac_store::{Entry, Store, Unreadable, VersionRef};
 
 use super::{Field, Point, Relation, Row, Rows, Type};
@@ -39,7 +40,7 @@ pub struct ChangesOf {
     /// Further bounds on the versions: the first is exclusive, and the second inclusive.
     pub within: (Option<Version>, Option<Version>),
     /// If set, only this table's changes are returned.
-    pub table: Option<String>,
+    pub table: Option<Name>,
 }
 
 /// Returns the row changes of a branch, with the column names that applied at each version.
@@ -79,7 +80,7 @@ pub fn changes(store: &Arc<Store>, branch: BranchId, of: ChangesOf) -> Result<Ro
 struct Changes {
     reader: StreamReader,
     to: Version,
-    table: Option<String>,
+    table: Option<Name>,
     current: Option<CurrentTransaction>,
     /// The pending reports of the current transaction's unreadable tables.
     unreadable: VecDeque<Row>,
@@ -161,9 +162,9 @@ pub(super) fn changed(version: Version, time_ms: i64, row: TableRow) -> Row {
 
 /// Returns true if the report concerns the table that was asked for. An unreadable database
 /// concerns all.
-fn is_asked(asked: &Option<String>, unreadable: &Unreadable) -> bool {
+fn is_asked(asked: &Option<Name>, unreadable: &Unreadable) -> bool {
     match (asked, &unreadable.table) {
-        (Some(asked), Some(table)) => asked.eq_ignore_ascii_case(table),
+        (Some(asked), Some(table)) => asked == table,
         _ => true,
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
+use maniac_sql::Name;
 use maniac_store::{RESERVED_PREFIX, Snapshot, Store, VersionRef};
 
 use super::{Field, Relation, Row, Rows, Type};
@@ -112,7 +113,7 @@ impl Point {
 ///
 /// # Errors
 /// `NoSuchTable` if neither snapshot has the table. Also fails if a snapshot is unreadable.
-pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows, HistoryError> {
+pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<Name>) -> Result<Rows, HistoryError> {
     let version = to.version();
     let mut rows = difference_rows(from, to, only.clone())?.peekable();
     // An empty result may be due to a misspelled table, so check its name only then.
@@ -122,7 +123,7 @@ pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows
         && !has_table(from, &name)?
     {
         return Err(HistoryError::NoSuchTable {
-            name,
+            name: name.into(),
             from: from.version(),
             to: version,
         });
@@ -137,7 +138,7 @@ pub fn diff(from: &Snapshot, to: &Snapshot, only: Option<String>) -> Result<Rows
 pub fn row_diff(
     from: &Snapshot,
     to: &Snapshot,
-    table: Option<String>,
+    table: Option<Name>,
     key: String,
 ) -> Result<Rows, HistoryError> {
     let table = table.ok_or(HistoryError::BadFilter("a key needs a table"))?;
@@ -146,7 +147,7 @@ pub fn row_diff(
         // `change` is `None` if the row is the same in both snapshots.
         Some(step) => Ok(Box::new(step.change().map(fields).into_iter().map(Ok))),
         None => Err(HistoryError::NoSuchTable {
-            name: probe.table,
+            name: probe.table.into(),
             from: from.version(),
             to: to.version(),
         }),
@@ -172,13 +173,13 @@ fn fields(row: TableRow) -> Row {
     ]
 }
 
-fn has_table(snapshot: &Snapshot, name: &str) -> Result<bool, HistoryError> {
+fn has_table(snapshot: &Snapshot, name: &Name) -> Result<bool, HistoryError> {
     // A diff reports the schema, the header and the counters under names with SQLite's own prefix,
     // so those always count as tables.
-    let is_internal = name.to_ascii_lowercase().starts_with("sqlite_");
+    let is_internal = name.has_prefix("sqlite_");
     Ok(is_internal
         || sound_schema_of(snapshot)?
             .rows
             .iter()
-            .any(|row| row.name.eq_ignore_ascii_case(name)))
+            .any(|row| row.name == *name))
 }

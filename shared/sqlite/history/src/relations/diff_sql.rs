@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashSet};
 use maniac_base::{PageError, PageNo, PageSource, Value};
 use maniac_changeset::{Item, Reader};
 use maniac_diff::{TableFilter, Tracker};
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::{Schema, SchemaRow, Selection, quote_identifier, tokens};
 use maniac_store::Snapshot;
 
@@ -33,11 +33,7 @@ pub const DIFF_SQL: Relation = Relation {
 ///
 /// # Errors
 /// `NoSuchTable` if neither snapshot has the table. Also fails if a snapshot is unreadable.
-pub fn diff_sql(
-    from: &Snapshot,
-    to: &Snapshot,
-    only: Option<String>,
-) -> Result<Rows, HistoryError> {
+pub fn diff_sql(from: &Snapshot, to: &Snapshot, only: Option<Name>) -> Result<Rows, HistoryError> {
     let older = schema_of(from)?;
     let newer = schema_of(to)?;
     let old = objects(&older, only.as_deref());
@@ -47,7 +43,7 @@ pub fn diff_sql(
         && new.is_empty()
     {
         return Err(HistoryError::NoSuchTable {
-            name: name.clone(),
+            name: name.to_string(),
             from: from.version(),
             to: to.version(),
         });
@@ -63,7 +59,7 @@ pub fn diff_sql(
     let mut kept = HashSet::new();
     let mut created = HashSet::new();
     for row in new.iter().filter(|row| is_relation(row)) {
-        let name = row.name.to_ascii_lowercase();
+        let name = row.name.clone();
         if common.contains(&row.sql) {
             kept.insert(name);
         } else {
@@ -72,9 +68,8 @@ pub fn diff_sql(
     }
 
     // List the changed rows of the kept tables, and all rows of the created ones.
-    let list = |source: &dyn PageSource, pages: &[PageNo], tables: &HashSet<String>| {
-        let is_wanted: TableFilter<'_> =
-            &mut |table, _| tables.contains(&table.name.to_ascii_lowercase());
+    let list = |source: &dyn PageSource, pages: &[PageNo], tables: &HashSet<Name>| {
+        let is_wanted: TableFilter<'_> = &mut |table, _| tables.contains(&table.name);
         // `ByRowid` keys the changes by rowid, so that the copy gets the same rowids.
         let listed = Tracker::with_selection(source, Selection::ByRowid).and_then(|tracker| {
             tracker.list_rows(source, &ScannedSnapshot::new(to), pages, Some(is_wanted))
@@ -99,17 +94,17 @@ pub fn diff_sql(
     };
     let written: HashSet<_> = changes
         .counts()
-        .map(|(table, _)| table.to_ascii_lowercase())
+        .map(|(table, _)| Name::from(table))
         .chain(created)
         .collect();
 
     // The triggers of a written table are dropped and created again, so that they do not fire.
     // Indexes and triggers must also be created again if their table is.
     let is_replaced = |row: &&SchemaRow| {
-        let table = row.table_name.to_ascii_lowercase();
+        let table = &row.table_name;
         !common.contains(&row.sql)
-            || !kept.contains(&table)
-            || (row.kind == "trigger" && written.contains(&table))
+            || !kept.contains(table)
+            || (row.kind == "trigger" && written.contains(table))
     };
     let replaced = |rows: Vec<_>| -> (Vec<_>, Vec<_>) {
         rows.into_iter()
@@ -161,9 +156,8 @@ pub fn diff_sql(
 
 /// Returns the application's objects, or `only` those of one table and its shadow tables.
 fn objects<'s>(schema: &'s Schema, only: Option<&str>) -> Vec<&'s SchemaRow> {
-    let belongs = |table: &str, only: &str| {
-        table.eq_ignore_ascii_case(only)
-            || shadow_of(schema, table).is_some_and(|of| of.eq_ignore_ascii_case(only))
+    let belongs = |table: &Name, only: &str| {
+        table == only || shadow_of(schema, table).is_some_and(|of| of == only)
     };
     let rows = schema
         .rows
@@ -223,7 +217,7 @@ fn create_object(row: &SchemaRow) -> Vec<Sql> {
 }
 
 /// Sets the counters of the `written` tables, and if `is_whole` also the other changed settings.
-fn settings(old: &Settings, new: &Settings, written: &HashSet<String>, is_whole: bool) -> Vec<Sql> {
+fn settings(old: &Settings, new: &Settings, written: &HashSet<Name>, is_whole: bool) -> Vec<Sql> {
     let header = new
         .header
         .iter()
@@ -235,8 +229,7 @@ fn settings(old: &Settings, new: &Settings, written: &HashSet<String>, is_whole:
     for table in tables {
         let name = text(table);
         let counter = new.sequences.get(table);
-        if written.contains(&table.to_ascii_lowercase())
-            || (is_whole && old.sequences.get(table) != counter)
+        if written.contains(&Name::from(table)) || (is_whole && old.sequences.get(table) != counter)
         {
             statements.push(sql!("DELETE FROM sqlite_sequence WHERE name = {name};"));
             if let Some(counter) = counter {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, Value, Version};
+use maniac_sql::Name;
 use maniac_store::{EntryKind, Store, StoreError, VersionRef};
 use serde_json::json;
 
@@ -37,7 +38,7 @@ pub const LOG: Relation = Relation {
 #[derive(Clone, Debug, Default)]
 pub struct LogOf {
     /// A table whose rows or schema objects have changed.
-    pub table: Option<String>,
+    pub table: Option<Name>,
     /// The [key](crate::RowKey) of a changed row of that table.
     pub key: Option<String>,
     /// The kinds of that change, separated by commas: `insert`, `update`, `delete` or `schema`.

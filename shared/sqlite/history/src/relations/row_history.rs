@@ -3,6 +3,7 @@
 //! A [`RowProbe`] looks the row up in each pair of snapshots.
 
 use maniac_base::Version;
+use maniac_sql::Name;
 use maniac_store::{Snapshot, StoreError};
 
 use super::changes::{CHANGES, changed};
@@ -40,7 +41,7 @@ const MAX_SPAN: u64 = 1 << 16;
 /// `BadKey` if the key does not fit the table. Also fails if the table or the log is unreadable.
 pub fn row_history(
     at: &Snapshot,
-    table: String,
+    table: Name,
     key: String,
     after: Version,
 ) -> Result<Rows, HistoryError> {
@@ -66,7 +67,7 @@ pub fn row_history(
 ///
 /// # Errors
 /// `NoSuchRow` if the snapshot lacks the row. Also fails like [`row_history`].
-pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryError> {
+pub fn blame(at: &Snapshot, table: Name, key: String) -> Result<Rows, HistoryError> {
     let mut probe = RowProbe::new(at, table, key)?;
     // Comparing the snapshot with itself reads the row.
     let Some((table, values)) = probe
@@ -74,7 +75,7 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
         .and_then(|step| step.tables.new.zip(step.new))
     else {
         return Err(HistoryError::NoSuchRow {
-            table: probe.table,
+            table: probe.table.into(),
             version: at.version(),
         });
     };
@@ -87,7 +88,7 @@ pub fn blame(at: &Snapshot, table: String, key: String) -> Result<Rows, HistoryE
         push_exact(&mut json, value);
         pending.push((rows.len(), index));
         rows.push(vec![
-            Field::text(&column.name),
+            Field::text(column.name.as_str()),
             Field::Null,
             Field::Null,
             Field::Text(json),
@@ -186,7 +187,7 @@ impl Trail {
 
             // The table was renamed, so the older candidates must be chosen again, by its old name.
             if let Some(old) = &step.tables.old
-                && !old.name.eq_ignore_ascii_case(&self.probe.table)
+                && old.name != self.probe.table
             {
                 self.probe.table = old.name.clone();
                 self.up_to = base;

@@ -46,7 +46,7 @@ pub fn tables(schema: &Schema) -> Rows {
 fn columns(table: &Table) -> Vec<Row> {
     let row = |column: &str, position: Field, declared: String, key: Field| {
         vec![
-            Field::text(&table.name),
+            Field::text(table.name.as_str()),
             Field::text(column),
             position,
             Field::Text(declared),

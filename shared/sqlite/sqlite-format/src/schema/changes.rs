@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use maniac_sql::Name;
+
 use super::read::{Module, Modules, row_at, table};
 use super::{Schema, SchemaRow, Table, TableKind};
 use crate::{Database, FormatError};
@@ -123,13 +125,12 @@ impl Schema {
         Ok(schema)
     }
 
-    /// Returns the modules of this schema's virtual tables, by the tables' names in lower case.
+    /// Returns the modules of this schema's virtual tables, by the tables' names.
     fn modules(&self) -> Modules {
         let module = |table: &Arc<Table>| match &table.kind {
-            TableKind::Virtual { module } => Some((
-                table.name.to_ascii_lowercase(),
-                Module::new(module.clone(), &table.sql),
-            )),
+            TableKind::Virtual { module } => {
+                Some((table.name.clone(), Module::new(module.clone(), &table.sql)))
+            }
             _ => None,
         };
         self.tables.iter().filter_map(module).collect()
@@ -137,9 +138,9 @@ impl Schema {
 }
 
 /// Returns true if `name` starts with the virtual table name `of` and an underscore.
-fn may_be_shadow(name: &str, of: &str) -> bool {
+fn may_be_shadow(name: &str, of: &Name) -> bool {
     name.split_at_checked(of.len())
-        .is_some_and(|(start, end)| start.eq_ignore_ascii_case(of) && end.starts_with('_'))
+        .is_some_and(|(start, end)| of == start && end.starts_with('_'))
 }
 
 /// Applies changes to a list that is sorted by rowid.

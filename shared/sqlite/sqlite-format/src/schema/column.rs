@@ -1,6 +1,7 @@
 //! The columns of tables and keys.
 
 use maniac_base::Value;
+use maniac_sql::Name;
 
 use super::affinity::Affinity;
 
@@ -57,11 +58,11 @@ impl Collation {
     }
 }
 
-/// The definition of a table column.
-#[derive(Clone, Debug, PartialEq)]
+/// The definition of a table column. Equal definitions also spell the name alike.
+#[derive(Clone, Debug)]
 pub struct Column {
     /// The name, without quotes.
-    pub name: String,
+    pub name: Name,
     /// The type as written, without quotes. It is empty if none was declared.
     pub declared_type: String,
     /// The type affinity.
@@ -76,6 +77,29 @@ pub struct Column {
     pub collation: Collation,
     /// Whether the column is generated.
     pub generated: Generated,
+}
+
+impl PartialEq for Column {
+    fn eq(&self, other: &Column) -> bool {
+        let Column {
+            name,
+            declared_type,
+            affinity,
+            not_null,
+            default,
+            default_sql,
+            collation,
+            generated,
+        } = self;
+        name.is_spelled(&other.name)
+            && *declared_type == other.declared_type
+            && *affinity == other.affinity
+            && *not_null == other.not_null
+            && *default == other.default
+            && *default_sql == other.default_sql
+            && *collation == other.collation
+            && *generated == other.generated
+    }
 }
 
 impl Column {

@@ -184,7 +184,7 @@ impl<'t> Parser<'t> {
     }
 
     fn column(&mut self) -> Result<(), String> {
-        let name = self.name()?.unquoted();
+        let name = self.name()?.name();
 
         // The type is any number of names, and optionally arguments in parentheses.
         let start = self.peek().map_or(self.text.len(), |token| token.start);
@@ -379,7 +379,7 @@ impl<'t> Parser<'t> {
                 .definition
                 .columns
                 .iter()
-                .position(|column| column.name.eq_ignore_ascii_case(&name));
+                .position(|column| column.name == name);
             let column =
                 column.ok_or_else(|| format!("the key names {name}, which is not a column"))?;
             let mut part = KeyPart {

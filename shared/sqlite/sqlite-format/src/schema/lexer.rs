@@ -1,6 +1,6 @@
 //! Tokenizes schema statements, and quotes and unquotes identifiers.
 
-use maniac_sql::{Joined, Sql};
+use maniac_sql::{Joined, Name, Sql};
 
 /// The lexical class of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,11 @@ impl<'t> Token<'t> {
     /// The text without its quotes.
     pub fn unquoted(&self) -> String {
         unquote(self.text)
+    }
+
+    /// Returns the name that the token stands for, if it is read as a name.
+    pub fn name(&self) -> Name {
+        self.unquoted().into()
     }
 }
 

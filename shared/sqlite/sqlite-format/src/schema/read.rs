@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use maniac_base::{PageNo, PageSource, Value};
+use maniac_sql::Name;
 
 use super::module::ModuleCall;
 use super::row::{InvalidSchemaRow, SchemaRow};
@@ -26,8 +27,8 @@ mod column {
     pub(super) const COUNT: usize = 5;
 }
 
-/// The modules of virtual tables by the tables' names in lower case.
-pub(super) type Modules = HashMap<String, Module>;
+/// The modules of virtual tables by the tables' names.
+pub(super) type Modules = HashMap<Name, Module>;
 
 /// The module of a virtual table, which determines its shadow tables.
 pub(super) struct Module {
@@ -50,10 +51,10 @@ impl Module {
         }
     }
 
-    /// Returns the lower-case table name and the module, if the row defines a virtual table.
-    pub(crate) fn of(row: &SchemaRow) -> Option<(String, Module)> {
+    /// Returns the table name and the module, if the row defines a virtual table.
+    pub(crate) fn of(row: &SchemaRow) -> Option<(Name, Module)> {
         let module = Module::new(row.module()?, row.sql.as_deref()?);
-        Some((row.name.to_ascii_lowercase(), module))
+        Some((row.name.clone(), module))
     }
 
     /// Returns true if the virtual table has a shadow table whose name ends with `suffix`.
@@ -145,10 +146,11 @@ impl Schema {
     ) -> Result<Schema, FormatError> {
         let layout = schema_layout(db);
         let mut fields = RecordFields::default();
+        // The names are folded, so that each row can be looked up without an allocation.
         let mut names: HashSet<String> = names.into_iter().map(str::to_ascii_lowercase).collect();
         for &rowid in rowids {
             if let Some(row) = row_at(db, rowid)? {
-                names.insert(row.table_name.to_ascii_lowercase());
+                names.insert(row.table_name.folded());
             }
         }
 
@@ -258,9 +260,7 @@ impl Schema {
 
     /// Finds a table by its case-insensitive name.
     pub fn table(&self, name: &str) -> Option<&Arc<Table>> {
-        self.tables
-            .iter()
-            .find(|table| table.name.eq_ignore_ascii_case(name))
+        self.tables.iter().find(|table| table.name == name)
     }
 
     /// Returns the root page of the table's primary key index, if it has a separate one.
@@ -269,7 +269,7 @@ impl Schema {
         let row = self
             .rows
             .iter()
-            .find(|row| row.kind == "index" && row.name.eq_ignore_ascii_case(&name))?;
+            .find(|row| row.kind == "index" && row.name == name)?;
         Some(PageNo(row.root))
     }
 
@@ -290,30 +290,28 @@ pub(super) fn table(
 ) -> Result<Arc<Table>, FormatError> {
     let table = Table::from_row(row, table_kind(&row.name, modules), encoding);
     table.map(Arc::new).map_err(|reason| FormatError::Schema {
-        table: row.name.clone(),
+        table: row.name.to_string(),
         reason,
     })
 }
 
 /// Decides from a table's name whether it is virtual, internal, a shadow table or ordinary.
-fn table_kind(name: &str, modules: &Modules) -> TableKind {
-    let lower = name.to_ascii_lowercase();
-    if let Some(module) = modules.get(&lower) {
+fn table_kind(name: &Name, modules: &Modules) -> TableKind {
+    if let Some(module) = modules.get(name) {
         return TableKind::Virtual {
             module: module.name.clone(),
         };
     }
-    if lower.starts_with("sqlite_") {
+    if name.has_prefix("sqlite_") {
         return TableKind::Internal;
     }
     // The owner's name may hold underscores itself, so try each one as the separator.
-    for (i, _) in lower.match_indices('_') {
-        if let Some(module) = modules.get(&lower[..i])
-            && module.has_shadow(&lower[i + 1..])
+    for (i, _) in name.match_indices('_') {
+        let of = Name::from(&name[..i]);
+        if let Some(module) = modules.get(&of)
+            && module.has_shadow(&name.folded()[i + 1..])
         {
-            return TableKind::Shadow {
-                of: name[..i].to_string(),
-            };
+            return TableKind::Shadow { of };
         }
     }
     TableKind::Ordinary
@@ -360,7 +358,7 @@ fn schema_row(
     fields: &mut RecordFields,
 ) -> Result<SchemaRow, FormatError> {
     read_row(db, layout, cell, fields)?.map_err(|row| FormatError::Schema {
-        table: row.name,
+        table: row.name.into(),
         reason: row.reason,
     })
 }
@@ -398,7 +396,7 @@ fn read_row(
         let is_table = !["index", "view", "trigger"].contains(&kind.as_deref().unwrap_or_default());
         return Ok(Err(InvalidSchemaRow {
             rowid: cell.rowid,
-            name: name.unwrap_or_default(),
+            name: name.unwrap_or_default().into(),
             is_table,
             root,
             reason: reason.to_owned(),
@@ -407,8 +405,8 @@ fn read_row(
     Ok(Ok(SchemaRow {
         rowid: cell.rowid,
         kind: kind.unwrap_or_default(),
-        name: name.unwrap_or_default(),
-        table_name: table_name.unwrap_or_default(),
+        name: name.unwrap_or_default().into(),
+        table_name: table_name.unwrap_or_default().into(),
         root,
         sql: text(column::SQL),
     }))

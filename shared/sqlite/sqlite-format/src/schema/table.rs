@@ -1,6 +1,7 @@
 //! Table definitions and their record layout.
 
 use maniac_base::PageNo;
+use maniac_sql::Name;
 
 use super::column::{Collation, Column, Generated, KeyPart, Selection};
 use super::create_table::{parse, strict_affinity};
@@ -23,7 +24,7 @@ pub enum TableKind {
     /// for an FTS5 table `notes`.
     Shadow {
         /// The name of the virtual table.
-        of: String,
+        of: Name,
     },
     /// One of SQLite's own tables, such as `sqlite_sequence`. Its changes are not captured.
     Internal,
@@ -46,11 +47,11 @@ pub enum KeyForm {
     },
 }
 
-/// A parsed table definition.
-#[derive(Clone, Debug, PartialEq)]
+/// A parsed table definition. Equal definitions also spell their names alike.
+#[derive(Clone, Debug)]
 pub struct Table {
     /// The name, without quotes.
-    pub name: String,
+    pub name: Name,
     /// The table's rowid in `sqlite_schema`, which a rename preserves.
     pub schema_rowid: i64,
     /// The root page, or 0 for a virtual table.
@@ -74,6 +75,37 @@ pub struct Table {
     pub stored: Vec<usize>,
     /// The CREATE statement.
     pub sql: String,
+}
+
+impl PartialEq for Table {
+    fn eq(&self, other: &Table) -> bool {
+        let Table {
+            name,
+            schema_rowid,
+            root,
+            kind,
+            columns,
+            key,
+            key_index,
+            rowid_alias,
+            without_rowid,
+            strict,
+            stored,
+            sql,
+        } = self;
+        name.is_spelled(&other.name)
+            && *schema_rowid == other.schema_rowid
+            && *root == other.root
+            && *kind == other.kind
+            && *columns == other.columns
+            && *key == other.key
+            && *key_index == other.key_index
+            && *rowid_alias == other.rowid_alias
+            && *without_rowid == other.without_rowid
+            && *strict == other.strict
+            && *stored == other.stored
+            && *sql == other.sql
+    }
 }
 
 impl Table {
@@ -178,9 +210,7 @@ impl Table {
 
     /// Returns the index of the column with this case-insensitive name.
     pub fn position(&self, name: &str) -> Option<usize> {
-        self.columns
-            .iter()
-            .position(|column| column.name.eq_ignore_ascii_case(name))
+        self.columns.iter().position(|column| column.name == name)
     }
 
     /// Returns true if the table has a foreign key to the table with this name.
@@ -188,7 +218,7 @@ impl Table {
         let tokens = tokens(&self.sql).unwrap_or_default();
         tokens
             .windows(2)
-            .any(|pair| pair[0].is("references") && pair[1].unquoted().eq_ignore_ascii_case(parent))
+            .any(|pair| pair[0].is("references") && pair[1].name() == parent)
     }
 
     /// Computes `stored`: declaration order, but with the key first in a WITHOUT ROWID table.

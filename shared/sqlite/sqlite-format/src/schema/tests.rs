@@ -24,7 +24,7 @@ fn columns(sql: &str) -> Vec<(String, String)> {
     table(sql)
         .columns
         .into_iter()
-        .map(|column| (column.name, column.declared_type))
+        .map(|column| (column.name.into(), column.declared_type))
         .collect()
 }
 
