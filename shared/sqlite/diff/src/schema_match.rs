@@ -218,7 +218,7 @@ mod tests {
 
     fn schema(tables: &[(i64, &str)]) -> Schema {
         let row = |&(rowid, sql): &(i64, &str)| {
-            let name = sql.split(['(', ' ']).nth(2).unwrap_or_default().to_string();
+            let name = sql.split(['(', ' ']).nth(2).unwrap_or_default();
             let root = rowid as u32 + 1;
             SchemaRow {
                 rowid,
