@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, SourceName, Version, checksum};
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 use maniac_store::Store;
 
@@ -25,8 +26,8 @@ pub(crate) struct Publication {
     pub encoding: Encoding,
     /// The checksum of the ids of the store and of the branch.
     source: u64,
-    /// The names that the consumer asks for, sorted and in lower case. Empty for all tables.
-    requested: Vec<String>,
+    /// The names that the consumer asks for, sorted. Empty for all tables.
+    requested: Vec<Name>,
     /// The tables of the current step. They are those of a position until its step is complete.
     selection: TableSelection,
     /// The tables that events have been written for, by name.
@@ -61,13 +62,13 @@ fn default_name(source: &str, branch_name: &str) -> Result<String, HistoryError>
     Ok(name.replace(|character| !is_allowed(character), "_"))
 }
 
-/// Parses a JSON array of table names, and returns them sorted and in lower case. For `*`, it
-/// returns no names, which stands for all tables.
-fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
+/// Parses a JSON array of table names, and returns them sorted. For `*`, it returns no names, which
+/// stands for all tables.
+fn parse_tables(json: &str) -> Result<Vec<Name>, HistoryError> {
     if json == "*" {
         return Ok(Vec::new());
     }
-    let mut names = match serde_json::from_str::<Vec<String>>(json) {
+    let mut names = match serde_json::from_str::<Vec<Name>>(json) {
         Ok(names) if !names.is_empty() => names,
         _ => {
             return Err(HistoryError::BadEventOption(format!(
@@ -75,9 +76,6 @@ fn parse_tables(json: &str) -> Result<Vec<String>, HistoryError> {
             )));
         }
     };
-    for name in &mut names {
-        name.make_ascii_lowercase();
-    }
     names.sort();
     names.dedup();
     Ok(names)
@@ -166,7 +164,7 @@ impl Publication {
         version: Version,
         already_selected: &TableSelection,
     ) -> Result<(), HistoryError> {
-        let is_ordinary = |name: &&String| {
+        let is_ordinary = |name: &&Name| {
             schema
                 .table(name)
                 .is_some_and(|table| table.kind == TableKind::Ordinary)
@@ -178,7 +176,8 @@ impl Publication {
         else {
             return Ok(());
         };
-        let advice = match schema.table(name).map(|table| &table.kind) {
+        let name = name.folded();
+        let advice = match schema.table(&name).map(|table| &table.kind) {
             Some(TableKind::Virtual { .. } | TableKind::Shadow { .. }) => {
                 "virtual tables have no events, so leave it out, or read it from a mirror"
             }

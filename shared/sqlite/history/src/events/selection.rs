@@ -20,7 +20,7 @@ fn hash(name: &str) -> u64 {
 }
 
 impl TableSelection {
-    pub(crate) fn of(names: &[String]) -> TableSelection {
+    pub(crate) fn of(names: &[Name]) -> TableSelection {
         TableSelection(names.iter().map(|name| hash(name)).collect())
     }
 
