@@ -3,7 +3,7 @@
 //! The query reads `pragma_foreign_key_list`. A key that names no columns of its parent refers to
 //! the parent's primary key, whose columns are looked up by position.
 
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::quote_identifier;
 use rusqlite::Result;
 
@@ -12,12 +12,12 @@ use crate::connection::Connection;
 /// A foreign key, which need not be valid. Its names are spelled as they were declared.
 pub struct ForeignKey {
     /// The referring table.
-    pub child: String,
+    pub child: Name,
     /// The referenced table.
-    pub parent: String,
+    pub parent: Name,
     /// Each referring column, with the referenced one. That is `None` if the key refers to a
     /// primary key that the parent does not have.
-    pub columns: Vec<(String, Option<String>)>,
+    pub columns: Vec<(Name, Option<Name>)>,
     /// The action if the parent row is deleted.
     pub on_delete: ReferentialAction,
     /// The action if the referenced columns change.
@@ -68,15 +68,23 @@ impl ForeignKey {
         // Each row is one column of a key, and position 0 begins the next key.
         let mut keys: Vec<ForeignKey> = Vec::new();
         for row in query.query_map([schema], |row| row.try_into())? {
-            let (child, parent, position, on_delete, on_update, from, to): (_, _, u32, _, _, _, _) =
-                row?;
+            let (child, parent, position, on_delete, on_update, from, to): (
+                String,
+                String,
+                u32,
+                _,
+                _,
+                String,
+                Option<String>,
+            ) = row?;
             let [on_delete, on_update] = [on_delete, on_update].map(ReferentialAction::named);
+            let column = (from.into(), to.map(Name::from));
             match keys.last_mut() {
-                Some(key) if position > 0 => key.columns.push((from, to)),
+                Some(key) if position > 0 => key.columns.push(column),
                 _ => keys.push(ForeignKey {
-                    child,
-                    parent,
-                    columns: vec![(from, to)],
+                    child: child.into(),
+                    parent: parent.into(),
+                    columns: vec![column],
                     on_delete,
                     on_update,
                 }),

@@ -2,6 +2,7 @@
 //!
 //! Table definitions have their own reader in `maniac-sqlite-format`, which a commit needs.
 
+use maniac_sql::Name;
 use maniac_sqlite_format::tokens;
 use sqlite3_parser::FallibleIterator;
 use sqlite3_parser::lexer::sql::Parser;
@@ -19,11 +20,8 @@ pub fn parse_statement<'a>(arena: &'a Bump, sql: &'a str) -> Result<Option<ast::
     }
 }
 
-/// Returns a name in lower case, without its quotes.
-pub fn name_of(text: &str) -> String {
-    tokens(text)
-        .iter()
-        .flatten()
-        .map(|token| token.unquoted().to_ascii_lowercase())
-        .collect()
+/// Returns the name that `text` stands for, without its quotes.
+pub fn name_of(text: &str) -> Name {
+    let tokens = tokens(text).unwrap_or_default();
+    String::from_iter(tokens.iter().map(|token| token.unquoted())).into()
 }

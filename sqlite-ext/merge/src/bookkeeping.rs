@@ -63,9 +63,7 @@ fn recognize(table: &Table) -> Option<ToolTable> {
             migration_column: Some(COMMON_COLUMNS[0]),
         });
     }
-    let mut named = TABLES
-        .iter()
-        .filter(|(name, _)| table.name.eq_ignore_ascii_case(name));
+    let mut named = TABLES.iter().filter(|(name, _)| table.name == *name);
     // The name alone is no proof, so the table must also have the tool's column.
     let (name, column) = named.find(|(_, column)| column.is_none_or(has))?;
     if *name == AMBIGUOUS_NAME && table.columns.len() != 3 {

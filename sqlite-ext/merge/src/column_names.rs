@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
 use crate::bookkeeping::is_bookkeeping;
@@ -47,7 +48,7 @@ pub(crate) fn polymorphic_references(schema: &Schema) -> Vec<(&Table, usize)> {
         .filter(|table| is_application_table(table))
     {
         for (field, (_, column)) in table.changeset_columns().enumerate() {
-            let name = column.name.to_ascii_lowercase();
+            let name = column.name.folded();
             let Some(stem) = name.strip_suffix("_id").or(name.strip_suffix("_pk")) else {
                 continue;
             };
@@ -62,7 +63,7 @@ pub(crate) fn polymorphic_references(schema: &Schema) -> Vec<(&Table, usize)> {
     references
 }
 
-/// Tables by their lower-case names, and by the possible singulars of those.
+/// Tables by their folded names, and by the possible singulars of those.
 struct Parents<'s>(HashMap<String, &'s Table>);
 
 impl<'s> Parents<'s> {
@@ -71,7 +72,7 @@ impl<'s> Parents<'s> {
         let mut by_name = HashMap::new();
         for (plural, singular) in [("ies", "y"), ("es", ""), ("s", ""), ("", "")] {
             for &table in tables {
-                if let Some(stem) = table.name.to_ascii_lowercase().strip_suffix(plural) {
+                if let Some(stem) = table.name.folded().strip_suffix(plural) {
                     by_name.insert(format!("{stem}{singular}"), table);
                 }
             }
@@ -81,9 +82,9 @@ impl<'s> Parents<'s> {
 
     /// Returns `albums` for `album`, `album_id`, `albumId`, `first_album_id`, `albums.parent_id`
     /// and `album_attributes.entity_id`.
-    fn guess(&self, table: &str, column: &str) -> Option<&'s Table> {
-        let table = table.to_ascii_lowercase();
-        let column = column.to_ascii_lowercase();
+    fn guess(&self, table: &Name, column: &Name) -> Option<&'s Table> {
+        let table = table.folded();
+        let column = column.folded();
         let find = |name: &str| self.0.get(name).copied();
         // Each arm looks for a table that is named like the column without its suffix "id".
         match column
@@ -105,7 +106,7 @@ impl<'s> Parents<'s> {
             }),
             None if column == "parent" => find(&column).or_else(|| find(&table)),
             // A column that is named like its own table is a value, and not a reference.
-            None => find(&column).filter(|parent| !parent.name.eq_ignore_ascii_case(&table)),
+            None => find(&column).filter(|parent| parent.name != table),
         }
     }
 }

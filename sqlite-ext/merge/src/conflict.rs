@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::{JsonObject, TableRow};
+use maniac_sql::Name;
 
 use crate::three_way::Side;
 
@@ -205,18 +206,13 @@ impl Conflict {
         Some(id)
     }
 
-    /// Returns the lower-case columns that the change writes, if both sides have updated the row.
-    pub(crate) fn columns_of_two_updates(&self) -> Option<Vec<String>> {
+    /// Returns the columns that the change writes, if both sides have updated the row.
+    pub(crate) fn columns_of_two_updates(&self) -> Option<Vec<Name>> {
         if self.kind != Kind::Both || self.op != Some(Op::Update) || self.current.is_none() {
             return None;
         }
         let values: serde_json::Map<_, _> = serde_json::from_str(self.new.as_ref()?).ok()?;
-        Some(
-            values
-                .keys()
-                .map(|name| name.to_ascii_lowercase())
-                .collect(),
-        )
+        Some(values.keys().map(Name::from).collect())
     }
 
     pub(crate) fn is_unresolved(&self) -> bool {

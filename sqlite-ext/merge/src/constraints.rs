@@ -4,6 +4,7 @@
 
 use std::collections::HashSet;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table};
 use maniac_sqlite_host::{Connection, ForeignKey};
 use maniac_store::Snapshot;
@@ -13,7 +14,7 @@ use crate::rules::Rules;
 use crate::schema_cache::schema_of;
 
 /// Selects the table and the columns of each unique index that is not partial. The columns are
-/// separated by the character 31.
+/// separated by the character 31. The names are folded, because advised rules show them so.
 const UNIQUE_KEYS: &str = "SELECT lower(s.name), \
      (SELECT group_concat(lower(ifnull(name, '')), char(31)) FROM main.pragma_index_info(i.name, 'main')) \
      FROM main.sqlite_schema s, main.pragma_index_list(s.name, 'main') i \
@@ -31,19 +32,19 @@ pub(crate) fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Resul
         } = key;
         for (from, to) in columns {
             foreign_keys.push(Reference {
-                child: (child.to_ascii_lowercase(), from.to_ascii_lowercase()),
-                parent: (
-                    parent.to_ascii_lowercase(),
-                    to.unwrap_or_default().to_ascii_lowercase(),
-                ),
+                child: (child.clone(), from),
+                parent: (parent.clone(), to.unwrap_or_default()),
             });
         }
     }
 
     let unique_key = |row: &rusqlite::Row<'_>| {
-        let table = row.get(0)?;
+        let table: String = row.get(0)?;
         let columns: String = row.get(1)?;
-        Ok((table, columns.split('\x1f').map(str::to_owned).collect()))
+        Ok((
+            table.into(),
+            columns.split('\x1f').map(Name::from).collect(),
+        ))
     };
     Ok(Constraints {
         foreign_keys,
@@ -55,12 +56,12 @@ pub(crate) fn read(db: &Connection, snapshot: &Snapshot, rules: &Rules) -> Resul
     })
 }
 
-/// One column of a foreign key. All names are in lower case.
+/// One column of a foreign key.
 pub(crate) struct Reference {
     /// The referring table and column.
-    pub child: (String, String),
+    pub child: (Name, Name),
     /// The referenced table and column.
-    pub parent: (String, String),
+    pub parent: (Name, Name),
 }
 
 /// The constraints of a branch that renumbering depends on.
@@ -69,9 +70,9 @@ pub(crate) struct Constraints {
     /// The columns of all foreign keys.
     pub foreign_keys: Vec<Reference>,
     /// The table and the columns of each unique index.
-    pub unique_keys: Vec<(String, Vec<String>)>,
+    pub unique_keys: Vec<(Name, Vec<Name>)>,
     /// The tables whose rows may get new ids.
-    pub renumbered: HashSet<String>,
+    pub renumbered: HashSet<Name>,
 }
 
 impl Constraints {
@@ -83,11 +84,11 @@ impl Constraints {
     }
 }
 
-/// Returns the lower-case names of a table and of its INTEGER PRIMARY KEY.
-pub(crate) fn id_column(table: &Table) -> Option<(String, String)> {
+/// Returns the names of a table and of its INTEGER PRIMARY KEY.
+pub(crate) fn id_column(table: &Table) -> Option<(Name, Name)> {
     Some((
-        table.name.to_ascii_lowercase(),
-        table.columns[table.rowid_alias?].name.to_ascii_lowercase(),
+        table.name.clone(),
+        table.columns[table.rowid_alias?].name.clone(),
     ))
 }
 
@@ -96,5 +97,5 @@ pub(crate) fn has_unique_key(schema: &Schema, table: &str) -> bool {
     schema
         .rows
         .iter()
-        .any(|row| row.table_name.eq_ignore_ascii_case(table) && row.is_unique_index())
+        .any(|row| row.table_name == table && row.is_unique_index())
 }

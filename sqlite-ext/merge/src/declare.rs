@@ -1,5 +1,6 @@
 //! Implements `maniac_merge_rule`, which checks a rule and writes it to `maniac_merge_rules`.
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Encoding, Table};
 use maniac_sqlite_host::{Atomic, Connection, Vfs};
 use rusqlite::OptionalExtension;
@@ -55,8 +56,8 @@ pub fn declare_rule(
     let changed = db.execute(
         INSERT,
         (
-            &table.name,
-            column.to_ascii_lowercase(),
+            table.name.as_str(),
+            Name::from(column).folded(),
             rule.kind(),
             rule.to_string(),
         ),

@@ -80,9 +80,7 @@ impl LocalRows {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.tables
-            .iter()
-            .any(|table| table.name.eq_ignore_ascii_case(name))
+        self.tables.iter().any(|table| table.name == name)
     }
 
     /// Returns true if there are local tables, and `other` differs in nothing but their rows.

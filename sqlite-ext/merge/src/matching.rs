@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use maniac_sql::Name;
 use maniac_store::{MergeBases, Snapshot};
 
 use crate::conflict::{Conflict, Kind, Policy};
@@ -33,8 +34,8 @@ pub(crate) struct Identities {
     ledger: Ledger,
     /// The rules of the merge, which a base or one side may lack.
     pub rules: Rules,
-    /// The lower-case names of the tables whose ids may have changed, or may change now.
-    pub tables: BTreeSet<String>,
+    /// The names of the tables whose ids may have changed, or may change now.
+    pub tables: BTreeSet<Name>,
     /// True if an earlier merge or undo has changed ids.
     has_changed_ids: bool,
     names: Names,
@@ -66,7 +67,7 @@ impl Identities {
                 if has_changed
                     || constraints.is_some_and(|constraints| constraints.assigns_ids(table))
                 {
-                    tables.insert(table.name.to_ascii_lowercase());
+                    tables.insert(table.name.clone());
                 }
             }
         }
@@ -280,7 +281,7 @@ impl Matching {
             )?;
             for (table, ids) in &updates {
                 // The alignment has already separated the rows of such a table.
-                if tables.contains(&table.to_ascii_lowercase()) {
+                if tables.contains(&Name::from(table)) {
                     continue;
                 }
                 let replaced = reuse::replaced(

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use maniac_diff::match_tables;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table};
 
 use crate::three_way::Pair;
@@ -42,7 +43,7 @@ impl Names {
 
     /// Returns all definitions of the table that has this name in any version.
     fn definitions(&self, table: &str) -> &[Definition] {
-        let has_name = |definition: &Definition| definition.table.name.eq_ignore_ascii_case(table);
+        let has_name = |definition: &Definition| definition.table.name == table;
         self.0
             .iter()
             .find(|definitions| definitions.iter().any(has_name))
@@ -50,9 +51,9 @@ impl Names {
     }
 
     /// Returns the name of a table in `schema`, or the given name if that lacks the table.
-    pub(crate) fn table_in(&self, schema: &Schema, table: &str) -> String {
+    pub(crate) fn table_in(&self, schema: &Schema, table: &str) -> Name {
         if schema.table(table).is_some() {
-            return table.to_owned();
+            return table.into();
         }
         let mut names = self
             .definitions(table)
@@ -61,13 +62,13 @@ impl Names {
         names
             .find(|name| schema.table(name).is_some())
             .unwrap_or(table)
-            .to_owned()
+            .into()
     }
 
-    /// Returns the lower-case name of a column in `schema`, or the given one if that lacks it.
-    pub(crate) fn column_in(&self, schema: &Schema, table: &str, column: &str) -> String {
+    /// Returns the name of a column in `schema`, or the given one if that lacks it.
+    pub(crate) fn column_in(&self, schema: &Schema, table: &str, column: &str) -> Name {
         let renamed = self.renamed_column(schema, table, column);
-        renamed.unwrap_or(column).to_ascii_lowercase()
+        renamed.unwrap_or(column).into()
     }
 
     /// Returns the other name that a column has in `schema`, or `None` if it has none or needs

@@ -105,7 +105,10 @@ impl Options {
         Ok(Options {
             renames: renames
                 .into_iter()
-                .map(|(from, to)| Rename { from, to })
+                .map(|(from, to)| Rename {
+                    from: from.into(),
+                    to: to.into(),
+                })
                 .collect(),
             ..self
         })

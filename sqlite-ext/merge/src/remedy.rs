@@ -68,7 +68,7 @@ fn constraints_of<'s>(schema: &'s Schema, table: &str) -> BTreeSet<&'s str> {
     schema
         .rows
         .iter()
-        .filter(|row| row.table_name.eq_ignore_ascii_case(table))
+        .filter(|row| row.table_name == table)
         .filter(|row| row.kind == "table" || row.is_unique_index())
         .filter_map(|row| row.sql.as_deref())
         .collect()

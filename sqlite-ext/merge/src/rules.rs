@@ -8,6 +8,7 @@ use std::fmt;
 
 use maniac_base::Value;
 use maniac_history::each_row;
+use maniac_sql::Name;
 use maniac_sqlite_format::{
     Affinity, Encoding, Generated, ModuleCall, Schema, Table, TableKind, Token, TokenKind, tokens,
 };
@@ -35,7 +36,7 @@ pub(crate) enum Rule {
     /// The smaller value wins.
     Min,
     /// The side with the larger value in this column wins.
-    NewestBy(String),
+    NewestBy(Name),
     /// The rows stay in their clone.
     Local,
     /// If both sides have inserted a row under one id, one of the two rows gets a new id.
@@ -43,18 +44,24 @@ pub(crate) enum Rule {
     /// The application never gives the id of a deleted row to another row.
     IdsNotReused,
     /// The column holds ids of this table, although the schema has no such foreign key.
-    References(String),
+    References(Name),
     /// The value of this side wins.
     Prefer(Policy),
-    /// Two rows with equal values in a unique key of these lower-case columns are one row.
-    IdentifiedBy(Vec<String>),
+    /// Two rows with equal values in a unique key of these columns are one row.
+    IdentifiedBy(Vec<Name>),
     /// The application copies the target's key into a column of this virtual table, or its rowid.
-    IndexedBy(String, Option<String>),
+    IndexedBy(Name, Option<Name>),
     /// A row that lacks the column gets this SQL literal.
     Default(String),
 }
 
 impl Rule {
+    /// Returns the rule 'identified by'. Its columns are folded, as its stored text has them.
+    pub(crate) fn identified_by<'n>(columns: impl IntoIterator<Item = &'n Name>) -> Rule {
+        let folded = columns.into_iter().map(|column| column.folded().into());
+        Rule::IdentifiedBy(folded.collect())
+    }
+
     /// Parses a rule, or returns the reason why the text is none.
     pub(crate) fn parse(text: &str) -> std::result::Result<Rule, String> {
         match &tokens(text).unwrap_or_default()[..] {
@@ -67,10 +74,10 @@ impl Rule {
                 Ok(Rule::IdsNotReused)
             }
             [word, table] if word.is("references") && table.can_be_name() => {
-                Ok(Rule::References(table.unquoted()))
+                Ok(Rule::References(table.name()))
             }
             [newest, by, column] if newest.is("newest") && by.is("by") && column.can_be_name() => {
-                Ok(Rule::NewestBy(column.unquoted()))
+                Ok(Rule::NewestBy(column.name()))
             }
             [word] if word.is("ours") => Ok(Rule::Prefer(Policy::Ours)),
             [word] if word.is("theirs") => Ok(Rule::Prefer(Policy::Theirs)),
@@ -82,19 +89,15 @@ impl Rule {
                     && !names.is_empty() =>
             {
                 let names = names.iter().filter(|name| !name.is_sign(","));
-                Ok(Rule::IdentifiedBy(
-                    names
-                        .map(|name| name.unquoted().to_ascii_lowercase())
-                        .collect(),
-                ))
+                Ok(Rule::identified_by(&Vec::from_iter(names.map(Token::name))))
             }
             [word, by, index] if word.is("indexed") && by.is("by") => {
-                Ok(Rule::IndexedBy(index.unquoted(), None))
+                Ok(Rule::IndexedBy(index.name(), None))
             }
             [word, by, index, dot, column]
                 if word.is("indexed") && by.is("by") && dot.is_sign(".") =>
             {
-                Ok(Rule::IndexedBy(index.unquoted(), Some(column.unquoted())))
+                Ok(Rule::IndexedBy(index.name(), Some(column.name())))
             }
             // Accept only one token, with an optional minus sign, that is a constant.
             [word, value @ ..]
@@ -130,7 +133,7 @@ impl Rule {
         } else {
             Some(find(column)?)
         };
-        if table.name == RULES_TABLE || table.name.starts_with("sqlite_") {
+        if table.name.is_spelled(RULES_TABLE) || table.name.starts_with("sqlite_") {
             return Err("the table is internal".into());
         }
         match (self, target) {
@@ -170,7 +173,7 @@ impl Rule {
             Rule::Renumber | Rule::References(_) => "ids",
             Rule::Sum | Rule::Max | Rule::Min | Rule::NewestBy(_) | Rule::Prefer(_) => VALUES,
             Rule::IdentifiedBy(_) => IDENTITY,
-            Rule::IndexedBy(index, _) => return format!("index {}", index.to_ascii_lowercase()),
+            Rule::IndexedBy(index, _) => return format!("index {}", index.folded()),
             Rule::Default(_) => DEFAULT,
         })
     }
@@ -250,12 +253,12 @@ pub(crate) fn referenced_id<'t>(
     id.ok_or_else(|| format!("there is no table {name} with an INTEGER PRIMARY KEY"))
 }
 
-/// What a rule applies to, and what it decides. Names are in lower case.
+/// What a rule applies to, and what it decides.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RuleKey {
-    table: String,
+    table: Name,
     /// Empty in a rule for a table.
-    column: String,
+    column: Name,
     /// See [`Rule::kind`].
     kind: String,
 }
@@ -263,8 +266,8 @@ struct RuleKey {
 impl RuleKey {
     fn new(table: &str, column: &str, kind: String) -> RuleKey {
         RuleKey {
-            table: table.to_ascii_lowercase(),
-            column: column.to_ascii_lowercase(),
+            table: table.into(),
+            column: column.into(),
             kind,
         }
     }
@@ -328,8 +331,10 @@ impl Rules {
         for key in ours.keys().chain(theirs.keys()) {
             let [before, here, there] = [&base, &ours, &theirs].map(|side| side.get(key));
             // A side that has changed the rule wins. If both have, ours does unless the policy
-            // prefers theirs.
-            let takes_theirs = here == before || (there != before && policy == Policy::Theirs);
+            // prefers theirs. Compare the stored texts, in which a change of case is a change too.
+            let text = |rule: Option<&Rule>| rule.map(Rule::to_string);
+            let takes_theirs = text(here) == text(before)
+                || (text(there) != text(before) && policy == Policy::Theirs);
             let chosen = if takes_theirs { there } else { here };
             if let Some(rule) = chosen {
                 merged.insert(key.clone(), rule.clone());
@@ -371,7 +376,7 @@ impl Rules {
     }
 
     /// Returns the columns of the table's rule 'identified by'.
-    pub(crate) fn identity(&self, table: &str) -> Option<&[String]> {
+    pub(crate) fn identity(&self, table: &str) -> Option<&[Name]> {
         if let Rule::IdentifiedBy(columns) = self.get(table, "", IDENTITY)? {
             Some(columns)
         } else {
@@ -390,11 +395,9 @@ impl Rules {
 
     /// Returns the table, its key and the column of the index, if a rule 'indexed by' names the
     /// index.
-    pub(crate) fn indexed_by(&self, index: &str) -> Option<(&str, &str, Option<&str>)> {
+    pub(crate) fn indexed_by(&self, index: &str) -> Option<(&Name, &Name, Option<&Name>)> {
         self.iter().find_map(|(table, key, rule)| match rule {
-            Rule::IndexedBy(name, column) if name.eq_ignore_ascii_case(index) => {
-                Some((table, key, column.as_deref()))
-            }
+            Rule::IndexedBy(name, column) if name == index => Some((table, key, column.as_ref())),
             _ => None,
         })
     }
@@ -428,7 +431,7 @@ impl Rules {
             rule,
         ) in &self.0
         {
-            let column_name = |column: &String| names.column_in(schema, table, column);
+            let column_name = |column: &Name| names.column_in(schema, table, column);
             let rule = match rule {
                 Rule::References(parent) => Rule::References(names.table_in(schema, parent)),
                 Rule::IdentifiedBy(columns) => {
@@ -475,7 +478,7 @@ impl Rules {
             Some(ForeignKey {
                 child: child.name.clone(),
                 parent: parent.clone(),
-                columns: vec![(column.to_owned(), Some(id.to_owned()))],
+                columns: vec![(column.clone(), Some(id.into()))],
                 on_delete: ReferentialAction::Restrict,
                 on_update: ReferentialAction::Restrict,
             })
@@ -498,9 +501,10 @@ impl Rules {
     pub(crate) fn mismatches(
         &self,
         schema: &Schema,
-    ) -> impl Iterator<Item = ((&str, &str, &Rule), String)> {
+    ) -> impl Iterator<Item = ((&Name, &Name, &Rule), String)> {
         self.iter().filter_map(|entry @ (table, column, rule)| {
-            Some((entry, self.mismatch(schema, table, column, rule)?))
+            let reason = self.mismatch(schema, &table.folded(), &column.folded(), rule)?;
+            Some((entry, reason))
         })
     }
 
@@ -518,7 +522,7 @@ impl Rules {
                 .tables
                 .iter()
                 .filter(|other| !self.is_local(&other.name));
-            let user = shared.find(|other| depends_on(other, table))?;
+            let user = shared.find(|other| depends_on(other, &definition.name))?;
             return Some(format!(
                 "{} is not local, but refers to its rows",
                 user.name
@@ -548,7 +552,7 @@ impl Rules {
                 if call
                     .arguments
                     .iter()
-                    .any(|argument| argument.name.eq_ignore_ascii_case(column))
+                    .any(|argument| argument.name == *column)
                 {
                     return None;
                 }
@@ -559,10 +563,16 @@ impl Rules {
     }
 
     /// Returns each rule with its table and its column.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str, &Rule)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Name, &Name, &Rule)> {
         self.0
             .iter()
-            .map(|(key, rule)| (key.table.as_str(), key.column.as_str(), rule))
+            .map(|(key, rule)| (&key.table, &key.column, rule))
+    }
+
+    /// Returns true if the target has this rule, with the same text.
+    pub(crate) fn has(&self, table: &str, column: &str, rule: &Rule) -> bool {
+        self.get(table, column, &rule.kind())
+            .is_some_and(|own| own.to_string() == rule.to_string())
     }
 
     fn get(&self, table: &str, column: &str, kind: &str) -> Option<&Rule> {
@@ -571,14 +581,14 @@ impl Rules {
 }
 
 /// Returns true if `table` has a foreign key to `other`, or is a full-text index of it.
-fn depends_on(table: &Table, other: &str) -> bool {
+fn depends_on(table: &Table, other: &Name) -> bool {
     let arguments = ModuleCall::parse(&table.sql)
         .into_iter()
         .flat_map(|call| call.arguments);
     let mut contents = arguments
         .filter(|argument| argument.name.eq_ignore_ascii_case("content"))
         .filter_map(|argument| argument.value);
-    table.refers_to(other) || contents.any(|name| name.eq_ignore_ascii_case(other))
+    table.refers_to(other) || contents.any(|name| name == *other)
 }
 
 /// Returns the error for a stored rule that cannot be followed.
@@ -594,6 +604,23 @@ pub(crate) fn bad_rule(table: &str, column: &str, reason: String) -> MergeError 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stored_form_folds_only_identities_and_kinds() {
+        for (given, text, kind) in [
+            (
+                "identified by (Email, b)",
+                "identified by (email, b)",
+                "identity",
+            ),
+            ("references Users", "references Users", "ids"),
+            ("indexed by Docs.Id", "indexed by Docs.Id", "index docs"),
+        ] {
+            let rule = Rule::parse(given).unwrap();
+            assert_eq!(rule.to_string(), text);
+            assert_eq!(rule.kind(), kind);
+        }
+    }
 
     #[test]
     fn a_rule_must_fit_its_target() {

@@ -44,7 +44,7 @@ impl Stamp {
             let field = |name: &str| {
                 table
                     .changeset_columns()
-                    .position(|(_, column)| column.name.eq_ignore_ascii_case(name))
+                    .position(|(_, column)| column.name == name)
             };
             each_row(snapshot, table, &mut |_, values| {
                 stamp.add(column, &|name| values.get(field(name)?).cloned())
@@ -196,7 +196,7 @@ impl SchemaVersion {
             Some((
                 parts,
                 table.key_columns(),
-                Vec::from_iter(table.columns.iter().map(|column| column.name.clone())),
+                Vec::from_iter(table.columns.iter().map(|column| column.name.to_string())),
             ))
         };
         parts(self) == parts(other)

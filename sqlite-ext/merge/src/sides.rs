@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use maniac_base::BranchId;
+use maniac_sql::Name;
 use maniac_sqlite_format::Table;
 use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
@@ -358,7 +359,7 @@ impl<'m> Sides<'m> {
             Renumbers::Nothing => false,
         };
         let tables = schema.tables.iter().filter(is_renumbered);
-        let renumbered = HashSet::from_iter(tables.map(|table| table.name.to_ascii_lowercase()));
+        let renumbered = HashSet::from_iter(tables.map(|table| table.name.clone()));
         if renumbered.is_empty() {
             return Ok(None);
         }
@@ -442,7 +443,7 @@ impl<'m> Sides<'m> {
     pub(crate) fn add_stale_counters(&self, resolved: &mut Vec<Conflict>) -> Result<()> {
         if let Some(scope) = &self.options.scope {
             let counters = Counters::of(&*schema_of(&self.ours)?);
-            resolved.extend(counters.stale_after_undo(resolved, scope.table.as_deref()));
+            resolved.extend(counters.stale_after_undo(resolved, scope.table.as_ref()));
         }
         Ok(())
     }
@@ -480,7 +481,7 @@ impl<'m> Sides<'m> {
     }
 
     /// Plans the merge under a policy. See [`MergeOptions::theirs_first`].
-    pub(crate) fn plan(&self, policy: Policy, theirs_first: &HashSet<String>) -> Result<MergePlan> {
+    pub(crate) fn plan(&self, policy: Policy, theirs_first: &HashSet<Name>) -> Result<MergePlan> {
         let no_rows = SameRows::default();
         let options = MergeOptions {
             policy,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use maniac_base::Value;
 use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader, Target};
+use maniac_sql::Name;
 use maniac_store::{SpillFile, Store, StoreError};
 
 use crate::error::Result;
@@ -87,11 +88,11 @@ impl Spool {
         self.sections.iter().map(|section| section.rows).sum()
     }
 
-    /// Returns the lower-case names of the tables.
-    pub(crate) fn tables(&self) -> HashSet<String> {
+    /// Returns the names of the tables.
+    pub(crate) fn tables(&self) -> HashSet<Name> {
         self.sections
             .iter()
-            .map(|section| Target::of(&section.header()).table.to_ascii_lowercase())
+            .map(|section| Target::of(&section.header()).table.into())
             .collect()
     }
 

@@ -1,6 +1,6 @@
 //! Reads what a trigger writes. Counters and indexes that triggers maintain are derived from that.
 //!
-//! All names are in lower case. Expressions are SQL text, because SQLite evaluates them.
+//! Expressions are SQL text, because SQLite evaluates them.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -8,11 +8,11 @@ use std::fmt;
 use std::rc::Rc;
 
 use maniac_changeset::Op;
-use maniac_sql::Sql;
+use maniac_sql::{Name, Sql};
 use maniac_sqlite_format::{Schema, SchemaRow, Token, has_keyword, tokens};
 use maniac_sqlite_host::syntax::ast::fmt::ToTokens;
 use maniac_sqlite_host::syntax::ast::{
-    Expr, Id, Literal, Name, OneSelect, Operator, ResolveType, ResultColumn, Select, Set, Stmt,
+    self, Expr, Id, Literal, OneSelect, Operator, ResolveType, ResultColumn, Select, Set, Stmt,
     TriggerCmd, TriggerEvent, UpsertDo,
 };
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
@@ -46,7 +46,7 @@ pub(crate) struct Trigger {
 /// An INSERT, UPDATE or DELETE in a trigger.
 #[derive(Default)]
 pub(crate) struct Write {
-    pub table: String,
+    pub table: Name,
     pub sql: String,
     /// The VALUES or the SELECT of an INSERT.
     pub query: String,
@@ -55,15 +55,15 @@ pub(crate) struct Write {
     /// Present if the query is a single list of expressions.
     pub row: Option<InsertedRow>,
     /// Each column that an UPDATE or an upsert sets, with its value.
-    pub assignments: Vec<(String, String)>,
+    pub assignments: Vec<(Name, String)>,
     /// The columns `a` for which an UPDATE without FROM requires `a = new.a` or `a = old.a`.
-    pub matched_columns: Vec<String>,
+    pub matched_columns: Vec<Name>,
 }
 
 #[derive(Clone)]
 pub(crate) struct InsertedRow {
     /// The columns, if the statement lists them.
-    pub columns: Option<Vec<String>>,
+    pub columns: Option<Vec<Name>>,
     pub values: Vec<InsertedValue>,
     /// The clauses of a SELECT after its expressions.
     pub clauses: Sql,
@@ -73,7 +73,7 @@ pub(crate) struct InsertedRow {
 pub(crate) struct InsertedValue {
     pub sql: Sql,
     /// The column `a`, if the value is `new.a`.
-    pub copied_column: Option<String>,
+    pub copied_column: Option<Name>,
     /// True for a string or a number.
     pub is_literal: bool,
 }
@@ -113,9 +113,7 @@ impl Trigger {
     }
 
     pub(crate) fn writes_to(&self, table: &str) -> bool {
-        self.writes
-            .iter()
-            .any(|write| write.table.eq_ignore_ascii_case(table))
+        self.writes.iter().any(|write| write.table == table)
     }
 
     /// Describes a trigger that cannot be parsed. It may write to any name in its text.
@@ -244,7 +242,7 @@ impl Write {
     /// Appends an UPDATE's FROM clause to each value that shares a name with it, because a subquery
     /// there may compute the value.
     fn add_source(&mut self, from: &str) {
-        let names = |sql: &str| -> Vec<String> {
+        let names = |sql: &str| -> Vec<Name> {
             let words = tokens(sql)
                 .into_iter()
                 .flatten()
@@ -292,7 +290,7 @@ impl Write {
 impl InsertedRow {
     /// Returns `None` unless the query is one list of expressions, without WITH and without a star.
     fn read(
-        columns: Option<Vec<String>>,
+        columns: Option<Vec<Name>>,
         select: &Select<'_>,
         printer: Printer,
     ) -> Option<InsertedRow> {
@@ -379,14 +377,16 @@ fn may_be_too_deep(words: &[Token<'_>]) -> bool {
 
 /// Returns the column that an expression consists of, if it has one of these qualifiers. The empty
 /// one stands for none.
-fn column_of(value: &Expr<'_>, qualifiers: &[&str]) -> Option<String> {
+fn column_of(value: &Expr<'_>, qualifiers: &[&str]) -> Option<Name> {
     let (qualifier, name) = match value {
-        Expr::Id(Id(name)) | Expr::Name(Name(name)) => ("", name),
-        Expr::Qualified(qualifier, Name(name)) => (qualifier.0, name),
+        Expr::Id(Id(name)) | Expr::Name(ast::Name(name)) => ("", name),
+        Expr::Qualified(qualifier, ast::Name(name)) => (qualifier.0, name),
         _ => return None,
     };
+    let qualifier = name_of(qualifier);
     qualifiers
-        .contains(&&*name_of(qualifier))
+        .iter()
+        .any(|allowed| qualifier == *allowed)
         .then(|| name_of(name))
 }
 
@@ -466,7 +466,7 @@ mod tests {
             let trigger = trigger(body);
 
             assert_eq!(
-                Vec::from_iter(trigger.writes.iter().map(|write| &*write.table)),
+                Vec::from_iter(trigger.writes.iter().map(|write| write.table.folded())),
                 tables,
                 "{body}"
             );
@@ -530,11 +530,8 @@ mod tests {
             ("id = new.parent", ""),
         ] {
             let trigger = trigger(&format!("UPDATE t SET n = n + 1 WHERE {condition}"));
-            assert_eq!(
-                trigger.writes[0].matched_columns.join(" "),
-                expected,
-                "{condition}"
-            );
+            let matched = trigger.writes[0].matched_columns.iter().map(Name::folded);
+            assert_eq!(Vec::from_iter(matched).join(" "), expected, "{condition}");
         }
     }
 }

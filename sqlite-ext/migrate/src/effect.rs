@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::schema_of;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Connection, encoded, row_values, sql_value};
@@ -47,7 +47,7 @@ enum Finding {
 /// first. Each one is given as the snapshots before and after it.
 pub(crate) fn effect(
     cutover: &[Snapshot; 2],
-    tables: &BTreeSet<String>,
+    tables: &BTreeSet<Name>,
     head: &Snapshot,
     later: &[[Snapshot; 2]],
     should_continue: &dyn Fn() -> bool,
@@ -68,7 +68,7 @@ pub(crate) fn effect(
         }
     }
     let changes_schema = !findings.is_empty();
-    for table in tables.iter().filter(|table| !table.starts_with("sqlite_")) {
+    for table in tables.iter().filter(|table| !table.has_prefix("sqlite_")) {
         findings.extend(compare_rows(&dbs, table, should_continue)?);
     }
 

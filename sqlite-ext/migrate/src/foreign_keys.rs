@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{Affinity, column_list, quote_identifier};
 use maniac_sqlite_host::{Connection, ForeignKey, base_value, encoded, placeholders, sql_value};
 use rusqlite::{Row, params_from_iter};
@@ -17,11 +17,11 @@ use crate::layout::{HiddenRowids, Key, Layout};
 pub(crate) const INSERTED: i64 = 1;
 pub(crate) const DELETED: i64 = -1;
 
-/// The referring or the referenced columns of a foreign key, in lower case.
+/// The referring or the referenced columns of a foreign key.
 #[derive(PartialEq)]
 struct KeyColumns {
-    table: String,
-    columns: Vec<String>,
+    table: Name,
+    columns: Vec<Name>,
 }
 
 impl KeyColumns {
@@ -33,12 +33,9 @@ impl KeyColumns {
             .iter()
             .map(|(from, to)| Some((from, to.as_ref()?)));
         let (from, to): (Vec<_>, Vec<_>) = pairs.collect::<Option<_>>()?;
-        let side = |table: &str, columns: Vec<&String>| KeyColumns {
-            table: table.to_ascii_lowercase(),
-            columns: columns
-                .iter()
-                .map(|name| name.to_ascii_lowercase())
-                .collect(),
+        let side = |table: &Name, columns: Vec<&Name>| KeyColumns {
+            table: table.clone(),
+            columns: columns.into_iter().cloned().collect(),
         };
         Some((side(&key.child, from), side(&key.parent, to)))
     }
@@ -65,7 +62,7 @@ impl KeyColumns {
 
     /// Returns the values of a row of this side's table, unless one is NULL.
     fn values(&self, table: &Layout, row: &Row<'_>) -> Option<Key> {
-        if !table.name.eq_ignore_ascii_case(&self.table) {
+        if table.name != self.table {
             return None;
         }
         let mut values = Key::new();
@@ -92,7 +89,7 @@ impl CheckedKey {
     pub(crate) fn all(
         other: &Connection,
         db: &Connection,
-        tables: &BTreeSet<String>,
+        tables: &BTreeSet<Name>,
     ) -> Result<Vec<CheckedKey>> {
         let other_keys = CheckedKey::declared(other)?;
         let mut keys = CheckedKey::declared(db)?;
@@ -121,7 +118,7 @@ impl CheckedKey {
         let child = Definition::read(db, &self.child.table)?;
         let parent = Definition::read(db, &self.parent.table)?;
         let is_numeric = |affinity| !matches!(affinity, Affinity::Text | Affinity::Blob);
-        let operand = |(from, to): (&String, &String)| {
+        let operand = |(from, to): (&Name, &Name)| {
             let from = child.column(from)?;
             let to = parent.column(to)?;
             // A plus sign removes the column's own affinity, but also rules out its index, so add
@@ -198,14 +195,14 @@ pub(crate) struct Orphan<'p> {
 }
 
 impl Orphan<'_> {
-    pub(crate) fn table(&self) -> &str {
-        &self.key.child.table
+    pub(crate) fn table(&self) -> String {
+        self.key.child.table.folded()
     }
 
     pub(crate) fn reason(&self) -> String {
         format!(
             "its foreign key refers to no row of {}",
-            self.key.parent.table
+            self.key.parent.table.folded()
         )
     }
 
@@ -253,11 +250,10 @@ impl<'p> References<'p> {
         keys: &[Key],
         sign: i64,
     ) -> Result<()> {
-        let name = table.to_ascii_lowercase();
         let is_involved = self
             .keys
             .iter()
-            .any(|key| key.child.table == name || key.parent.table == name);
+            .any(|key| key.child.table == table || key.parent.table == table);
         if !is_involved {
             return Ok(());
         }

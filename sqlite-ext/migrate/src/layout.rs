@@ -2,7 +2,7 @@
 //! database in memory.
 
 use maniac_base::Value;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
 use maniac_sqlite_host::{Connection, base_value, encoded, placeholders, row_values, sql_value};
 use rusqlite::types::ToSqlOutput;
@@ -14,7 +14,7 @@ use crate::error::{MigrateError, Result};
 pub(crate) type Key = Vec<Value<'static>>;
 
 pub(crate) struct Column {
-    pub name: String,
+    pub name: Name,
     pub is_in_key: bool,
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum HiddenRowids {
 
 /// The columns and the key of a table.
 pub(crate) struct Layout {
-    pub name: String,
+    pub name: Name,
     /// The columns that are not generated.
     pub columns: Vec<Column>,
     /// The index of the INTEGER PRIMARY KEY.
@@ -46,7 +46,7 @@ impl Layout {
         let mut rows = query.query([name])?;
         while let Some(row) = rows.next()? {
             let column = Column {
-                name: row.get(0)?,
+                name: row.get::<_, String>(0)?.into(),
                 is_in_key: row.get(1)?,
             };
             // `table_xinfo` marks generated columns as hidden, and they cannot be copied.
@@ -55,11 +55,9 @@ impl Layout {
         }
 
         // Find a name of the rowid that no column has taken. Selecting it fails only WITHOUT ROWID.
-        let free = ROWID_NAMES.iter().find(|rowid| {
-            all_columns
-                .iter()
-                .all(|(column, _)| !column.name.eq_ignore_ascii_case(rowid))
-        });
+        let free = ROWID_NAMES
+            .iter()
+            .find(|rowid| all_columns.iter().all(|(column, _)| column.name != **rowid));
         let free = free.ok_or_else(|| MigrateError::HiddenRowid {
             table: name.to_owned(),
         })?;
@@ -86,7 +84,7 @@ impl Layout {
         };
         let copies_rowid = rowids == HiddenRowids::Kept && has_rowid && id.is_none();
         Ok(Layout {
-            name: name.to_owned(),
+            name: name.into(),
             columns,
             id,
             rowid,

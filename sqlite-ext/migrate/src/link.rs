@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::Connection;
 
@@ -15,18 +15,18 @@ pub(crate) enum Extent {
     All,
     SmallestKey,
     /// The row with the largest integer in this column.
-    Largest(String),
+    Largest(Name),
 }
 
 /// Some rows of a table of the source, in the terms of one of the script's statements.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Selection {
-    /// The table's name in the source, in lower case.
-    pub table: String,
+    /// The table's name in the source.
+    pub table: Name,
     /// The statement's name for the table.
-    pub alias: String,
+    pub alias: Name,
     /// The source's column for each name in `filters` and `values`.
-    pub columns: BTreeMap<String, String>,
+    pub columns: BTreeMap<Name, Name>,
     pub extent: Extent,
     /// The conditions that the rows satisfy.
     pub filters: Vec<Sql>,
@@ -36,10 +36,10 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// Selects rows of a table without any condition.
-    pub(crate) fn of(table: &str, extent: Extent) -> Selection {
+    pub(crate) fn of(table: &Name, extent: Extent) -> Selection {
         Selection {
-            table: table.to_owned(),
-            alias: table.to_owned(),
+            table: table.clone(),
+            alias: table.clone(),
             extent,
             ..Selection::default()
         }
@@ -53,11 +53,11 @@ impl Selection {
     /// Returns false if the rows are found by a unique key, so that their query has no loop, or if
     /// they are those that lack their primary key.
     pub(crate) fn can_be_many(&self, db: &Connection, layout: &Layout) -> rusqlite::Result<bool> {
-        let is_key = |name: &String| {
+        let is_key = |name: &Name| {
             layout
                 .columns
                 .iter()
-                .any(|column| column.is_in_key && column.name.eq_ignore_ascii_case(name))
+                .any(|column| column.is_in_key && column.name == *name)
         };
         let lacks_key = self.columns.values().all(is_key) && self.selects_nulls();
         let mut program = db.prepare(&sql!("EXPLAIN SELECT 1 {}", self.clauses(layout)))?;
@@ -115,5 +115,5 @@ pub(crate) struct Link {
     pub from: Selection,
     pub to: Selection,
     /// The columns of `to` that matter, or `None` if any may.
-    pub watched: Option<BTreeSet<String>>,
+    pub watched: Option<BTreeSet<Name>>,
 }

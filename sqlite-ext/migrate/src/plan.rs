@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_history::Schema;
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::{Connection, HostError};
 use rusqlite::OptionalExtension;
@@ -22,7 +22,7 @@ const MAX_SMALL_ROWS: u32 = 10_000;
 pub(crate) struct Output {
     pub layout: Layout,
     /// The inputs from which its rows come.
-    pub sources: BTreeSet<String>,
+    pub sources: BTreeSet<Name>,
     /// True if every run produces all its rows.
     pub is_whole: bool,
     /// True if the script copies rows into it.
@@ -33,14 +33,14 @@ pub(crate) struct Output {
     pub repeatable: Vec<usize>,
 }
 
-/// A script with the results of its analysis. All names of tables are in lower case.
+/// A script with the results of its analysis.
 pub(crate) struct Plan {
     pub statements: Vec<Statement>,
     /// The tables of the source that the script reads or changes.
-    pub inputs: BTreeMap<String, Layout>,
-    pub outputs: BTreeMap<String, Output>,
+    pub inputs: BTreeMap<Name, Layout>,
+    pub outputs: BTreeMap<Name, Output>,
     /// The tables that the script changes, creates or drops.
-    pub changed: BTreeSet<String>,
+    pub changed: BTreeSet<Name>,
     pub links: Vec<Link>,
     /// The rows that take part in every run.
     pub mandatory: Vec<Selection>,
@@ -80,7 +80,8 @@ impl Plan {
                     .is_none_or(|table| table.kind != TableKind::Ordinary)
                 {
                     return Err(statement.refuse(format!(
-                        "{name} is an internal table. Use it after the cutover"
+                        "{} is an internal table. Use it after the cutover",
+                        name.folded()
                     )));
                 }
                 if let Some(error) = unusable.remove(name) {
@@ -174,7 +175,7 @@ impl Plan {
 }
 
 /// Describes the tables that the script has changed or created, and that still exist after it.
-fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String, Output>> {
+fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<Name, Output>> {
     let mut outputs = BTreeMap::new();
     for (name, table) in analysis
         .tables
@@ -196,20 +197,14 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
         let Some(layout) = read_layout(migrated, name, rowids)? else {
             continue;
         };
-        let values = layout.values();
-        let random = Vec::from_iter(
-            table
-                .random_columns
-                .iter()
-                .map(|name| quote_identifier(name)),
-        );
-        let repeatable = (0..values.len())
-            .filter(|n| {
-                !random
-                    .iter()
-                    .any(|name| name.as_str() == values[*n].to_ascii_lowercase())
-            })
-            .collect();
+        // A copied rowid is the first value, and is never random.
+        let first_column = layout.values().len() - layout.columns.len();
+        let mut repeatable = Vec::from_iter(0..first_column);
+        for (n, column) in (first_column..).zip(&layout.columns) {
+            if !table.random_columns.contains(&column.name) {
+                repeatable.push(n);
+            }
+        }
         outputs.insert(
             name.clone(),
             Output {
@@ -225,11 +220,12 @@ fn outputs(migrated: &Connection, analysis: &Analysis) -> Result<BTreeMap<String
     Ok(outputs)
 }
 
-/// Reads the layout of the table with this lower-case name, if `main` has one.
-/// `rowids` is false if its hidden rowids are arbitrary, and are not to be copied.
-fn read_layout(db: &Connection, name: &str, rowids: HiddenRowids) -> Result<Option<Layout>> {
+/// Reads the layout of the table with this name, if `main` has one.
+fn read_layout(db: &Connection, name: &Name, rowids: HiddenRowids) -> Result<Option<Layout>> {
     let query = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND lower(name) = ?";
-    let stored: Option<String> = db.query_row(query, [name], |row| row.get(0)).optional()?;
+    let stored: Option<String> = db
+        .query_row(query, [name.folded()], |row| row.get(0))
+        .optional()?;
     let Some(stored_name) = stored else {
         return Ok(None);
     };
@@ -273,7 +269,7 @@ fn copy_schema(
     source: &Connection,
     schema: &Schema,
     scratch: &Connection,
-) -> Result<BTreeMap<String, HostError>> {
+) -> Result<BTreeMap<Name, HostError>> {
     let encoding: String = source.pragma_query_value(None, "encoding", |row| row.get(0))?;
     scratch.pragma_update(None, "encoding", encoding)?;
     // This creates sqlite_sequence.
@@ -298,13 +294,11 @@ fn copy_schema(
             && let Err(error) = scratch.execute_batch(&Sql::unchecked(sql))
             && !scratch
                 .prepare("SELECT 1 FROM sqlite_master WHERE name = ?")?
-                .exists([&row.name])?
+                .exists([row.name.as_str()])?
         {
             let error =
                 HostError::from(error).context(format!("{} cannot be migrated online", row.name));
-            unusable
-                .entry(row.table_name.to_ascii_lowercase())
-                .or_insert(error);
+            unusable.entry(row.table_name.clone()).or_insert(error);
         }
     }
     Ok(unusable)

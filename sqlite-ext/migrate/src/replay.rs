@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use maniac_base::Kind;
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_host::{Connection, base_value, encoded, sql_value};
 use rusqlite::{Row, params_from_iter};
 
@@ -52,7 +52,7 @@ impl<'r> Replay<'r> {
         // Copy the changes of the tables that the script leaves alone.
         for (name, keys) in changes
             .iter()
-            .filter(|(name, _)| !self.plan.changed.contains(&name.to_ascii_lowercase()))
+            .filter(|(name, _)| !self.plan.changed.contains(&Name::from(name)))
         {
             copy_changes(name, keys, self.new, self.target)?;
             references.count_keys(self.old, name, &keys.old, DELETED)?;
@@ -66,7 +66,7 @@ impl<'r> Replay<'r> {
         self.apply(Pass::InsertNew, rows, &mut references)?;
         if let Some(orphan) = references.orphans(self.target)?.into_iter().next() {
             return Err(MigrateError::Rejected {
-                table: orphan.table().to_owned(),
+                table: orphan.table(),
                 reason: orphan.reason(),
                 row: orphan.row,
             });
@@ -93,7 +93,7 @@ impl<'r> Replay<'r> {
                 let raise = sql!(
                     "UPDATE main.sqlite_sequence SET seq = {largest} WHERE name = ? AND seq < {largest}"
                 );
-                self.target.execute(&raise, [&layout.name])?;
+                self.target.execute(&raise, [layout.name.as_str()])?;
             }
         }
         Ok(())
@@ -118,7 +118,7 @@ impl<'r> Replay<'r> {
             let is_kept = self
                 .plan
                 .outputs
-                .get(&table.to_ascii_lowercase())
+                .get(&Name::from(&table))
                 .is_none_or(|table| !table.is_filled);
             let exists =
                 "SELECT 1 FROM sqlite_master WHERE tbl_name = ?1 AND name = ifnull(?2, ?1)";
@@ -334,7 +334,7 @@ pub(crate) fn copy_changes(
 fn rejected(error: MigrateError, layout: &Layout, row: &str) -> MigrateError {
     if error.kind() == Kind::Input {
         MigrateError::Rejected {
-            table: layout.name.clone(),
+            table: layout.name.to_string(),
             row: row.to_owned(),
             reason: error.to_string(),
         }

@@ -5,7 +5,7 @@
 
 use std::ffi::CString;
 
-use maniac_sql::Sql;
+use maniac_sql::{Name, Sql};
 use maniac_sqlite_format::{Token, tokens};
 use maniac_sqlite_host::syntax::ast::{
     AlterTableBody, CreateTableBody, InsertBody, OneSelect, PragmaBody, SelectTable, Stmt,
@@ -41,29 +41,29 @@ const UNSUPPORTED: &str =
     "a script can only have CREATE, ALTER, DROP, INSERT, UPDATE, DELETE and ANALYZE";
 const MAX_QUOTED_CHARS: usize = 200;
 
-/// The effect of a statement on rows. All names are in lower case.
+/// The effect of a statement on rows.
 pub(crate) enum Action {
     /// It changes no table: it concerns an index, a view, a trigger or a setting.
     Other,
     Create {
-        table: String,
+        table: Name,
         is_copy: bool,
     },
     CreateVirtual,
     /// ALTER TABLE without a new name.
     Alter {
-        table: String,
+        table: Name,
         /// A column that is renamed or dropped, and its new name.
-        column: Option<(String, Option<String>)>,
+        column: Option<(Name, Option<Name>)>,
     },
     Rename {
-        from: String,
-        to: String,
+        from: Name,
+        to: Name,
     },
-    Drop(String),
-    Update(String),
-    Delete(String),
-    Insert(String),
+    Drop(Name),
+    Update(Name),
+    Delete(Name),
+    Insert(Name),
 }
 
 pub(crate) struct Statement {
@@ -72,7 +72,7 @@ pub(crate) struct Statement {
     number: usize,
     pub action: Action,
     /// The table on whose number of rows the statement's time probably depends.
-    pub scanned_table: Option<String>,
+    pub scanned_table: Option<Name>,
     /// True if foreign keys are enforced for this statement.
     pub has_foreign_keys: bool,
     /// True if they would be outside the transaction of the script's tool.
@@ -99,7 +99,7 @@ impl Statement {
     }
 
     /// Returns the table that the statement writes or defines.
-    pub(crate) fn table(&self) -> Option<&String> {
+    pub(crate) fn table(&self) -> Option<&Name> {
         use Action::{Alter, Create, CreateVirtual, Delete, Drop, Insert, Other, Rename, Update};
         match &self.action {
             Other | CreateVirtual => None,
@@ -169,13 +169,13 @@ pub(crate) fn parse(file: &str, foreign_keys: bool) -> Result<Vec<Statement>> {
                 if !tokens
                     .iter()
                     .any(|token| token.is_sign("(") || token.is("from")) => {}
-            Stmt::Pragma(pragma, body) => match (name_of(pragma.name.0).as_str(), body) {
+            Stmt::Pragma(pragma, body) => match (name_of(pragma.name.0).folded().as_str(), body) {
                 // SQLite ignores this pragma in a transaction.
                 ("foreign_keys", Some(PragmaBody::Equals(value) | PragmaBody::Call(value)))
                     if !is_in_transaction =>
                 {
-                    asks_for_foreign_keys =
-                        !["0", "off", "no", "false"].contains(&&*name_of(&value.to_string()));
+                    asks_for_foreign_keys = !["0", "off", "no", "false"]
+                        .contains(&&*name_of(&value.to_string()).folded());
                 }
                 (name, _) if name == "foreign_keys" || IGNORED_PRAGMAS.contains(&name) => {}
                 (name, _) if APPLIED_PRAGMAS.contains(&name) => statements.push(statement),
@@ -258,7 +258,7 @@ fn classify(statement: &Stmt<'_>) -> Option<Action> {
 
 /// Returns the table that a statement indexes, updates, deletes from or copies first. It serves
 /// only to estimate the progress.
-fn scanned_table(statement: &Stmt<'_>) -> Option<String> {
+fn scanned_table(statement: &Stmt<'_>) -> Option<Name> {
     let select = match statement {
         Stmt::CreateIndex { tbl_name, .. } => return Some(name_of(tbl_name.0)),
         Stmt::Update { tbl_name, .. } | Stmt::Delete { tbl_name, .. } => {

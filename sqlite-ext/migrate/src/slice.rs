@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use maniac_sql::{AsSql, Joined, sql};
+use maniac_sql::{AsSql, Joined, Name, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Connection, encoded, placeholders, row_values, sql_value};
 use rusqlite::params_from_iter;
@@ -21,13 +21,13 @@ const MAX_RELATED_ROWS: usize = 1_000_000;
 /// This is below SQLite's default limit of 32,766.
 const MAX_PARAMETERS: usize = 30_000;
 
-/// Keys of the source's rows, by lower-case table name. A snapshot need not have all of them.
+/// Keys of the source's rows, by table. A snapshot need not have all of them.
 #[derive(Clone, Default)]
-pub(crate) struct RowSet<'p>(BTreeMap<&'p str, BTreeMap<Vec<u8>, Key>>);
+pub(crate) struct RowSet<'p>(BTreeMap<&'p Name, BTreeMap<Vec<u8>, Key>>);
 
 impl<'p> RowSet<'p> {
     /// Returns true if the row is new.
-    pub(crate) fn insert(&mut self, table: &'p str, key: &Key) -> bool {
+    pub(crate) fn insert(&mut self, table: &'p Name, key: &Key) -> bool {
         self.0
             .entry(table)
             .or_default()
@@ -36,17 +36,17 @@ impl<'p> RowSet<'p> {
     }
 
     /// Returns true if the row was in the set.
-    pub(crate) fn remove(&mut self, table: &str, key: &Key) -> bool {
+    pub(crate) fn remove(&mut self, table: &Name, key: &Key) -> bool {
         self.0
             .get_mut(table)
             .is_some_and(|keys| keys.remove(&encoded(key)).is_some())
     }
 
-    pub(crate) fn keys(&self, table: &str) -> impl Iterator<Item = &Key> {
+    pub(crate) fn keys(&self, table: &Name) -> impl Iterator<Item = &Key> {
         self.0.get(table).into_iter().flat_map(BTreeMap::values)
     }
 
-    pub(crate) fn rows(&self) -> impl Iterator<Item = (&'p str, &Key)> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (&'p Name, &Key)> {
         self.0
             .iter()
             .flat_map(|(table, keys)| keys.values().map(|key| (*table, key)))
@@ -57,16 +57,16 @@ impl<'p> RowSet<'p> {
     }
 }
 
-impl<'p, 'k> Extend<(&'p str, &'k Key)> for RowSet<'p> {
-    fn extend<I: IntoIterator<Item = (&'p str, &'k Key)>>(&mut self, rows: I) {
+impl<'p, 'k> Extend<(&'p Name, &'k Key)> for RowSet<'p> {
+    fn extend<I: IntoIterator<Item = (&'p Name, &'k Key)>>(&mut self, rows: I) {
         for (table, key) in rows {
             self.insert(table, key);
         }
     }
 }
 
-impl<'p, 'k> FromIterator<(&'p str, &'k Key)> for RowSet<'p> {
-    fn from_iter<I: IntoIterator<Item = (&'p str, &'k Key)>>(rows: I) -> RowSet<'p> {
+impl<'p, 'k> FromIterator<(&'p Name, &'k Key)> for RowSet<'p> {
+    fn from_iter<I: IntoIterator<Item = (&'p Name, &'k Key)>>(rows: I) -> RowSet<'p> {
         let mut set = RowSet::default();
         set.extend(rows);
         set
@@ -98,13 +98,8 @@ pub(crate) fn affected<'p>(
     let mut changed = RowSet::default();
     let mut dependents = RowSet::default();
     for (name, keys) in changes {
-        if let Some((name, _)) = plan.inputs.get_key_value(&name.to_ascii_lowercase()) {
-            changed.extend(
-                keys.old
-                    .iter()
-                    .chain(&keys.new)
-                    .map(|key| (name.as_str(), key)),
-            );
+        if let Some((name, _)) = plan.inputs.get_key_value(&Name::from(name)) {
+            changed.extend(keys.old.iter().chain(&keys.new).map(|key| (name, key)));
         }
     }
 
@@ -180,7 +175,7 @@ fn has_new_ids(link: &Link, [old, new]: [&Connection; 2]) -> Result<bool> {
         let counters = counters(db)?.unwrap_or_default();
         Ok(counters
             .into_iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(&link.to.table)))
+            .find(|(name, _)| *name == link.to.table))
     };
     Ok(counter(old)? != counter(new)?)
 }
@@ -193,11 +188,11 @@ fn close<'p>(
     mut rows: RowSet<'p>,
     direction: fn(&Link) -> (&Selection, &Selection),
 ) -> Result<RowSet<'p>> {
-    let is_linked = |table: &str| {
+    let is_linked = |table: &Name| {
         plan.links
             .iter()
             .map(direction)
-            .any(|(start, _)| start.table == table)
+            .any(|(start, _)| start.table == *table)
     };
     let mut frontier = RowSet::from_iter(rows.rows().filter(|(table, _)| is_linked(table)));
     let initial_count = rows.count();
@@ -296,6 +291,6 @@ fn check_size(related: usize, selection: &Selection) -> Result<()> {
     Err(MigrateError::Diverged(format!(
         "the script's lookups relate the writes since the start to more than {MAX_RELATED_ROWS} rows of {} and other \
          tables; start it again",
-        selection.table
+        selection.table.folded()
     )))
 }

@@ -38,15 +38,15 @@ fn statements_are_classified() {
     for (script, expected) in [
         (
             "CREATE TEMP TABLE IF NOT EXISTS [A b](x); ALTER TABLE main.T ADD y",
-            "define a b; define t",
+            "define A b; define T",
         ),
         (
             "CREATE UNIQUE INDEX i ON `T`(a) WHERE a; DROP INDEX i; ANALYZE",
-            "index t; other; other",
+            "index T; other; other",
         ),
         (
             r#"ALTER TABLE "a""b" RENAME TO 'U'; ALTER TABLE u RENAME a TO b"#,
-            r#"rename a"b u; define u"#,
+            r#"rename a"b U; define u"#,
         ),
         (
             "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT ';'; DELETE FROM u; END;; DROP TABLE u",
@@ -120,12 +120,13 @@ fn a_script_that_needs_a_whole_large_table_is_refused() {
     ));
     let mut objects = db.prepare("SELECT rowid, * FROM sqlite_master").unwrap();
     let objects = objects.query_map([], |row| {
-        let (rowid, kind, name, table_name, root, sql) = row.try_into()?;
+        let (rowid, kind, name, table_name, root, sql): (_, _, String, String, _, _) =
+            row.try_into()?;
         Ok(SchemaRow {
             rowid,
             kind,
-            name,
-            table_name,
+            name: name.into(),
+            table_name: table_name.into(),
             root,
             sql,
         })

@@ -9,7 +9,7 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_merge::{Conflict, Kind};
-use maniac_sql::{Joined, sql};
+use maniac_sql::{Joined, Name, sql};
 use maniac_sqlite_host::{Connection, encoded, is_constraint, sql_value};
 use rusqlite::params_from_iter;
 
@@ -53,10 +53,10 @@ impl Undo<'_> {
         // A row's result can depend on other tables, so the old rows are verified before all
         // writes, and the new ones after them.
         for (name, keys) in changes {
-            let lowercase = name.to_ascii_lowercase();
+            let table = Name::from(name);
             // Only a table whose rows correspond one to one, by the same key, can be converted.
-            if let Some(input) = self.plan.inputs.get(&lowercase)
-                && let Some(output) = self.plan.outputs.get(&lowercase)
+            if let Some(input) = self.plan.inputs.get(&table)
+                && let Some(output) = self.plan.outputs.get(&table)
                 && !output.is_whole
                 && has_same_key(input, &output.layout)
             {
@@ -75,7 +75,7 @@ impl Undo<'_> {
 
         // Of the other tables, only those that the script has not changed can take their writes.
         for (name, keys) in others {
-            let reason = if self.plan.changed.contains(&name.to_ascii_lowercase()) {
+            let reason = if self.plan.changed.contains(&Name::from(name)) {
                 "the rows of this table have no counterpart in the old schema".to_owned()
             } else {
                 references.count_keys(self.target, name, &keys.old, DELETED)?;
@@ -134,7 +134,7 @@ impl Undo<'_> {
                 );
                 conflicts.push(Conflict::new(
                     Kind::ForeignKey,
-                    orphan.table(),
+                    &orphan.table(),
                     orphan.row.clone(),
                     Some(reason),
                 ));
@@ -255,14 +255,14 @@ impl Undo<'_> {
         expected: &Connection,
     ) -> Result<Vec<&'k Key>> {
         let mut inexact = Vec::new();
-        let name = output.name.to_ascii_lowercase();
+        let name = &output.name;
         let mut select_expected = output.select_by_key(expected)?;
         for keys in keys.chunks(MAX_ROWS) {
             // Add the rows that the script needs to migrate these.
             let rows = slice(
                 self.plan,
                 &[self.target],
-                keys.iter().map(|key| (name.as_str(), key)).collect(),
+                keys.iter().map(|key| (name, key)).collect(),
             )?;
             let migrated = match Migrated::new(self.plan, self.target, &rows) {
                 Ok(migrated) => migrated,
@@ -274,7 +274,7 @@ impl Undo<'_> {
                 Err(error) => return Err(error),
             };
             // The row would also produce rows in another table, which are not compared here.
-            if self.fills_other_table(&migrated, &name) {
+            if self.fills_other_table(&migrated, name) {
                 inexact.extend(keys);
                 continue;
             }
@@ -291,7 +291,7 @@ impl Undo<'_> {
 
     /// Returns true if the script has put rows into another table that `input` feeds, or if that
     /// cannot be read.
-    fn fills_other_table(&self, migrated: &Connection, input: &str) -> bool {
+    fn fills_other_table(&self, migrated: &Connection, input: &Name) -> bool {
         let others = self
             .plan
             .outputs

@@ -3,6 +3,7 @@
 use maniac_base::Version;
 use maniac_history::relations::{self, ChangesOf, EventsOf, LogOf, Point, Rows};
 use maniac_history::{HistoryError, Stream};
+use maniac_sql::Name;
 use maniac_store::Snapshot;
 use rusqlite::types::Value;
 use rusqlite::vtab::IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_EQ;
@@ -27,7 +28,7 @@ pub(crate) const LOG: TableFunction = TableFunction {
 fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let branch = database.branch_named(arguments.text("branch")?.as_deref())?;
     let selection = LogOf {
-        table: arguments.text("only_table")?,
+        table: only_table(arguments)?,
         key: arguments.key("only_key"),
         op: arguments.text("only_op")?,
         since: arguments.point("since")?,
@@ -62,9 +63,9 @@ pub(crate) const ROW_HISTORY: TableFunction = TableFunction {
 fn of_row(
     session: &mut Session,
     arguments: &Arguments,
-    read: impl FnOnce(&Snapshot, String, String) -> Result<Rows, HistoryError>,
+    read: impl FnOnce(&Snapshot, Name, String) -> Result<Rows, HistoryError>,
 ) -> VfsResult<Rows> {
-    let row = arguments.text("only_table")?.zip(arguments.key("only_key"));
+    let row = only_table(arguments)?.zip(arguments.key("only_key"));
     let (table, key) = row.ok_or_else(|| VfsError::input("a table and a key are required"))?;
     let at = snapshot(session, arguments.point("to_version")?)?;
     Ok(read(&at, table, key)?)
@@ -106,7 +107,7 @@ fn changes(Session { database, .. }: &mut Session, arguments: &Arguments) -> Vfs
     // The filter after those of the version is the one on the table's name.
     let filters = arguments.filters();
     let table = match &filters[VERSION_FILTERS.len()] {
-        Value::Text(table) => Some(table.clone()),
+        Value::Text(table) => Some(Name::from(table)),
         _ => None,
     };
     let selection = ChangesOf {
@@ -201,13 +202,13 @@ fn compared(session: &mut Session, arguments: &Arguments) -> VfsResult<[Snapshot
     Ok([snapshot(session, Some(from))?, snapshot(session, to)?])
 }
 
+fn only_table(arguments: &Arguments) -> VfsResult<Option<Name>> {
+    Ok(arguments.text("only_table")?.map(Name::from))
+}
+
 fn diff_sql(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     let [from, to] = compared(session, arguments)?;
-    Ok(relations::diff_sql(
-        &from,
-        &to,
-        arguments.text("only_table")?,
-    )?)
+    Ok(relations::diff_sql(&from, &to, only_table(arguments)?)?)
 }
 
 fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
@@ -216,13 +217,13 @@ fn diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
         return Ok(relations::row_diff(
             &from,
             &to,
-            arguments.text("only_table")?,
+            only_table(arguments)?,
             key,
         )?);
     }
     // Without the argument, a condition on `table_name` narrows the comparison too.
-    let (only, is_filter) = match (arguments.text("only_table")?, &arguments.filters()[0]) {
-        (None, Value::Text(table)) => (Some(table.clone()), true),
+    let (only, is_filter) = match (only_table(arguments)?, &arguments.filters()[0]) {
+        (None, Value::Text(table)) => (Some(Name::from(table)), true),
         (only, _) => (only, false),
     };
     match relations::diff(&from, &to, only) {

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Cause, Connection, error_in_object};
 use rusqlite::Result;
@@ -26,10 +26,9 @@ use crate::planner::{ObjectKey, SchemaObject, in_main};
 use crate::virtual_tables::content::content_query;
 
 /// The errors that SQLite reports when it compiles an object.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CompileError {
-    /// The object's name in its original case.
-    pub name: String,
+    pub name: Name,
     /// The error under the connection's own settings.
     pub plain: Option<String>,
     /// The error when double-quoted string literals are disabled.
@@ -170,8 +169,8 @@ fn objects(db: &Connection) -> Result<Vec<SchemaObject>> {
     let object = |row: &rusqlite::Row<'_>| {
         Ok(SchemaObject {
             kind: row.get(0)?,
-            name: row.get(1)?,
-            table: row.get(2)?,
+            name: row.get::<_, String>(1)?.into(),
+            table: row.get::<_, String>(2)?.into(),
             sql: row.get(3)?,
         })
     };

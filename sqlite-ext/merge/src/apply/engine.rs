@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use maniac_changeset::{Change, Item, Op, Reader, Record, TableHeader, Writer};
 use maniac_history::row;
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Connection, HostError, is_constraint};
 
@@ -40,10 +40,10 @@ pub(crate) struct Engine<'c> {
     pub conflicts: Vec<Conflict>,
     /// Tables that were rebuilt with other columns. Their old values are not compared, because a
     /// new column affinity may have converted them.
-    pub reshaped: Vec<String>,
+    pub reshaped: Vec<Name>,
     /// Unique indexes that may be dropped if they reject a row. The merge recreates them at the
     /// end.
-    pub our_unique_indexes: &'c [String],
+    pub our_unique_indexes: &'c [Name],
     /// Changes in the format for NULL keys may address any row by its rowid.
     pub by_hidden_rowid: bool,
     /// Supplies the rowids of inserted rows.

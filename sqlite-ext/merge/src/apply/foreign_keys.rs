@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maniac_sql::{Joined, sql};
+use maniac_sql::{Joined, Name, sql};
 use maniac_sqlite_format::{Schema, quote_identifier};
 use maniac_sqlite_host::{Cause, Connection, ForeignKey, is_refusal};
 
@@ -18,8 +18,8 @@ pub(crate) struct Violations(BTreeMap<Violation, usize>);
 
 impl Violations {
     /// Finds the violations in the `touched` tables and in the tables that refer to them.
-    pub(crate) fn find(db: &Connection, schema: &str, touched: &[String]) -> Result<Violations> {
-        let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+    pub(crate) fn find(db: &Connection, schema: &str, touched: &[Name]) -> Result<Violations> {
+        let is_touched = |name: &Name| touched.contains(name);
         check(db, schema, is_touched).map(Violations)
     }
 
@@ -29,12 +29,10 @@ impl Violations {
     }
 
     /// Applies table renames, given as pairs of old and new name.
-    pub(crate) fn renamed(self, names: &[(String, String)]) -> Violations {
+    pub(crate) fn renamed(self, names: &[(Name, Name)]) -> Violations {
         let name = |name: String| {
-            let renamed = names
-                .iter()
-                .find(|(old, _)| old.eq_ignore_ascii_case(&name));
-            renamed.map_or(name, |(_, new)| new.clone())
+            let renamed = names.iter().find(|(old, _)| *old == name);
+            renamed.map_or(name, |(_, new)| new.to_string())
         };
         let violations = self.0.into_iter();
         Violations(
@@ -62,9 +60,9 @@ impl Violations {
 pub(crate) fn invalid_keys(
     db: &Connection,
     tables: &Schema,
-    touched: &[String],
+    touched: &[Name],
 ) -> Result<Vec<String>> {
-    let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+    let is_touched = |name: &Name| touched.contains(name);
     let mut descriptions = Vec::new();
     for key in ForeignKey::all(db, "main")? {
         let ForeignKey {
@@ -75,7 +73,7 @@ pub(crate) fn invalid_keys(
         } = key;
         // `to` is `None` if the key names no parent column, and the parent has no primary key that
         // supplies one.
-        let exists = |(_, to): &(_, Option<String>)| {
+        let exists = |(_, to): &(_, Option<Name>)| {
             tables
                 .table(&parent)
                 .zip(to.as_ref())
@@ -93,7 +91,7 @@ pub(crate) fn invalid_keys(
 fn check(
     db: &Connection,
     schema: &str,
-    is_touched: impl Fn(&str) -> bool,
+    is_touched: impl Fn(&Name) -> bool,
 ) -> Result<BTreeMap<Violation, usize>> {
     let keys = ForeignKey::all(db, schema)?;
     let mut violations = BTreeMap::new();
@@ -144,7 +142,7 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
     let mut refers = Vec::new();
     let mut matches = Vec::new();
     for (from, to) in &key.columns {
-        let [from, to] = [from, to.as_deref().unwrap_or_default()].map(quote_identifier);
+        let [from, to] = [from.as_str(), to.as_deref().unwrap_or_default()].map(quote_identifier);
         refers.push(sql!("c.{from} NOT NULL"));
         // As in SQLite's own check, only the parent's affinity and collation apply.
         matches.push(sql!("p.{to} = +c.{from}"));
@@ -160,13 +158,20 @@ fn orphans(db: &Connection, schema: &str, key: &ForeignKey) -> rusqlite::Result<
             db.prepare(&sql!("{select} WHERE {refers}"))?
         }
         Err(error) if is_refusal(&error) => {
-            tracing::warn!(table = key.child, parent = key.parent, %error, "cannot check an invalid foreign key");
+            tracing::warn!(
+                table = key.child.as_str(),
+                parent = key.parent.as_str(),
+                %error,
+                "cannot check an invalid foreign key"
+            );
             return Ok(Vec::new());
         }
         query => query?,
     };
     query
-        .query_map([&key.child, &key.parent], |row| row.try_into())?
+        .query_map([key.child.as_str(), key.parent.as_str()], |row| {
+            row.try_into()
+        })?
         .collect()
 }
 

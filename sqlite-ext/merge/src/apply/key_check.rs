@@ -1,5 +1,6 @@
 //! Chooses how a merge checks foreign keys, and runs the checks that only report violations.
 
+use maniac_sql::Name;
 use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
@@ -53,7 +54,7 @@ impl Conditions {
 pub(super) struct KeyCheck<'m> {
     db: &'m Connection,
     plan: &'m MergePlan,
-    touched: Vec<String>,
+    touched: Vec<Name>,
     is_enforced: bool,
     method: Method,
     /// Present with [`Method::Watch`].
@@ -69,7 +70,7 @@ impl<'m> KeyCheck<'m> {
         plan: &'m MergePlan,
         policy: Policy,
         guard: &SettingsGuard<'_>,
-        touched: Vec<String>,
+        touched: Vec<Name>,
     ) -> Result<KeyCheck<'m>> {
         let is_enforced = guard.foreign_keys();
         let conditions = Conditions {

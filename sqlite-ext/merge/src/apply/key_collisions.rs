@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use maniac_history::JsonObject;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Connection, ForeignKey, base_value, sql_value};
 use rusqlite::params_from_iter;
@@ -82,14 +82,13 @@ fn references(
             .iter()
             .map(|column| sql!("p.{} = ?", quote_identifier(column)))
             .collect();
-        for ForeignKey { child, columns, .. } in side
-            .keys
-            .iter()
-            .filter(|key| key.parent.eq_ignore_ascii_case(parent))
+        for ForeignKey { child, columns, .. } in side.keys.iter().filter(|key| key.parent == parent)
         {
-            let equal = |(position, (from, to)): (usize, &(String, Option<String>))| {
+            let equal = |(position, (from, to)): (usize, &(Name, Option<Name>))| {
                 // A foreign key that names no parent columns refers to the primary key.
-                let to = to.as_ref().or(parent_key.get(position))?;
+                let to = to
+                    .as_deref()
+                    .or(parent_key.get(position).map(String::as_str))?;
                 Some(sql!(
                     "p.{} = c.{}",
                     quote_identifier(to),
@@ -123,7 +122,7 @@ fn references(
                         json.add(name, &base_value(row.get_ref_unwrap(at)));
                     }
                     referring.insert(ReferringRow {
-                        table: child.clone(),
+                        table: child.to_string(),
                         key: json.finish(),
                         collision: n,
                     });

@@ -1,7 +1,7 @@
 //! Checks only the foreign keys of the rows that an undo changes, so that the check does not hold
 //! the write lock for a scan of their tables. TEMP triggers collect the values to check.
 
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{Affinity, Collation, Column, Generated, Schema, quote_identifier};
 use maniac_sqlite_host::{Connection, ForeignKey};
 use rusqlite::Result;
@@ -34,12 +34,12 @@ impl KeyWatch {
     pub(crate) fn begin(
         db: &Connection,
         plan: &MergePlan,
-        touched: &[String],
+        touched: &[Name],
     ) -> Result<Option<KeyWatch>> {
         if !plan.allows_temp_triggers {
             return Ok(None);
         }
-        let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+        let is_touched = |name: &Name| touched.contains(name);
         let mut watch = KeyWatch::default();
         let mut setup = Sql::default();
         for key in ForeignKey::all(db, "main")? {
@@ -136,7 +136,11 @@ impl KeyWatch {
         {
             db.execute_batch(&prune)?;
             for rowid in db.prepare(&orphans)?.query_map([], |row| row.get(0))? {
-                conflicts.push(conflict((key.child.clone(), rowid?, key.parent.clone())));
+                conflicts.push(conflict((
+                    key.child.to_string(),
+                    rowid?,
+                    key.parent.to_string(),
+                )));
             }
         }
         db.execute_batch(&self.cleanup)?;
@@ -174,11 +178,11 @@ fn watchable_columns<'k>(
 fn plain_columns<'k>(
     schema: &'k Schema,
     table: &str,
-    names: impl Iterator<Item = Option<&'k String>>,
+    names: impl Iterator<Item = Option<&'k Name>>,
 ) -> Option<Vec<&'k Column>> {
     // Only ordinary and shadow tables are tracked, which excludes virtual ones.
     let table = schema.table(table).filter(|table| table.is_tracked())?;
-    let find = |name: &String| {
+    let find = |name: &Name| {
         let column = &table.columns[table.position(name)?];
         (column.collation == Collation::Binary && column.generated == Generated::No)
             .then_some(column)

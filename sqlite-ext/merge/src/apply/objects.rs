@@ -8,7 +8,7 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Cause, Connection, is_refusal};
 
@@ -37,7 +37,7 @@ pub(crate) struct Objects<'m> {
 fn find<'m>(objects: &'m [SchemaObject], sought: &ObjectKey) -> Option<&'m SchemaObject> {
     objects
         .iter()
-        .find(|object| object.kind == sought.0 && object.name.eq_ignore_ascii_case(&sought.1))
+        .find(|object| object.kind == sought.0 && object.name == sought.1)
 }
 
 /// Returns the copy of a schema, and creates it at the first call.
@@ -130,7 +130,7 @@ impl<'m> Objects<'m> {
     }
 
     /// Creates the missing objects, and returns the name and error of each broken one.
-    fn problems(&self) -> Result<BTreeMap<ObjectKey, (String, String)>> {
+    fn problems(&self) -> Result<BTreeMap<ObjectKey, (Name, String)>> {
         let mut problems = BTreeMap::new();
         for kind in ["index", "view", "trigger"] {
             for (object, definition) in self.chosen.iter().filter(|(object, _)| object.0 == kind) {
@@ -159,7 +159,7 @@ impl<'m> Objects<'m> {
             "SELECT count(*) FROM main.sqlite_master WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
         let count: u32 = self
             .db
-            .query_row(sql, [&object.kind, &object.name], |row| row.get(0))?;
+            .query_row(sql, [&object.kind, object.name.as_str()], |row| row.get(0))?;
         Ok(count > 0)
     }
 

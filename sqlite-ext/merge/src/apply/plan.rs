@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use maniac_history::{columns, row};
-use maniac_sql::Sql;
+use maniac_sql::{Name, Sql};
 use maniac_sqlite_host::{Connection, is_constraint, is_refusal};
 use maniac_store::Snapshot;
 
@@ -31,7 +31,7 @@ pub(crate) enum Execution {
     /// The new definition of this table has rejected our rows. The caller must roll back, and plan
     /// to fill it with their rows first.
     Replan {
-        table: String,
+        table: Name,
     },
 }
 
@@ -89,7 +89,9 @@ pub(crate) fn execute_plan(
     // A constraint of the losing side must not remove rows of the preferred side, so the merge
     // fails if one has.
     let harms_winner = |conflict: &Conflict| {
-        conflict.kind == Kind::Constraint && plan.redefined_by_loser.contains(&conflict.table)
+        let mut redefined = plan.redefined_by_loser.iter();
+        conflict.kind == Kind::Constraint
+            && redefined.any(|table| table.is_spelled(&conflict.table))
     };
     applied.rolled_back |= applied.conflicts.iter().any(harms_winner);
     if applied.rolled_back {

@@ -19,6 +19,7 @@ pub(crate) fn finish(db: &Connection, plan: &MergePlan, policy: Policy) -> rusql
         db.execute_batch(&sql!("PRAGMA main.{name} = {number}"))?;
     }
     for (table, counter) in &plan.counters {
+        let table = table.as_str();
         // `None` means that the table has no counter after the merge.
         let Some(counter) = counter else {
             db.execute("DELETE FROM main.sqlite_sequence WHERE name = ?1", [table])?;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use maniac_base::Value;
 use maniac_changeset::{Change, Record, TableHeader, Target, push_value};
 use maniac_history::JsonObject;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{ROWID_NAMES, quote_identifier};
 use maniac_sqlite_host::{
     Connection, base_value, is_constraint, is_refusal, placeholders, sql_value,
@@ -92,13 +92,15 @@ fn key_collations(
     db: &Connection,
     schema: &str,
     table: &str,
-) -> rusqlite::Result<HashMap<String, String>> {
+) -> rusqlite::Result<HashMap<Name, String>> {
     let mut parts = db.prepare(
         "SELECT x.name, x.coll FROM main.pragma_index_list(?1, ?2) i, main.pragma_index_xinfo(i.name, ?2) x \
          WHERE i.origin = 'pk' AND x.key",
     )?;
     parts
-        .query_map((table, schema), |row| Ok((row.get(0)?, row.get(1)?)))?
+        .query_map((table, schema), |row| {
+            Ok((row.get::<_, String>(0)?.into(), row.get(1)?))
+        })?
         .collect()
 }
 
@@ -117,7 +119,7 @@ pub(crate) struct RemovedRow {
 
 /// A column that is neither generated nor hidden.
 struct DeclaredColumn {
-    name: String,
+    name: Name,
     /// The column's position in the primary key, counted from 1, or 0 if it is not part of it.
     key_position: u8,
 }
@@ -132,7 +134,7 @@ fn declared_columns(
     )?;
     let rows = statement.query_map((table, schema), |row| {
         Ok(DeclaredColumn {
-            name: row.get(0)?,
+            name: row.get::<_, String>(0)?.into(),
             key_position: row.get(1)?,
         })
     })?;
@@ -151,7 +153,7 @@ fn matches_key(columns: &[DeclaredColumn], key_positions: &[u8]) -> bool {
 
 /// The table that a section of a changeset applies to.
 pub(crate) struct TargetTable {
-    pub name: String,
+    pub name: Name,
     /// The quoted, schema-qualified name.
     quoted: Sql,
     /// The changeset's columns, quoted for SQL. `names` has them unquoted.
@@ -180,7 +182,8 @@ impl TargetTable {
                 reason,
             })
         };
-        if target.table.to_ascii_lowercase().starts_with("sqlite_") {
+        let name = Name::from(target.table);
+        if name.has_prefix("sqlite_") {
             return refuse("changes to SQLite's internal tables cannot be applied");
         }
 
@@ -190,11 +193,7 @@ impl TargetTable {
         }
 
         // Find a name for the rowid that no column hides.
-        let is_free = |name: &&str| {
-            !columns
-                .iter()
-                .any(|column| column.name.eq_ignore_ascii_case(name))
-        };
+        let is_free = |name: &&str| columns.iter().all(|column| column.name != *name);
         let rowid = ROWID_NAMES.into_iter().find(is_free).map(Sql::new);
         let quoted = sql!(
             "{}.{}",
@@ -227,7 +226,7 @@ impl TargetTable {
             columns.insert(
                 0,
                 DeclaredColumn {
-                    name: rowid.to_string(),
+                    name: rowid.as_str().into(),
                     key_position: 1,
                 },
             );
@@ -242,7 +241,7 @@ impl TargetTable {
         let rowid = rowid.filter(|rowid| columns[0].name != rowid.as_str());
         let further = columns.split_off(header.columns());
         let collations = key_collations(db, schema, target.table)?;
-        let collate = |name: &String| {
+        let collate = |name: &Name| {
             collations
                 .get(name)
                 .map(|collation| sql!(" COLLATE {}", quote_identifier(collation)))
@@ -252,7 +251,7 @@ impl TargetTable {
             .enumerate()
             .filter(|(_, column)| column.key_position != 0);
         Ok(TargetTable {
-            name: target.table.to_owned(),
+            name,
             quoted,
             key: key
                 .map(|(n, column)| (n, collate(&column.name).unwrap_or_default()))
@@ -261,7 +260,10 @@ impl TargetTable {
                 .iter()
                 .map(|column| quote_identifier(&column.name))
                 .collect(),
-            names: columns.into_iter().map(|column| column.name).collect(),
+            names: columns
+                .into_iter()
+                .map(|column| column.name.into())
+                .collect(),
             rest: further
                 .iter()
                 .map(|column| quote_identifier(&column.name))
@@ -581,7 +583,7 @@ mod tests {
         ];
         for (table, changeset, expected) in cases {
             let columns = Vec::from_iter(table.iter().map(|&key_position| DeclaredColumn {
-                name: String::new(),
+                name: "".into(),
                 key_position,
             }));
             assert_eq!(

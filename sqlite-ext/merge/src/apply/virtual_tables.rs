@@ -29,7 +29,10 @@ pub(crate) fn refused(db: &Connection, plan: &MergePlan) -> Vec<Conflict> {
             IndexStep::Reread | IndexStep::RebuildAfterConflicts
         )
     });
-    for table in needed.map(|index| &index.table).collect::<BTreeSet<_>>() {
+    for table in needed
+        .map(|index| index.table.as_str())
+        .collect::<BTreeSet<_>>()
+    {
         let prepared = db.prepare(&sql!("SELECT 1 FROM main.{}", quote_identifier(table)));
         if let Err(error) = prepared
             && matches!(
@@ -146,8 +149,8 @@ fn schema_rows(db: &Connection, schema: &str) -> rusqlite::Result<Vec<SchemaRow>
         Ok(SchemaRow {
             rowid: row.get(0)?,
             kind: row.get(1)?,
-            name: row.get(2)?,
-            table_name: row.get(3)?,
+            name: row.get::<_, String>(2)?.into(),
+            table_name: row.get::<_, String>(3)?.into(),
             root: row.get(4)?,
             sql: row.get(5)?,
         })
@@ -199,11 +202,7 @@ impl<'c> RawIndexes<'c> {
         let mut torn = BTreeSet::new();
         for RawIndex { raw, .. } in &self.indexes {
             let before = conflicts.len();
-            conflicts.retain(|conflict| {
-                !raw.storage
-                    .iter()
-                    .any(|name| conflict.table.eq_ignore_ascii_case(name))
-            });
+            conflicts.retain(|conflict| !raw.storage.iter().any(|name| *name == conflict.table));
             if conflicts.len() < before {
                 torn.insert(raw.table.as_str());
             }

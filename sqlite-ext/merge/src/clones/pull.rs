@@ -140,7 +140,7 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
     if let Some(((table, column, _), reason)) =
         Rules::read(&head)?.mismatches(&*schema_of(&head)?).next()
     {
-        return Err(bad_rule(table, column, reason));
+        return Err(bad_rule(&table.folded(), &column.folded(), reason));
     }
 
     // Push the states around each upgrade first, so that the upgrade is a commit of its own.

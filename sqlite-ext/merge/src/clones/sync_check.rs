@@ -1,5 +1,6 @@
 //! Predicts from a schema and its rules which tables will conflict when several clones write.
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Affinity, Schema, Table, quote_literal};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::Snapshot;
@@ -85,8 +86,8 @@ pub fn sync_check(snapshot: &Snapshot) -> Result<Vec<SyncWarning>> {
     Ok(check.warnings)
 }
 
-fn is_time_of_change(column: &str) -> bool {
-    let name = column.to_ascii_lowercase().replace('_', "");
+fn is_time_of_change(column: &Name) -> bool {
+    let name = column.folded().replace('_', "");
     CHANGE_WORDS
         .iter()
         .any(|word| name.contains(word) && TIME_AFFIXES.contains(&name.replace(word, "").as_str()))
@@ -120,10 +121,7 @@ impl SyncCheck<'_> {
 
     /// Returns true if a column is part of a foreign key, whether the schema or a rule declares it.
     fn is_reference(&self, table: &Table, column: usize) -> bool {
-        let name = (
-            table.name.to_ascii_lowercase(),
-            table.columns[column].name.to_ascii_lowercase(),
-        );
+        let name = (table.name.clone(), table.columns[column].name.clone());
         self.constraints
             .foreign_keys
             .iter()
@@ -194,13 +192,13 @@ impl SyncCheck<'_> {
             table
                 .key
                 .iter()
-                .map(|part| table.columns[part.column].name.to_ascii_lowercase()),
+                .map(|part| table.columns[part.column].name.clone()),
         );
         let keys = self
             .constraints
             .unique_keys
             .iter()
-            .filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+            .filter(|(name, _)| *name == table.name);
         let identity = self.rules.identity(&table.name).unwrap_or_default();
         let keys = keys
             .map(|(_, key)| key.clone())
@@ -212,7 +210,7 @@ impl SyncCheck<'_> {
             }
             let problem = format!(
                 "Two clones can insert the same value of the unique key ({}).",
-                key.join(", ")
+                Vec::from_iter(key.iter().map(Name::as_str)).join(", ")
             );
             let rule = declaration(&table.name, &Rule::IdentifiedBy(key));
             let remedy = format!(

@@ -1,5 +1,6 @@
 //! Finds the assignments with which a trigger counts.
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{ROWID_NAMES, Table, Token, TokenKind, tokens};
 
 use crate::trigger::Write;
@@ -16,9 +17,9 @@ const AGGREGATES: [&str; 9] = [
     "json_group_object",
 ];
 
-/// Returns the lower-case columns of `table` that a statement computes from their old values, or as
-/// an aggregate of other rows. `is_own_row` is the result of [`writes_own_row`].
-pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<String> {
+/// Returns the columns of `table` that a statement computes from their old values, or as an
+/// aggregate of other rows. `is_own_row` is the result of [`writes_own_row`].
+pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) -> Vec<Name> {
     let counts = |column: &str, value: &[Token<'_>]| {
         // An aggregate that a trigger writes to its own row, such as the next position, is an
         // initial value and not a running count.
@@ -43,7 +44,7 @@ pub(crate) fn counted_columns(write: &Write, table: &Table, is_own_row: bool) ->
             .changeset_columns()
             .filter(|(n, _)| table.key_position(*n) == 0);
         return columns
-            .map(|(_, column)| column.name.to_ascii_lowercase())
+            .map(|(_, column)| column.name.clone())
             .filter(|name| counts(name, &query))
             .collect();
     }
@@ -66,22 +67,22 @@ pub(crate) fn writes_own_row(write: &Write, table: &Table, fired_by: &str) -> bo
     let mut key = table
         .key
         .iter()
-        .map(|part| table.columns[part.column].name.to_ascii_lowercase());
-    table.name.eq_ignore_ascii_case(fired_by)
+        .map(|part| &table.columns[part.column].name);
+    table.name == fired_by
         && (matched
             .iter()
-            .any(|name| ROWID_NAMES.contains(&name.as_str()))
-            || (!matched.is_empty() && key.all(|name| matched.contains(&name))))
+            .any(|name| ROWID_NAMES.iter().any(|rowid| name == rowid))
+            || (!matched.is_empty() && key.all(|name| matched.contains(name))))
 }
 
 /// Returns true if an expression mentions the column, other than as that of another table's row.
 fn reads(value: &[Token<'_>], column: &str, is_own_row: bool) -> bool {
-    let is_row = |token: &Token<'_>| matches!(name(token).as_deref(), Some("new" | "old"));
+    let is_row = |token: &Token<'_>| name(token).is_some_and(|name| name == "new" || name == "old");
     // `new.x` and `old.x` are columns of the row that has fired the trigger.
     let is_foreign = |n: usize| {
         !is_own_row && matches!(&value[..n], [.., row, dot] if dot.is_sign(".") && is_row(row))
     };
-    (0..value.len()).any(|n| name(&value[n]).as_deref() == Some(column) && !is_foreign(n))
+    (0..value.len()).any(|n| name(&value[n]).is_some_and(|name| name == column) && !is_foreign(n))
 }
 
 /// Returns true if an expression has a query that aggregates rows.
@@ -90,17 +91,16 @@ fn is_aggregate(value: &[Token<'_>]) -> bool {
     query.any(|pair| pair[0].is_any(&AGGREGATES) && pair[1].is_sign("("))
 }
 
-/// Returns the words and the quoted names in lower case.
-pub(crate) fn names(sql: &str) -> impl Iterator<Item = String> {
+/// Returns the words and the quoted names.
+pub(crate) fn names(sql: &str) -> impl Iterator<Item = Name> {
     tokens(sql)
         .into_iter()
         .flatten()
         .filter_map(|token| name(&token))
 }
 
-fn name(token: &Token<'_>) -> Option<String> {
-    matches!(token.kind, TokenKind::Word | TokenKind::Name)
-        .then(|| token.unquoted().to_ascii_lowercase())
+fn name(token: &Token<'_>) -> Option<Name> {
+    matches!(token.kind, TokenKind::Word | TokenKind::Name).then(|| token.name())
 }
 
 #[cfg(test)]
@@ -160,6 +160,7 @@ mod tests {
             ));
             let write = &trigger.writes[0];
             let columns = counted_columns(write, &table, writes_own_row(write, &table, fired_by));
+            let columns = Vec::from_iter(columns.iter().map(Name::folded));
             assert_eq!(columns.join(" "), expected, "{statement}");
         }
     }

@@ -11,6 +11,7 @@ mod assignments;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, TableKind};
 
 use self::assignments::{counted_columns, names, writes_own_row};
@@ -19,25 +20,25 @@ use crate::rules::{Rule, Rules};
 use crate::three_way::{Pair, ThreeWay};
 use crate::trigger::Trigger;
 
-/// The lower-case names of a table and a column.
-type ColumnName = (String, String);
+/// The names of a table and a column.
+type ColumnName = (Name, Name);
 
-/// The inputs of the triggers that count in one column. All names are in lower case.
+/// The inputs of the triggers that count in one column.
 #[derive(Default, PartialEq)]
 struct Counter {
     /// The tables whose rows are counted or looked up.
-    sources: BTreeSet<String>,
+    sources: BTreeSet<Name>,
     /// The names in the statements, which include all columns that they read.
-    names: BTreeSet<String>,
+    names: BTreeSet<Name>,
     /// The tables that a statement reads beside the table of its trigger.
-    joined: BTreeSet<String>,
+    joined: BTreeSet<Name>,
 }
 
 impl Counter {
     /// Returns true if the outcome of a conflict can change what this counter of `table` should be.
-    fn depends_on(&self, table: &str, conflict: &Conflict) -> bool {
-        let conflict_table = conflict.table.to_ascii_lowercase();
-        if conflict_table != table && !self.sources.contains(&conflict_table) {
+    fn depends_on(&self, table: &Name, conflict: &Conflict) -> bool {
+        let conflict_table = Name::from(&conflict.table);
+        if conflict_table != *table && !self.sources.contains(&conflict_table) {
             return false;
         }
         match conflict.columns_of_two_updates() {
@@ -50,7 +51,7 @@ impl Counter {
     fn all(schema: &Schema) -> BTreeMap<ColumnName, Counter> {
         let mut counters = BTreeMap::<ColumnName, Counter>::new();
         for (row, trigger) in Trigger::all(schema) {
-            let fired_by = row.table_name.to_ascii_lowercase();
+            let fired_by = row.table_name.clone();
             for write in &trigger.writes {
                 let Some(table) = schema
                     .table(&write.table)
@@ -110,7 +111,7 @@ impl Counters {
 
     /// Finds the counters in the schemas of the base, of ours and of theirs. `edited` has the
     /// tables that we and that they have changed.
-    pub(crate) fn find(schemas: ThreeWay<&Schema>, edited: Pair<&HashSet<String>>) -> Counters {
+    pub(crate) fn find(schemas: ThreeWay<&Schema>, edited: Pair<&HashSet<Name>>) -> Counters {
         let ThreeWay {
             base,
             mut ours,
@@ -127,7 +128,7 @@ impl Counters {
 
             // The counter may be wrong if one side has changed its inputs and the other its
             // triggers, or if both have changed inputs and one of those is a joined table.
-            let changes = |inputs: &BTreeSet<String>| {
+            let changes = |inputs: &BTreeSet<Name>| {
                 edited.map(|side| inputs.iter().any(|table| side.contains(table)))
             };
             let Pair {
@@ -152,29 +153,27 @@ impl Counters {
 
     /// Returns true if a trigger counts in the column.
     pub(crate) fn has(&self, table: &str, column: &str) -> bool {
-        self.0
-            .contains_key(&(table.to_ascii_lowercase(), column.to_ascii_lowercase()))
+        self.0.contains_key(&(table.into(), column.into()))
     }
 
-    /// Notes a row that both sides have changed. For each side, `updated` has the lower-case
-    /// columns of its update, or `None` if it has inserted or deleted the row.
-    pub(crate) fn note_shared_row(&mut self, table: &str, updated: &Pair<Option<Vec<String>>>) {
-        let table = table.to_ascii_lowercase();
+    /// Notes a row that both sides have changed. For each side, `updated` has the columns of its
+    /// update, or `None` if it has inserted or deleted the row.
+    pub(crate) fn note_shared_row(&mut self, table: &Name, updated: &Pair<Option<Vec<Name>>>) {
         // A row may survive its deletion, whichever column the other side has updated.
         let may_survive = updated.iter().flatten().count() == 1;
         for ((counter_table, column), (counter, overlaps)) in &mut self.0 {
             // The counter's own column is its output, so a change of it is not one of an input.
-            let is_read = |name: &String| {
-                counter.names.contains(name) && (counter_table, column) != (&table, name)
+            let is_read = |name: &Name| {
+                counter.names.contains(name) && (counter_table, column) != (table, name)
             };
-            let affects_input = counter.sources.contains(&table)
+            let affects_input = counter.sources.contains(table)
                 && (may_survive
                     || updated
                         .iter()
                         .flatten()
                         .all(|names| names.iter().any(is_read)));
             let affects_counter_row =
-                *counter_table == table && !counter.sources.is_empty() && may_survive;
+                counter_table == table && !counter.sources.is_empty() && may_survive;
             *overlaps |= affects_input || affects_counter_row;
         }
     }
@@ -184,13 +183,11 @@ impl Counters {
     pub(crate) fn stale_after_undo(
         &self,
         resolved: &[Conflict],
-        selected: Option<&str>,
+        selected: Option<&Name>,
     ) -> Vec<Conflict> {
-        let selected = selected.map(str::to_ascii_lowercase);
         let mut stale = Vec::new();
         for ((table, column), (counter, _)) in &self.0 {
             let is_left_out = selected
-                .as_ref()
                 .is_some_and(|selected| counter.sources.contains(selected) && selected != table);
             let is_affected = resolved
                 .iter()
@@ -198,6 +195,7 @@ impl Counters {
             if counter.sources.is_empty() || !(is_left_out || is_affected) {
                 continue;
             }
+            let [table, column] = &[table, column].map(Name::folded);
             let reason = format!(
                 "the counter {table}.{column} may be stale, because the undo runs no triggers and takes back only a \
                  part of its changes; recompute it afterwards"
@@ -227,8 +225,7 @@ impl Counters {
         let others = resolved
             .iter()
             .filter(|conflict| conflict.kind != Kind::Both || conflict.op.is_none());
-        let affected =
-            BTreeSet::from_iter(others.map(|conflict| conflict.table.to_ascii_lowercase()));
+        let affected = BTreeSet::from_iter(others.map(|conflict| Name::from(&conflict.table)));
         let mut doubtful = BTreeSet::<&ColumnName>::new();
 
         // A counter may add up another one, so each pass can find further ones.
@@ -257,6 +254,7 @@ impl Counters {
         }
 
         Vec::from_iter(doubtful.into_iter().map(|(table, column)| {
+            let [table, column] = &[table, column].map(Name::folded);
             let reason = format!(
                 "the counter {table}.{column} may be wrong, because both sides' changes of the counted rows overlap; \
                  recompute it after the merge"

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_changeset::Op;
 use maniac_diff::match_tables;
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::Connection;
 use maniac_store::Snapshot;
@@ -65,8 +65,8 @@ fn unmatched(table: &str, reason: String) -> MergeError {
 }
 
 impl Aligner<'_> {
-    /// Aligns the tables with these lower-case names.
-    pub(crate) fn run(&self, tables: &BTreeSet<String>) -> Result<Alignment> {
+    /// Aligns the tables with these names.
+    pub(crate) fn run(&self, tables: &BTreeSet<Name>) -> Result<Alignment> {
         let mut alignment = Alignment::default();
         let Pair { ours, theirs } = self.sides.map(|side| &side.snapshot);
         // In a pull, note the ids that we may have reused in a part of our log that is pruned.
@@ -83,14 +83,14 @@ impl Aligner<'_> {
         })?;
         let schema = schema_of(&self.base.snapshot)?;
         for table in tables_with_ids(&schema) {
-            let name = table.name.to_ascii_lowercase();
+            let name = &table.name;
             // A table whose rows neither side has changed needs no alignment.
-            if tables.contains(&name)
+            if tables.contains(name)
                 && changes
                     .iter()
-                    .any(|changes| changes.tables().contains(&name))
+                    .any(|changes| changes.tables().contains(name))
             {
-                self.align(&table.name, &changes, &mut alignment)?;
+                self.align(name, &changes, &mut alignment)?;
             }
         }
         Ok(alignment)
@@ -106,7 +106,7 @@ impl Aligner<'_> {
             for (old, new) in pairs
                 .into_iter()
                 .filter_map(|pair| pair.old.zip(pair.new))
-                .filter(|(old, new)| old.name != new.name)
+                .filter(|(old, new)| !old.name.is_spelled(&new.name))
             {
                 // Only a table with an INTEGER PRIMARY KEY has ids that can move.
                 let Some(rows) = RowsById::open(&self.base.snapshot, &old.name)? else {
@@ -322,14 +322,14 @@ impl Alignment {
         plan: &MergePlan,
     ) -> Result<Pair<Vec<Renumbered>>> {
         // Prepares a query for whether the merged table has an id. The merge may have renamed it.
-        let lookup = |side: Side, table: &String| {
+        let lookup = |side: Side, table: &str| {
             let renamed = match side {
                 Side::Ours => &plan.renamed,
                 Side::Theirs => &plan.renamed_source,
             };
             let merged_name = renamed
                 .iter()
-                .find(|(old, _)| old == table)
+                .find(|(old, _)| old.is_spelled(table))
                 .map_or(table, |(_, new)| new);
             db.prepare(&sql!(
                 "SELECT 1 FROM main.{} WHERE _rowid_ = ?",

@@ -136,7 +136,7 @@ impl RowsById {
     pub(crate) fn open(snapshot: &Snapshot, name: &str) -> Result<Option<RowsById>> {
         let schema = schema_of(snapshot)?;
         let table = tables_with_ids(&schema)
-            .find(|table| table.name == name)
+            .find(|table| table.name.is_spelled(name))
             .cloned();
         Ok(table.map(|table| RowsById {
             snapshot: snapshot.clone(),
@@ -184,7 +184,7 @@ impl RowsById {
     pub(crate) fn counter(&self) -> Result<Option<i64>> {
         Ok(Settings::read(&self.snapshot)?
             .sequences
-            .get(&self.table.name)
+            .get(self.table.name.as_str())
             .copied())
     }
 

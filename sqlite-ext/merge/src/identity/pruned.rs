@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use maniac_base::{JsonObject, Value, Version};
 use maniac_changeset::Op;
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::{has_keyword, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Connection, base_value};
@@ -301,13 +301,11 @@ fn refuse_doubtful_rows<'i>(
 }
 
 /// Returns true if two rows, as JSON, have equal values that are not NULL in these columns.
-fn has_equal_values(columns: &[String], rows: Pair<&str>) -> bool {
+fn has_equal_values(columns: &[Name], rows: Pair<&str>) -> bool {
     let rows = rows.map(|row| serde_json::from_str::<Map<_, _>>(row).unwrap_or_default());
     columns.iter().all(|column| {
         let Pair { ours, theirs } = rows.as_ref().map(|row| {
-            let field = row
-                .iter()
-                .find(|(name, _)| name.eq_ignore_ascii_case(column));
+            let field = row.iter().find(|(name, _)| *name == column);
             field.map(|(_, value)| value)
         });
         ours == theirs && ours.is_some_and(|value| !value.is_null())

@@ -2,7 +2,7 @@
 //!
 //! A merge does this so that a row has one id in all three versions.
 
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Connection, HostError, edit_draft};
 use maniac_store::Snapshot;
@@ -88,11 +88,7 @@ pub(crate) fn relocate(
 /// Replaces ids in columns. A column without affinity may hold an id as text, so both forms are
 /// replaced.
 /// `columns` are pairs of table and column, and `ids` pairs of old and new id.
-fn update(
-    db: &Connection,
-    columns: &[(String, String)],
-    ids: &[(i64, i64)],
-) -> rusqlite::Result<()> {
+fn update(db: &Connection, columns: &[(Name, Name)], ids: &[(i64, i64)]) -> rusqlite::Result<()> {
     db.execute_batch(
         "CREATE TEMP TABLE IF NOT EXISTS maniac_ids(old PRIMARY KEY, new) WITHOUT ROWID",
     )?;

@@ -78,7 +78,7 @@ pub(crate) fn add_children(
         };
         let ids = parents
             .iter()
-            .filter(|(table, _)| table.eq_ignore_ascii_case(&parent))
+            .filter(|(table, _)| *table == parent)
             .map(|(_, id)| id);
         let table = quote_identifier(&child);
         let from = quote_identifier(from);
@@ -87,7 +87,7 @@ pub(crate) fn add_children(
         for id in query.query_map([], |row| row.get(0))? {
             let id = id?;
             if old.has(id)? && old.record(id)? != new.record(id)? {
-                children.entry(child.clone()).or_default().insert(id);
+                children.entry(child.to_string()).or_default().insert(id);
             }
         }
     }
@@ -186,7 +186,7 @@ pub(crate) fn record_reused_ids(
         for (key, id) in push.returned_rows(table, &new_rows)? {
             needed.insert(key, Some(id));
         }
-        for key in doubtful.iter().filter(|key| key.table == *table) {
+        for key in doubtful.iter().filter(|key| table.is_spelled(&key.table)) {
             needed.insert(key.clone(), None);
         }
 

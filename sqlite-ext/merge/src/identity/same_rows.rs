@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use maniac_changeset::Op;
-use maniac_sql::{Joined, sql};
+use maniac_sql::{Joined, Name, sql};
 use maniac_sqlite_format::{Table, column_list, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{row_values, sql_value};
@@ -41,8 +41,8 @@ pub(crate) struct Uniter<'u> {
     pub moves: NewIds,
     /// The rules, with the names that the mover has.
     pub rules: &'u Rules,
-    /// The lower-case names of the tables in which a row that is in the way may get a new id.
-    pub renumbered: &'u BTreeSet<String>,
+    /// The names of the tables in which a row that is in the way may get a new id.
+    pub renumbered: &'u BTreeSet<Name>,
     pub same_rows: SameRows,
     /// The table and the id of each of those rows that both sides have restored.
     pub restored: Vec<(String, i64)>,
@@ -59,7 +59,7 @@ impl Uniter<'_> {
         let (mover_changes, _) = changes(self.base, &self.mover)?;
         for table in tables_with_ids(&*schema_of(stored_mover)?) {
             let name = &table.name;
-            if !self.renumbered.contains(&name.to_ascii_lowercase()) {
+            if !self.renumbered.contains(name) {
                 continue;
             }
             let inserted = changed_ids(&mover_changes, name, Op::Insert)?;
@@ -113,8 +113,8 @@ impl Uniter<'_> {
 
     /// Returns the mover's new rows whose identifying key a row of the keeper has.
     fn identical_rows(&self, table: &Table, constraints: &Constraints) -> Result<Vec<MatchedIds>> {
-        let name = table.name.to_ascii_lowercase();
-        let identity = self.rules.identity(&name).unwrap_or_default();
+        let name = &table.name;
+        let identity = self.rules.identity(name).unwrap_or_default();
         // An id that refers to another table follows that table's row, and cannot move alone.
         let has_own_ids = constraints
             .foreign_keys
@@ -122,7 +122,7 @@ impl Uniter<'_> {
             .all(|key| Some(&key.child) != id_column(table).as_ref());
         // The rule needs a unique key among its columns, so that at most one row matches.
         let unique_key = constraints.unique_keys.iter().find(|(of, columns)| {
-            *of == name && columns.iter().all(|column| identity.contains(column))
+            of == name && columns.iter().all(|column| identity.contains(column))
         });
         let Some((_, columns)) = unique_key else {
             return Ok(Vec::new());
@@ -225,7 +225,7 @@ impl Uniter<'_> {
                 in_the_way.push(*keeper_id);
             }
         }
-        if !in_the_way.is_empty() && !self.renumbered.contains(&table.to_ascii_lowercase()) {
+        if !in_the_way.is_empty() && !self.renumbered.contains(&Name::from(table)) {
             // The row in the way cannot move. The planner will report that both sides have inserted
             // a row under one id.
             return Ok(());

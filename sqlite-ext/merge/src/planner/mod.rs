@@ -229,7 +229,7 @@ fn plan_undo(
         plan.counters.retain(|(table, _)| {
             plan.statements
                 .iter()
-                .any(|statement| statement.name == *table)
+                .any(|statement| statement.name.is_spelled(table))
         });
     }
     Ok(plan)

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use maniac_sql::Name;
+
 use super::matching::renames::Rename;
 use super::same_rows::SameRows;
 use super::undo::scope::Scope;
@@ -18,7 +20,7 @@ pub(crate) struct MergeOptions<'o> {
     pub renames: &'o [Rename],
     /// A rebuilt table is normally filled with our rows first. These tables start from their rows
     /// instead, because our rows may violate the new constraints until their changes are applied.
-    pub theirs_first: &'o HashSet<String>,
+    pub theirs_first: &'o HashSet<Name>,
     /// True if columns that both sides added come in their order, with ours last.
     pub has_their_order: bool,
     /// Our constraints, if rows that collide under an automatic id are to be renumbered.

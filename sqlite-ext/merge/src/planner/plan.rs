@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use maniac_base::Value;
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::{Schema, SchemaRow, quote_identifier};
 
 use super::rowids::Rowids;
@@ -36,16 +36,16 @@ pub(crate) struct MergePlan {
     /// The statements that drop, rebuild and create tables, and drop other objects.
     pub statements: Vec<Statement>,
     /// The old and the new name of each table that the merge renames.
-    pub renamed: Vec<(String, String)>,
+    pub renamed: Vec<(Name, Name)>,
     /// The name on their side and the merged name of each table that only our side has renamed.
-    pub renamed_source: Vec<(String, String)>,
+    pub renamed_source: Vec<(Name, Name)>,
     /// True if the result has rows that the side has changed.
     pub has_rows_of: Pair<bool>,
     /// The indexes, views and triggers that must exist after the merge.
     pub objects: Vec<SchemaObject>,
     /// The unique indexes that only our side has. A violation counts as a conflict with the index,
     /// as it would if their index were created after the rows are merged.
-    pub our_unique_indexes: Vec<String>,
+    pub our_unique_indexes: Vec<Name>,
     /// Our schema objects that have SQL text, in the order of `sqlite_schema`.
     pub ours: Vec<SchemaObject>,
     /// Their schema objects that have SQL text, in the order of `sqlite_schema`.
@@ -54,7 +54,7 @@ pub(crate) struct MergePlan {
     pub schema_conflicts: Vec<Conflict>,
     /// The tables whose rows may differ from the old values in the changesets. Either refilling
     /// them may have converted values, or they have columns that the source dropped.
-    pub reshaped: Vec<String>,
+    pub reshaped: Vec<Name>,
     /// The changeset of their changes that conflict with none of ours.
     pub changes: Spool,
     /// The changeset that resolves the row conflicts in their favour.
@@ -78,7 +78,7 @@ pub(crate) struct MergePlan {
     pub collisions: Vec<KeyCollision>,
     /// Tables whose merged definition is not the preferred side's, so that its constraints may
     /// reject that side's rows.
-    pub redefined_by_loser: Vec<String>,
+    pub redefined_by_loser: Vec<Name>,
     /// Changeset of shadow tables whose hidden rowids must be kept. It is keyed by those rowids.
     pub by_hidden_rowid: Spool,
     /// The header fields that only they changed, by pragma name.
@@ -86,7 +86,7 @@ pub(crate) struct MergePlan {
     /// Their values of the header fields that both sides changed.
     pub conflicting_numbers: Vec<(&'static str, i32)>,
     /// The final counter of each AUTOINCREMENT table, or `None` if it has no counter yet.
-    pub counters: Vec<(String, Option<i64>)>,
+    pub counters: Vec<(Name, Option<i64>)>,
     /// The steps for virtual tables, to run after all rows are merged.
     pub indexes: Vec<Index>,
     /// The full-text indexes that follow the merged rows.
@@ -98,7 +98,7 @@ pub(crate) struct MergePlan {
     /// The rules that the merge follows.
     pub rules: Rules,
     /// The tables that are dropped or refilled, or lose a column.
-    pub overwritten: Vec<String>,
+    pub overwritten: Vec<Name>,
     /// An undo's changes of columns with the rule 'sum', as updates whose new values are added to
     /// the current ones.
     pub increments: Spool,
@@ -107,7 +107,7 @@ pub(crate) struct MergePlan {
     /// True for a merge of sides with the same constraints, whose violations a policy resolves.
     pub resolves_constraints: bool,
     /// The tables without a key in which a side has given rows other rowids.
-    pub with_moved_rows: Vec<String>,
+    pub with_moved_rows: Vec<Name>,
     /// True if TEMP triggers would see every change of a row.
     pub allows_temp_triggers: bool,
     /// The triggers that run during the merge, because they only maintain a virtual table.
@@ -126,14 +126,14 @@ pub struct Renumbered {
 }
 
 /// A step on the way to the merged schema.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Statement {
     /// The SQL text to execute.
     pub sql: Sql,
     /// The type of the affected object: `table`, `index`, `view` or `trigger`.
     pub kind: &'static str,
     /// The name of the affected object.
-    pub name: String,
+    pub name: Name,
     /// True if the statement copies rows, and so may violate a constraint.
     pub fills: bool,
     /// Equivalent statements to run if this one fails. SQLite cannot rename a table that a TEMP
@@ -142,20 +142,36 @@ pub(crate) struct Statement {
 }
 
 /// A table, index, view or trigger, as `sqlite_schema` lists it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct SchemaObject {
     /// The value of the column `type`.
     pub kind: String,
     /// The name of the object.
-    pub name: String,
+    pub name: Name,
     /// The name of the object's table.
-    pub table: String,
+    pub table: Name,
     /// The CREATE statement.
     pub sql: String,
 }
 
-/// The type and the lower-case name of a schema object.
-pub(crate) type ObjectKey = (String, String);
+/// Equal objects also spell their names alike.
+impl PartialEq for SchemaObject {
+    fn eq(&self, other: &SchemaObject) -> bool {
+        let SchemaObject {
+            kind,
+            name,
+            table,
+            sql,
+        } = self;
+        *kind == other.kind
+            && name.is_spelled(&other.name)
+            && table.is_spelled(&other.table)
+            && *sql == other.sql
+    }
+}
+
+/// The type and the name of a schema object.
+pub(crate) type ObjectKey = (String, Name);
 
 impl SchemaObject {
     /// Returns `None` for an automatic index.
@@ -170,7 +186,7 @@ impl SchemaObject {
     }
 
     pub(crate) fn key(&self) -> ObjectKey {
-        (self.kind.clone(), self.name.to_ascii_lowercase())
+        (self.kind.clone(), self.name.clone())
     }
 }
 
@@ -178,9 +194,9 @@ impl SchemaObject {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyCollision {
     /// The name of the table on our side.
-    pub our_table: String,
+    pub our_table: Name,
     /// The name of the table on their side.
-    pub their_table: String,
+    pub their_table: Name,
     /// The values of the key, in the order of the primary key's columns.
     pub key: Vec<Value<'static>>,
     /// True if the key is an INTEGER PRIMARY KEY.
@@ -193,7 +209,7 @@ impl MergePlan {
         self.statements.push(Statement {
             sql,
             kind,
-            name: name.to_owned(),
+            name: name.into(),
             fills: false,
             otherwise: Vec::new(),
         });
@@ -209,7 +225,7 @@ impl MergePlan {
     }
 
     /// Returns the tables and other objects that the plan changes under every policy.
-    pub(crate) fn touched_tables(&self) -> Vec<String> {
+    pub(crate) fn touched_tables(&self) -> Vec<Name> {
         let with_rows = [&self.changes, &self.appended, &self.increments]
             .into_iter()
             .flat_map(Spool::tables);
@@ -252,22 +268,29 @@ impl MergePlan {
     pub(crate) fn changes_schema(&self) -> bool {
         !self.statements.is_empty() || !self.objects.is_empty()
     }
+
+    /// Returns true if `with_moved_rows` has the table in this spelling.
+    pub(crate) fn has_moved_rows(&self, table: &str) -> bool {
+        self.with_moved_rows
+            .iter()
+            .any(|name| name.is_spelled(table))
+    }
 }
 
-/// The changes that an undo leaves out. All names are in lower case.
+/// The changes that an undo leaves out.
 #[derive(Default)]
 pub(crate) struct Omitted {
     /// True if only one table or row is selected.
     pub is_selection: bool,
     /// The changed tables outside the selection.
-    pub unselected: HashSet<String>,
+    pub unselected: HashSet<Name>,
     /// The tables in which later writes have won, with the ids of the rows that stay as they are.
-    pub rows: HashMap<String, Vec<i64>>,
+    pub rows: HashMap<Name, Vec<i64>>,
 }
 
 impl Omitted {
     /// Returns true if only a part of the table's changes may remain.
     pub(crate) fn has(&self, table: &str) -> bool {
-        self.is_selection || self.rows.contains_key(&table.to_ascii_lowercase())
+        self.is_selection || self.rows.contains_key(&Name::from(table))
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_diff::match_tables;
+use maniac_sql::Name;
 use maniac_store::Snapshot;
 
 use super::diff::Schemas;
@@ -23,7 +24,7 @@ use crate::virtual_tables::index_step::{Index, IndexStep};
 use crate::virtual_tables::triggers::feeds;
 
 /// For each table with moved rows, the tables and columns that hold its ids.
-pub(crate) type IdColumns = HashMap<String, Vec<(String, String)>>;
+pub(crate) type IdColumns = HashMap<String, Vec<(Name, Name)>>;
 
 /// Returns the steps for the indexes, and the columns to update.
 pub(crate) fn plan_relocation(
@@ -76,7 +77,7 @@ pub(crate) fn plan_relocation(
             if is_id {
                 let moved = rows.iter().filter(|row| row.table == *name);
                 plan.renumbered.extend(moved.map(|row| Renumbered {
-                    table: table.name.clone(),
+                    table: table.name.to_string(),
                     ..*row
                 }));
             }
@@ -86,8 +87,7 @@ pub(crate) fn plan_relocation(
             for (name, index) in &indexes {
                 match &index.content {
                     Content::External { table: content, .. }
-                        if content.eq_ignore_ascii_case(&table.name)
-                            || feeds(&schema, rules, table, name) =>
+                        if *content == table.name || feeds(&schema, rules, table, name) =>
                     {
                         plan.indexes.push(Index {
                             table: name.clone(),
@@ -97,7 +97,7 @@ pub(crate) fn plan_relocation(
                     _ if !is_id || !feeds(&schema, rules, table, name) => {}
                     // The first column of an R-Tree is its id.
                     Content::Entries { columns: names, .. } => {
-                        columns.push((name.clone(), names[0].clone()))
+                        columns.push((name.clone(), Name::from(&names[0])))
                     }
                     _ => columns.push((name.clone(), "rowid".into())),
                 }

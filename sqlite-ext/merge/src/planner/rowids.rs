@@ -29,11 +29,7 @@ pub(crate) fn rowid_name<'t>(tables: impl IntoIterator<Item = &'t Table>) -> Opt
         .into_iter()
         .flat_map(|table| &table.columns)
         .collect();
-    let is_free = |name: &&str| {
-        !columns
-            .iter()
-            .any(|column| column.name.eq_ignore_ascii_case(name))
-    };
+    let is_free = |name: &&str| columns.iter().all(|column| column.name != *name);
     ROWID_NAMES.into_iter().find(is_free)
 }
 
@@ -106,7 +102,7 @@ impl Rowids {
         let mut queries = HashMap::new();
         for [stored, merged] in tables {
             if let Some(query) = RowidQuery::new(stored, merged) {
-                queries.insert(merged.name.clone(), query);
+                queries.insert(merged.name.to_string(), query);
             }
         }
         Rowids {

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use maniac_sql::Name;
+
 /// The reason why two inserts are one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sameness {
@@ -11,20 +13,20 @@ pub(crate) enum Sameness {
     Restored,
 }
 
-/// Such rows, by the lower-case name of their table and their id.
+/// Such rows, by the name of their table and their id.
 #[derive(Clone, Default)]
-pub(crate) struct SameRows(HashMap<(String, i64), Sameness>);
+pub(crate) struct SameRows(HashMap<(Name, i64), Sameness>);
 
 impl SameRows {
     pub(crate) fn insert(&mut self, table: &str, id: i64, sameness: Sameness) {
-        self.0.insert((table.to_ascii_lowercase(), id), sameness);
+        self.0.insert((table.into(), id), sameness);
     }
 
     pub(crate) fn get(&self, table: &str, id: i64) -> Option<Sameness> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.get(&(table.to_ascii_lowercase(), id)).copied()
+        self.0.get(&(table.into(), id)).copied()
     }
 
     pub(crate) fn len(&self) -> usize {

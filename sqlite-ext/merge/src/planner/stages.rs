@@ -1,7 +1,8 @@
 //! Runs the stages 2 to 4 of a merge. Each takes the result of the one before.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Database, has_keyword};
 
 use super::diff::Diff;
@@ -63,7 +64,10 @@ impl<'s> Matched<'s> {
             })
         };
         if let Some(Rename { from, to }) = renames.iter().find(|rename| !is_used(rename)).cloned() {
-            return Err(MergeError::BadRename { from, to });
+            return Err(MergeError::BadRename {
+                from: from.into(),
+                to: to.into(),
+            });
         }
         Ok(Matched {
             lineages: lineages::lineages(&schemas.base, here, there),
@@ -186,10 +190,10 @@ impl<'s> Decided<'s> {
                 let Some(SideTable { table, .. }) = lineage.side(side) else {
                     return false;
                 };
-                let name = table.name.to_ascii_lowercase();
-                let is_shared = !name.starts_with("maniac_") && !rules.is_local(&name);
+                let name = &table.name;
+                let is_shared = !name.has_prefix("maniac_") && !rules.is_local(name);
                 let is_merged = decision.merged.is_some() && decision.rows.includes(side);
-                is_shared && is_merged && edited.contains(&name)
+                is_shared && is_merged && edited.contains(name)
             })
     }
 
@@ -396,7 +400,7 @@ impl<'s> Decided<'s> {
                 plan.overwritten.push(ours.table.name.clone());
             }
             if let (Some(theirs), Some(merged)) = (&lineage.theirs, &decision.merged)
-                && theirs.table.name != merged.table.name
+                && !theirs.table.name.is_spelled(&merged.table.name)
             {
                 plan.renamed_source
                     .push((theirs.table.name.clone(), merged.table.name.clone()));
@@ -522,7 +526,7 @@ impl<'s> Decided<'s> {
             if !moves.has(n) {
                 continue;
             }
-            plan.with_moved_rows.push(lineage.name().to_owned());
+            plan.with_moved_rows.push(lineage.name().into());
             // The moves of an ordinary table are a conflict only if a changed row cannot be
             // matched.
             let reason = if replaced.is_document(n) {
@@ -540,11 +544,8 @@ impl<'s> Decided<'s> {
     /// Adds a conflict for each index without triggers or a rule that may no longer fit its rows.
     pub(crate) fn find_undeclared_indexes(&self, policy: Policy, plan: &mut MergePlan) {
         let schema = &self.diff.schemas.ours;
-        let is_edited =
-            |side: &HashSet<String>, table: &str| side.contains(&table.to_ascii_lowercase());
-        let is_edited_by_both = |table: &str| {
-            is_edited(&self.edited.here, table) && is_edited(&self.edited.there, table)
-        };
+        let is_edited_by_both =
+            |table: &Name| self.edited.here.contains(table) && self.edited.there.contains(table);
         for undeclared in &undeclared_indexes(schema, &plan.rules) {
             let (index, table) = undeclared;
             // Entries whose rowids are the ids of their rows merge as those rows do, so only an
@@ -558,7 +559,7 @@ impl<'s> Decided<'s> {
                 .filter(|table| has_key_column || table.rowid_alias.is_none());
             let is_merged = table
                 .is_some_and(|table| is_edited_by_both(&table.name) && is_edited_by_both(index));
-            let has_moved = !plan.renumbered.is_empty() && is_edited(&self.edited.here, index);
+            let has_moved = !plan.renumbered.is_empty() && self.edited.here.contains(index);
             if has_moved || is_merged {
                 plan.schema_conflicts
                     .push(undeclared_index(undeclared, policy));

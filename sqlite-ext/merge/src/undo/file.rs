@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use maniac_base::{BranchId, PageNo, PageSource};
 use maniac_connection::ConnectionError;
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::quote_identifier;
 use maniac_sqlite_host::{Atomic, Branch, Connection, HostError, is_refusal};
 use maniac_store::{Snapshot, Store};
@@ -139,11 +139,7 @@ fn check_indexes(db: &Connection, file: &Path) -> Result<()> {
 /// Returns true if a plan changes a table that has a stored generated column or a computed index.
 fn changes_formulas(ours: &Snapshot, plan: &MergePlan) -> Result<bool> {
     let touched = plan.touched_tables();
-    let is_touched = |table: &String| {
-        touched
-            .iter()
-            .any(|other| other.eq_ignore_ascii_case(table))
-    };
+    let is_touched = |table: &Name| touched.contains(table);
     Ok(tables_with_formulas(ours)?.iter().any(is_touched))
 }
 

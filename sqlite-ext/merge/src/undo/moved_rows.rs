@@ -92,7 +92,7 @@ pub(crate) fn returned_rows([before, after, ours]: [&Snapshot; 3]) -> Result<Vec
             // The row is gone after the undone versions, but exists now.
             if let (None, Some(new)) = later_ids {
                 returned.push(Renumbered {
-                    table: table.name.clone(),
+                    table: table.name.to_string(),
                     old,
                     new,
                 });
@@ -128,7 +128,7 @@ pub(crate) fn reassigned_ids(after: &Snapshot, ours: &Snapshot) -> Result<Vec<(S
                 None => rows.has(id)?,
             };
             if is_reassigned {
-                reassigned.push((table.name.clone(), id));
+                reassigned.push((table.name.to_string(), id));
             }
         }
     }

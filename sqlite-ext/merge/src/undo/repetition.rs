@@ -10,6 +10,7 @@ use std::ops::Range;
 use maniac_base::{BranchId, Version};
 use maniac_changeset::Op;
 use maniac_history::RowKey;
+use maniac_sql::Name;
 use maniac_store::{Entry, Snapshot, Store};
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,7 @@ impl AppliedRange {
     /// Describes the selected changes of `last`'s branch after the version of `first`.
     pub(crate) fn new(first: &Snapshot, last: &Snapshot, scope: &Scope) -> Result<AppliedRange> {
         let schemas = [schema_of(first)?, schema_of(last)?];
-        let name = scope.table.as_deref();
+        let name = scope.table.as_ref();
         let table = name.and_then(|name| schemas.iter().find_map(|schema| schema.table(name)));
         // One key has several spellings.
         let key = match scope.key.as_deref().zip(table) {
@@ -56,7 +57,7 @@ impl AppliedRange {
             branch: branch.0,
             after: first.version().0,
             until: last.version().0,
-            table: name.map(str::to_ascii_lowercase),
+            table: name.map(Name::folded),
             key,
         })
     }
@@ -137,9 +138,7 @@ pub(crate) fn refusal_for_branch(
     plan.increments.for_each(&mut |header, change| {
         counted_rows.insert((header.name.to_owned(), change.key(&header)));
     })?;
-    let renumbered_tables = new_ids
-        .tables()
-        .map(|(table, _)| table.to_ascii_lowercase());
+    let renumbered_tables = new_ids.tables().map(|(table, _)| Name::from(table));
     let mut appended_tables = plan.appended.tables();
     appended_tables.extend(renumbered_tables);
 
@@ -149,7 +148,7 @@ pub(crate) fn refusal_for_branch(
         let (undone, _) = changes(&older, &newer)?;
         let mut is_repeated = false;
         undone.for_each(&mut |header, change| {
-            let is_appended = appended_tables.contains(&header.name.to_ascii_lowercase());
+            let is_appended = appended_tables.contains(&Name::from(header.name));
             is_repeated |= counted_rows.contains(&(header.name.to_owned(), change.key(&header)));
             is_repeated |= is_appended && change.op == Op::Insert;
         })?;

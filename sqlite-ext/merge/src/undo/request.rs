@@ -62,7 +62,7 @@ impl Undo {
                 ("revert", _) => versions = Some(text(value)),
                 ("merge", _) => merged = Some(text(value)),
                 ("on_conflict", _) => words = Some(text(value)),
-                ("table", _) => scope.table = Some(text(value)),
+                ("table", _) => scope.table = Some(text(value).into()),
                 ("key", _) => scope.key = Some(text(value)),
                 ("renames", Value::Object(_)) => renames = Some(text(value)),
                 ("foreign_keys", Value::Bool(checks)) => checks_foreign_keys = *checks,

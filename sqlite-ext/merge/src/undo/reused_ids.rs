@@ -115,7 +115,12 @@ impl ReusedIds {
         // No trigger or rule ties these indexes to a table, so their entries keep the old ids.
         for undeclared in undeclared_indexes(&schema, rules) {
             let (name, _) = &undeclared;
-            if !taken.is_empty() && plan.indexes.iter().any(|index| index.table == *name) {
+            if !taken.is_empty()
+                && plan
+                    .indexes
+                    .iter()
+                    .any(|index| index.table.is_spelled(name))
+            {
                 reused
                     .conflicts
                     .push(undeclared_index(&undeclared, options.policy));
@@ -137,10 +142,7 @@ impl ReusedIds {
             let Some((_, column)) = table.changeset_columns().nth(field) else {
                 continue;
             };
-            let name = (
-                table.name.to_ascii_lowercase(),
-                column.name.to_ascii_lowercase(),
-            );
+            let name = (table.name.clone(), column.name.clone());
             if let Some(ids) = taken.get(&*parent.name)
                 && constraints.foreign_keys.iter().all(|key| key.child != name)
             {

@@ -7,7 +7,7 @@ use maniac_base::Value;
 use maniac_changeset::Op;
 use maniac_history::relations::{Field, Rows};
 use maniac_history::{columns, sql_literal};
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::{Schema, has_keyword, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_store::{Snapshot, StoreError};
@@ -187,7 +187,7 @@ fn frame(plan: &MergePlan, ours: &Schema, checks_foreign_keys: bool) -> Result<F
     // Begin the transaction, and check by its length that the schema is unchanged.
     let mut touched = plan.touched_tables();
     touched.extend(plan.conflicting.tables());
-    let is_touched = |name: &str| touched.iter().any(|table| table.eq_ignore_ascii_case(name));
+    let is_touched = |name: &Name| touched.contains(name);
     let length: usize = ours
         .rows
         .iter()

@@ -230,7 +230,7 @@ impl<'u> Attribution<'u> {
                 // An edit without an earlier row is an insert.
                 if let Some(parent) = &layout.parents[n]
                     && let Some(parent) = schema.table(parent)
-                    && let Some(edits) = side.edits.get(&(parent.name.clone(), false))
+                    && let Some(edits) = side.edits.get(&(parent.name.to_string(), false))
                     && let Some(edit) = edits.get(&encoded([&row.values[n]]))
                     && edit.before.is_none()
                 {

@@ -99,7 +99,7 @@ impl Builder<'_> {
         names.extend(
             computed
                 .filter(|table| table.kind == TableKind::Ordinary)
-                .map(|table| (table.name.clone(), false)),
+                .map(|table| (table.name.to_string(), false)),
         );
 
         let their_schema = schema_of(&sides.theirs.snapshot)?;
@@ -151,7 +151,11 @@ impl Builder<'_> {
                         .find(|&side| sides[side].edits.is_empty())
                     {
                         Some(unedited) => self.copy(comparison, &upgrades.upgraded[unedited])?,
-                        None => return Err(MergeError::UpgradedVirtualTable { table: of.clone() }),
+                        None => {
+                            return Err(MergeError::UpgradedVirtualTable {
+                                table: of.to_string(),
+                            });
+                        }
                     }
                 }
                 // With `false`, the merge does not recompute these rows, so their conflicts are
@@ -180,7 +184,11 @@ impl Builder<'_> {
             .filter(|table| matches!(&table.kind, TableKind::Shadow { of } if of == name));
         self.old_schema.table(name).map(|table| &table.sql)
             == schema.table(name).map(|table| &table.sql)
-            && !shadows.any(|shadow| sides.iter().any(|side| side.written.contains(&shadow.name)))
+            && !shadows.any(|shadow| {
+                sides
+                    .iter()
+                    .any(|side| side.written.contains(shadow.name.as_str()))
+            })
     }
 
     /// Takes the rows in question from `source`.
@@ -229,7 +237,10 @@ impl Builder<'_> {
         // `is_optional` is true for a view or a plain index.
         for row in ours.rows.iter().filter(|row| !has(self.old_schema, row)) {
             let is_own_table = row.kind == "table" && row.name.starts_with("maniac_");
-            let is_new = theirs.rows.iter().all(|other| other.name != row.name);
+            let is_new = theirs
+                .rows
+                .iter()
+                .all(|other| !other.name.is_spelled(&row.name));
             if is_own_table
                 || (!has(&theirs, row)
                     && (is_optional(row) || is_new)

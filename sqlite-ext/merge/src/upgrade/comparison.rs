@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::Schema;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Connection, ForeignKey, encoded};
@@ -132,18 +133,14 @@ impl<'u> Comparison<'u> {
         Ok(())
     }
 
-    /// Returns the lower-case name of the table whose rows the key names, if it has one column.
+    /// Returns the name of the table whose rows the key names, if it has one column.
     /// That is the parent table if the key is a reference, and otherwise this table.
-    fn owner(&self) -> Option<String> {
+    fn owner(&self) -> Option<Name> {
         let [key] = self.layout.key[..] else {
             return None;
         };
-        Some(
-            self.layout.parents[key]
-                .as_ref()
-                .unwrap_or(&self.layout.table)
-                .to_ascii_lowercase(),
-        )
+        let parent = self.layout.parents[key].as_deref();
+        Some(parent.unwrap_or(&self.layout.table).into())
     }
 
     /// Returns the new columns of a row that the upgrade may have computed from both sides' edits,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use maniac_base::checksum;
 use maniac_changeset::{Op, ROWID_COLUMN, Target};
 use maniac_diff::TableMatch;
+use maniac_sql::Name;
 use maniac_sqlite_format::Schema;
 use maniac_sqlite_host::encoded;
 use maniac_sqlite_host::private_connection::to_snapshot;
@@ -195,7 +196,7 @@ impl UpgradedSide {
             // The edits of a dropped table are forgotten. Only the key of the layout is needed, so
             // it gets no foreign keys.
             if let (Some(old), Some(new)) = (&pair.old, &pair.new)
-                && let Some(edits) = earlier.remove(&(old.name.clone(), null_key))
+                && let Some(edits) = earlier.remove(&(old.name.to_string(), null_key))
                 && let Some(layout) = Layout::new(
                     schema,
                     Target {
@@ -212,7 +213,7 @@ impl UpgradedSide {
                 let edits = edits.into_values().map(|edit| edit.renamed(&names));
                 let edits = edits.filter_map(|edit| Some((encoded(&edit.key(&layout)?), edit)));
                 self.edits
-                    .insert((new.name.clone(), null_key), edits.collect());
+                    .insert((new.name.to_string(), null_key), edits.collect());
             }
         }
     }
@@ -228,7 +229,7 @@ impl UpgradedSide {
                 continue;
             };
             if pair.old.is_none() {
-                self.created.insert(table.name.clone());
+                self.created.insert(table.name.to_string());
             }
             // The record of a table without a key begins with the rowid.
             let first_field = usize::from(table.key.is_empty());
@@ -305,7 +306,7 @@ impl UpgradedSide {
                 let parents = BTreeMap::from_iter(old.iter().chain(&new).flat_map(Row::parents));
                 if old.is_some() {
                     self.changed
-                        .insert((layout.table.to_ascii_lowercase(), encoded(key)));
+                        .insert((Name::from(&layout.table), encoded(key)));
                 }
 
                 let old = old.map(Row::named);

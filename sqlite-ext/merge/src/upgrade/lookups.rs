@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use maniac_changeset::Op;
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::{Table, column_list, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{encoded, row_values};
@@ -38,10 +38,9 @@ pub(crate) fn align(
     let schema = schema_of(&mover.snapshot)?;
     let mut ids = NewIds::default();
     let mut conflicts = Vec::new();
-    let created = Vec::from_iter(
-        tables_with_ids(&schema)
-            .filter(|table| mover.created.contains(&table.name) && !rules.is_local(&table.name)),
-    );
+    let created = Vec::from_iter(tables_with_ids(&schema).filter(|table| {
+        mover.created.contains(table.name.as_str()) && !rules.is_local(&table.name)
+    }));
     if created.is_empty() {
         return Ok((ids, conflicts));
     }
@@ -73,7 +72,7 @@ pub(crate) fn align(
             let reason = "the upgrade has numbered its rows differently on each side (a policy keeps them apart)";
             conflicts.push(
                 Conflict::of_object("table", &table.name, reason, policy)
-                    .advising(&table.name, &Rule::IdentifiedBy(lookup.columns)),
+                    .advising(&table.name, &Rule::identified_by(&lookup.columns)),
             );
         }
     }
@@ -85,7 +84,7 @@ fn distinguishing_columns(
     table: &Table,
     constraints: &Constraints,
     rules: &Rules,
-) -> Option<Vec<String>> {
+) -> Option<Vec<Name>> {
     let id = id_column(table)?;
     let (table_name, id_name) = &id;
     let Constraints {
@@ -95,7 +94,7 @@ fn distinguishing_columns(
     } = constraints;
     let values = table
         .changeset_columns()
-        .map(|(_, column)| column.name.to_ascii_lowercase());
+        .map(|(_, column)| column.name.clone());
     let values = Vec::from_iter(
         values.filter(|name| name != id_name && rules.of_column(table_name, name).is_none()),
     );
@@ -116,7 +115,7 @@ fn distinguishing_columns(
 struct Lookup<'l> {
     table: &'l str,
     /// The columns that identify a row.
-    columns: Vec<String>,
+    columns: Vec<Name>,
     /// The ids whose rows differ between the results of the two upgrades.
     differing: Vec<i64>,
     /// True if equal rows under different ids are one row.

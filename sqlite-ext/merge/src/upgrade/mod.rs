@@ -211,7 +211,10 @@ impl UpgradeOutcome {
 /// Returns true if two snapshots differ in the application's synced rows.
 fn has_changes(from: &Snapshot, to: &Snapshot, version: &SchemaVersion) -> Result<bool> {
     let (rows, _) = changes(from, to)?;
-    Ok(rows.tables().iter().any(|table| version.is_data(table)))
+    Ok(rows
+        .tables()
+        .iter()
+        .any(|table| version.is_data(&table.folded())))
 }
 
 /// Returns true if an upgrade between `base` and `head` may have changed such rows.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use maniac_base::{JsonObject, Value};
 use maniac_changeset::{Change, ROWID_COLUMN, TableHeader, Target};
 use maniac_history::columns;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{KeyForm, Schema, column_list, quote_identifier};
 use maniac_sqlite_host::{
     Connection, ForeignKey, encoded, is_constraint, is_refusal, placeholders, row_values, sql_value,
@@ -19,8 +19,8 @@ use crate::error::Result;
 use crate::spool::Spool;
 
 pub(crate) type Cell = Value<'static>;
-/// The lower-case name of a table, and the encoded key of a row.
-pub(crate) type RowId = (String, Vec<u8>);
+/// The name of a table, and the encoded key of a row.
+pub(crate) type RowId = (Name, Vec<u8>);
 pub(crate) type Values = BTreeMap<String, Cell>;
 
 /// A table in one schema version.
@@ -30,8 +30,8 @@ pub(crate) struct Layout {
     pub columns: Vec<String>,
     /// The positions of the key's columns.
     pub key: Vec<usize>,
-    /// For each column, the lower-case table that it is declared to refer to.
-    pub parents: Vec<Option<String>>,
+    /// For each column, the table that it is declared to refer to.
+    pub parents: Vec<Option<Name>>,
     /// True for the rows that have NULL in their declared key.
     pub null_key: bool,
     /// The end of a statement about the row with a given key.
@@ -84,16 +84,13 @@ impl Layout {
 
         let parent = |column: &String| {
             let key = keys.iter().find(|key| {
-                key.child == table.name
-                    && key
-                        .columns
-                        .iter()
-                        .any(|(from, _)| from.eq_ignore_ascii_case(column))
+                key.child.is_spelled(&table.name)
+                    && key.columns.iter().any(|(from, _)| from == column)
             })?;
-            Some(key.parent.to_ascii_lowercase())
+            Some(key.parent.clone())
         };
         Some(Rc::new(Layout {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             parents: columns.iter().map(parent).collect(),
             columns,
             key,

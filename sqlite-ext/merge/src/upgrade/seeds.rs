@@ -25,7 +25,10 @@ pub(crate) fn duplicates(
     for table in &schema.tables {
         let name = &table.name;
         // Other steps match the rows of a new table, and a unique key would expose the copies.
-        if ours.created.contains(name) || is_bookkeeping(table) || has_unique_key(&schema, name) {
+        if ours.created.contains(name.as_str())
+            || is_bookkeeping(table)
+            || has_unique_key(&schema, name)
+        {
             continue;
         }
         let our_rows = ids_by_checksum(ours, name)?;

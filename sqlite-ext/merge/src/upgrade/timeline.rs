@@ -208,7 +208,7 @@ impl TimelineBuilder {
             && !rows
                 .tables()
                 .iter()
-                .any(|table| self.version.is_data(table));
+                .any(|table| self.version.is_data(&table.folded()));
         if is_bare
             && let Some(last) = self.timeline.0.last_mut()
             && last.phase == Phase::Edits

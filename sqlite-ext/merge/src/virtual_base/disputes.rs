@@ -85,7 +85,7 @@ impl Disputes {
                     .map(|(name, _)| name.clone())
                     .collect();
                 rows.insert(
-                    (table.name.clone(), change.key(&header)),
+                    (table.name.to_string(), change.key(&header)),
                     (change.op == Op::Update).then_some(names),
                 );
             }
@@ -223,8 +223,11 @@ impl Disputes {
         let names = columns(side, header);
         let base_columns = &base.table(header.name)?.columns;
         let values = self.values(&names, header, change)?.into_iter();
-        let values =
-            values.filter(|(name, _)| base_columns.iter().any(|column| column.name == **name));
+        let values = values.filter(|(name, _)| {
+            base_columns
+                .iter()
+                .any(|column| column.name.is_spelled(name))
+        });
         let lists = |pairs: Vec<(&String, Sql)>| {
             let (names, values): (Vec<_>, Vec<_>) = pairs
                 .into_iter()

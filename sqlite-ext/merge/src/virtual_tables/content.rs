@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{ModuleCall, Schema, Table, TableKind, Token, quote_identifier, tokens};
 
 use super::triggers::feeds;
@@ -28,12 +28,25 @@ pub(crate) enum Content {
         integers: bool,
     },
     /// An index of another table's rows: FTS with the option `content`.
-    External {
-        table: String,
-        rowid: Option<String>,
-    },
+    External { table: Name, rowid: Option<Name> },
     /// The content is not stored, or its format is unknown.
     Opaque,
+}
+
+impl Content {
+    /// Returns true if the two are equal, and also spell their names alike.
+    pub(crate) fn is_spelled_like(&self, other: &Content) -> bool {
+        match (self, other) {
+            (
+                Content::External { table, rowid },
+                Content::External {
+                    table: other_table,
+                    rowid: other_rowid,
+                },
+            ) => table.is_spelled(other_table) && rowid.as_deref() == other_rowid.as_deref(),
+            _ => self == other,
+        }
+    }
 }
 
 pub(crate) struct VirtualTable {
@@ -63,8 +76,8 @@ const RTREE_COORDINATES: RangeInclusive<usize> = 2..=10;
 /// ordinary table, despite its prefix.
 const WITHOUT_STORAGE: [&str; 4] = ["fts5vocab", "fts4aux", "fts3tokenize", "csv"];
 
-/// Returns the virtual tables of a schema by their lower-case names.
-pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> {
+/// Returns the virtual tables of a schema by their names.
+pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<Name, VirtualTable> {
     let mut by_name = BTreeMap::new();
     for table in &schema.tables {
         let TableKind::Virtual { module } = &table.kind else {
@@ -72,11 +85,11 @@ pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> 
         };
         let module = module.to_ascii_lowercase();
         let known = KNOWN_MODULES.contains(&module.as_str());
-        let prefix = format!("{}_", table.name.to_ascii_lowercase());
+        let prefix = format!("{}_", table.name);
         let belongs = |other: &&Arc<Table>| match &other.kind {
-            TableKind::Shadow { of } => of.eq_ignore_ascii_case(&table.name),
+            TableKind::Shadow { of } => *of == table.name,
             TableKind::Ordinary if !known && !WITHOUT_STORAGE.contains(&&module[..]) => {
-                other.name.to_ascii_lowercase().starts_with(&prefix)
+                other.name.has_prefix(&prefix)
             }
             _ => false,
         };
@@ -88,13 +101,13 @@ pub(crate) fn virtual_tables(schema: &Schema) -> BTreeMap<String, VirtualTable> 
             storage,
             known,
         };
-        by_name.insert(table.name.to_ascii_lowercase(), entry);
+        by_name.insert(table.name.clone(), entry);
     }
     by_name
 }
 
 /// Returns the virtual tables whose content can neither be read nor derived from their triggers.
-pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<String> {
+pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<Name> {
     let is_derived = |table: &Table| {
         matches!(&table.kind, TableKind::Virtual { module } if module.eq_ignore_ascii_case("fts5"))
             && !Trigger::writers(schema, &table.name).is_empty()
@@ -110,7 +123,7 @@ pub(crate) fn unmergeable_tables(schema: &Schema) -> Vec<String> {
 }
 
 /// Returns the external-content indexes that no trigger writes to.
-pub(crate) fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
+pub(crate) fn unmaintained_indexes(schema: &Schema) -> Vec<Name> {
     let external = virtual_tables(schema)
         .into_values()
         .filter(|entry| matches!(entry.content, Content::External { .. }));
@@ -122,7 +135,7 @@ pub(crate) fn unmaintained_indexes(schema: &Schema) -> Vec<String> {
 
 /// Returns the full-text tables and R-Trees that neither a trigger nor a rule ties to a table. As
 /// advice, each has the table whose name and columns are most like its own.
-pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String, Option<String>)> {
+pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(Name, Option<Name>)> {
     let mut undeclared = Vec::new();
     for (name, index) in virtual_tables(schema) {
         let (Content::Documents { columns } | Content::Entries { columns, .. }) = &index.content
@@ -140,13 +153,9 @@ pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String,
 
         // A table's name within the index's counts most, and then the number of shared columns.
         let likeness = |table: &&Arc<Table>| {
-            let is_in_name =
-                name.contains(&table.name.to_ascii_lowercase()) && table.name.len() > 2;
+            let is_in_name = name.folded().contains(&table.name.folded()) && table.name.len() > 2;
             let shared = table.columns.iter().filter(|column| {
-                column.name != "id"
-                    && columns
-                        .iter()
-                        .any(|other| other.eq_ignore_ascii_case(&column.name))
+                !column.name.is_spelled("id") && columns.iter().any(|other| *other == column.name)
             });
             (is_in_name, shared.count())
         };
@@ -163,10 +172,7 @@ pub(crate) fn undeclared_indexes(schema: &Schema, rules: &Rules) -> Vec<(String,
 }
 
 /// Returns the conflict about one of the [`undeclared_indexes`].
-pub(crate) fn undeclared_index(
-    (index, table): &(String, Option<String>),
-    policy: Policy,
-) -> Conflict {
+pub(crate) fn undeclared_index((index, table): &(Name, Option<Name>), policy: Policy) -> Conflict {
     let reason = "no trigger or rule 'indexed by' says which rows it describes, so its entries may come to belong to \
                   other rows (a policy merges them as they are)";
     let conflict = Conflict::of_object("table", index, reason, policy);
@@ -218,8 +224,8 @@ fn content(table: &Table, storage: &[Arc<Table>]) -> Option<Content> {
 
 /// Returns `None` without the option `content`, and for a contentless index, where it is empty.
 fn external_content(call: &ModuleCall) -> Option<Content> {
-    let table = call.option("content")?.to_owned();
-    let rowid = call.option("content_rowid").map(str::to_owned);
+    let table = Name::from(call.option("content")?);
+    let rowid = call.option("content_rowid").map(Name::from);
     (!table.is_empty()).then_some(Content::External { table, rowid })
 }
 
@@ -311,9 +317,7 @@ pub(crate) fn shadow<'t>(
     suffix: &str,
 ) -> Option<&'t Arc<Table>> {
     let name = format!("{}_{suffix}", table.name);
-    storage
-        .iter()
-        .find(|table| table.name.eq_ignore_ascii_case(&name))
+    storage.iter().find(|table| table.name == name)
 }
 
 impl VirtualTable {
@@ -334,7 +338,7 @@ impl VirtualTable {
             return false;
         };
         schema.table(table).is_some_and(|table| {
-            let is_column = |name: &String| table.position(name).is_some();
+            let is_column = |name: &Name| table.position(name).is_some();
             !table.key.is_empty()
                 && table.rowid_alias.is_none()
                 && !rowid.as_ref().is_some_and(is_column)

@@ -1,10 +1,12 @@
 //! Names the work that a virtual table needs once the rows of a merge are in place.
 
+use maniac_sql::Name;
+
 /// A step to run for a virtual table after all rows are in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Index {
     /// The name of the virtual table.
-    pub table: String,
+    pub table: Name,
     /// The action to take.
     pub step: IndexStep,
 }

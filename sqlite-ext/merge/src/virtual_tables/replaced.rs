@@ -8,6 +8,7 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::{Change, TableHeader, Target};
+use maniac_sql::Name;
 
 use crate::error::Result;
 use crate::spool::Spool;
@@ -17,7 +18,7 @@ pub(crate) enum ShadowRule {
     /// The changes are left out.
     Dropped,
     /// The changes become changes of the named virtual table.
-    Documents(String),
+    Documents(Name),
     /// The changes are to FTS5 settings. The merge keeps them, except for the format version.
     Settings,
 }
@@ -25,8 +26,8 @@ pub(crate) enum ShadowRule {
 /// The changes and rows that replace those of shadow tables.
 #[derive(Default)]
 pub(crate) struct Replacements {
-    /// By the lower-case name of the shadow table.
-    pub rules: HashMap<String, ShadowRule>,
+    /// By the name of the shadow table.
+    pub rules: HashMap<Name, ShadowRule>,
     /// The changesets to append to their changes, and to ours.
     pub base_to_theirs: Vec<u8>,
     pub base_to_ours: Vec<u8>,
@@ -52,12 +53,12 @@ impl Replacements {
 }
 
 /// Applies the rules to the changes of shadow tables. Other changes are copied.
-pub(crate) fn rewritten(changeset: Spool, rules: &HashMap<String, ShadowRule>) -> Result<Spool> {
+pub(crate) fn rewritten(changeset: Spool, rules: &HashMap<Name, ShadowRule>) -> Result<Spool> {
     if rules.is_empty() {
         return Ok(changeset);
     }
     changeset.rewritten(&mut |out, header, change| {
-        let table = Target::of(&header).table.to_ascii_lowercase();
+        let table = Name::from(Target::of(&header).table);
         match rules.get(&table) {
             None => out.push(&header, &change),
             Some(ShadowRule::Documents(name)) => out.push(&TableHeader { name, ..header }, &change),

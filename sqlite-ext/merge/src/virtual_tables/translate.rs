@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use maniac_changeset::{Op, Target};
+use maniac_sql::Name;
 use maniac_sqlite_format::{ModuleCall, Schema};
 
 use super::content::{Content, virtual_tables};
@@ -28,13 +29,13 @@ pub(crate) struct Translated {
 /// only if all of them apply.
 pub(crate) struct ShadowChanges {
     /// The name of the virtual table.
-    pub table: String,
+    pub table: Name,
     /// The name of its module, in lower case.
     pub module: String,
-    /// The names of the shadow tables, in lower case.
-    pub storage: Vec<String>,
+    /// The names of the shadow tables.
+    pub storage: Vec<Name>,
     /// The external content table and its rowid column, if any.
-    pub content: Option<(String, String)>,
+    pub content: Option<(Name, Name)>,
     /// True if applying the changeset may assign other rowids than the shadow rows refer to.
     pub is_renumbered: bool,
 }
@@ -54,12 +55,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
         .into_values()
         .filter(|table| table.known)
     {
-        let storage = || {
-            table
-                .storage
-                .iter()
-                .map(|table| table.name.to_ascii_lowercase())
-        };
+        let storage = || table.storage.iter().map(|table| table.name.clone());
         if !storage().any(|name| touched.contains(&name)) {
             continue;
         }
@@ -87,7 +83,7 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
             };
             let has_rows = content
                 .as_ref()
-                .is_some_and(|(table, _)| touched.contains(&table.to_ascii_lowercase()));
+                .is_some_and(|(table, _)| touched.contains(table));
             // A changeset lacks hidden rowids, so an inserted row may get another one than the
             // index has.
             let mut is_renumbered = has_rows && table.has_loose_rowids(schema);
@@ -107,13 +103,10 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
         // Leave out all shadow tables, except the two that get other rules below.
         rules.extend(storage().map(|name| (name, ShadowRule::Dropped)));
         if let Some(content) = table.shadow("content") {
-            rules.insert(
-                content.name.to_ascii_lowercase(),
-                ShadowRule::Documents(name.clone()),
-            );
+            rules.insert(content.name.clone(), ShadowRule::Documents(name.clone()));
         }
         if let Some(settings) = table.shadow("config") {
-            let settings = settings.name.to_ascii_lowercase();
+            let settings = settings.name.clone();
             if touched.contains(&settings) {
                 add_step(IndexStep::Configure);
             }
@@ -127,11 +120,10 @@ pub(crate) fn translate(schema: &Schema, changeset: &[u8]) -> Result<Translated>
     })
 }
 
-fn inserts_into(changeset: &[u8], table: &str) -> Result<bool> {
+fn inserts_into(changeset: &[u8], table: &Name) -> Result<bool> {
     let mut has_insert = false;
     each(changeset, |header, change| {
-        has_insert |=
-            change.op == Op::Insert && Target::of(&header).table.eq_ignore_ascii_case(table);
+        has_insert |= change.op == Op::Insert && table == Target::of(&header).table;
     })?;
     Ok(has_insert)
 }

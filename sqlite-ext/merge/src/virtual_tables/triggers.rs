@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use maniac_changeset::Op;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, SchemaRow, Table};
 
 use crate::rules::Rules;
@@ -15,17 +16,14 @@ use crate::trigger::Trigger;
 pub(crate) fn maintained_table<'s>(
     writers: &[(&'s SchemaRow, Rc<Trigger>)],
     index: &str,
-) -> Option<&'s str> {
+) -> Option<&'s Name> {
     let (first, _) = writers.first()?;
     let table = &first.table_name;
     // A trigger is plain if it has no query, no RAISE and no conflict clause.
     let is_plain = writers.iter().all(|(row, trigger)| {
-        row.table_name.eq_ignore_ascii_case(table)
+        row.table_name == *table
             && trigger.is_plain
-            && trigger
-                .writes
-                .iter()
-                .all(|write| write.table.eq_ignore_ascii_case(index))
+            && trigger.writes.iter().all(|write| write.table == index)
     });
     let is_covered = |op| writers.iter().any(|(_, trigger)| trigger.event == Some(op));
     let covers_all = [Op::Insert, Op::Update, Op::Delete]
@@ -39,7 +37,7 @@ pub(crate) fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) 
     let mut triggers = schema
         .rows
         .iter()
-        .filter(|row| row.kind == "trigger" && row.table_name.eq_ignore_ascii_case(&table.name));
+        .filter(|row| row.kind == "trigger" && row.table_name == table.name);
     let has_trigger = triggers.any(|row| {
         row.sql
             .as_deref()
@@ -48,5 +46,5 @@ pub(crate) fn feeds(schema: &Schema, rules: &Rules, table: &Table, index: &str) 
     has_trigger
         || rules
             .indexed_by(index)
-            .is_some_and(|(name, ..)| name.eq_ignore_ascii_case(&table.name))
+            .is_some_and(|(name, ..)| *name == table.name)
 }

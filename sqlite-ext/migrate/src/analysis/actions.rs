@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::{Affinity, has_keyword};
-use maniac_sqlite_host::syntax::ast::{Expr, Id, Name, Operator, Stmt, TriggerCmd, TriggerEvent};
+use maniac_sqlite_host::syntax::ast::{self, Expr, Id, Operator, Stmt, TriggerCmd, TriggerEvent};
 use maniac_sqlite_host::syntax::{Bump, name_of, parse_statement};
 use maniac_sqlite_host::{Connection, ForeignKey, ReferentialAction};
 
@@ -24,7 +24,7 @@ const UNKNOWN_KEY: Reason = "it runs the action of a foreign key whose columns c
 pub(crate) enum Event {
     Insert,
     /// An update of these columns.
-    Update(BTreeSet<String>),
+    Update(BTreeSet<Name>),
     Delete,
     /// The deletion by DROP TABLE, which fires no trigger of the table.
     Drop,
@@ -32,10 +32,10 @@ pub(crate) enum Event {
 
 /// A foreign key with CASCADE, SET NULL or SET DEFAULT.
 pub(crate) struct Referrer {
-    pub child: String,
+    pub child: Name,
     cascades: bool,
     /// The referring column, and the referenced one if it exists.
-    columns: Vec<(String, Option<String>)>,
+    columns: Vec<(Name, Option<Name>)>,
 }
 
 impl Referrer {
@@ -59,11 +59,10 @@ impl Referrer {
                 key.on_delete
             };
             // `Restrict` also stands for NO ACTION. Neither writes anything.
-            if key.parent.eq_ignore_ascii_case(parent) && action != ReferentialAction::Restrict {
-                let child = key.child.to_ascii_lowercase();
+            if key.parent == parent && action != ReferentialAction::Restrict {
                 let cascades = action == ReferentialAction::Cascade;
                 keys.push(Referrer {
-                    child,
+                    child: key.child,
                     cascades,
                     columns: key.columns,
                 });
@@ -86,8 +85,8 @@ impl Referrer {
         );
         let mut lookup = Scan::new(parent.clone(), "t".into(), Presence::Required);
         for (from, to) in &self.columns {
-            let from = child.table.column(&from.to_ascii_lowercase())?;
-            let to = parent.column(&to.as_ref()?.to_ascii_lowercase())?;
+            let from = child.table.column(from)?;
+            let to = parent.column(to.as_ref()?)?;
             if to.is_generated || (to.affinity == Affinity::Blob && from.affinity == Affinity::Text)
             {
                 return None;
@@ -169,16 +168,16 @@ impl Writes {
     }
 }
 
-fn triggers(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
+fn triggers(db: &Connection, table: &Name) -> rusqlite::Result<Vec<String>> {
     let query = sql!("SELECT sql FROM {OBJECTS} WHERE type = 'trigger' AND lower(tbl_name) = ?");
     db.prepare(&query)?
-        .query_map([table], |row| row.get(0))?
+        .query_map([table.folded()], |row| row.get(0))?
         .collect()
 }
 
 /// Returns the columns that a trigger sets in the row of an event, or `None` if it may do more. The
 /// usual case keeps a time of modification, so the new values may not come from any column.
-fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTreeSet<String>> {
+fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTreeSet<Name>> {
     let arena = Bump::new();
     let mut updated = BTreeSet::new();
     let Stmt::CreateTrigger {
@@ -191,7 +190,7 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
     };
 
     // Find out whether the event fires the trigger. Only triggers on updates are supported.
-    let column = |name: &Name<'_>| Some(table.column(&name_of(name.0))?.name.clone());
+    let column = |name: &ast::Name<'_>| Some(table.column(&name_of(name.0))?.name.clone());
     let assigned = match (&on, event) {
         (TriggerEvent::UpdateOf(names), Event::Update(columns))
             if names
@@ -234,7 +233,7 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
         else {
             return None;
         };
-        let key = column(&Name(key))?;
+        let key = column(&ast::Name(key))?;
         if column(row_column).as_ref() != Some(&key) {
             return None;
         }
@@ -252,8 +251,8 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
                 .flat_map(|set| set.col_names.iter())
                 .filter_map(column),
         );
-        let is_same_row =
-            name_of(tbl_name.name.0) == table.name && ["old", "new"].contains(&&*name_of(row.0));
+        let row = name_of(row.0);
+        let is_same_row = name_of(tbl_name.name.0) == table.name && (row == "old" || row == "new");
         let keeps_key = !assigned.contains(&key) && !updated.contains(&key);
         if !(is_same_row && is_key && keeps_key) || sets.iter().any(|set| reads_row(&set.expr)) {
             return None;
@@ -264,7 +263,7 @@ fn updated_columns(sql: &str, table: &Definition, event: &Event) -> Option<BTree
 
 /// Returns true if a trigger of the table mentions one of these columns, or the triggers cannot be
 /// read.
-pub(crate) fn triggers_mention(db: &Connection, table: &str, columns: &BTreeSet<String>) -> bool {
+pub(crate) fn triggers_mention(db: &Connection, table: &Name, columns: &BTreeSet<Name>) -> bool {
     if columns.is_empty() {
         return false;
     }

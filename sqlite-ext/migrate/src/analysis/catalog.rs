@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use maniac_sql::{AsSql, sql};
+use maniac_sql::{AsSql, Name, sql};
 use maniac_sqlite_format::{Affinity, Collation, Encoding, Generated, ROWID_NAMES, Table};
 use maniac_sqlite_host::Connection;
 use rusqlite::OptionalExtension;
@@ -22,8 +22,7 @@ pub(crate) type Reason = &'static str;
 /// A column, or the hidden rowid.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Column {
-    /// In lower case.
-    pub name: String,
+    pub name: Name,
     pub affinity: Affinity,
     pub collation: Collation,
     pub is_not_null: bool,
@@ -34,25 +33,26 @@ pub(crate) struct Column {
 /// An ordinary table.
 #[derive(Clone)]
 pub(crate) struct Definition {
-    /// In lower case.
-    pub name: String,
+    pub name: Name,
     pub sql: String,
     pub columns: Vec<Column>,
     /// The INTEGER PRIMARY KEY or the hidden rowid.
     pub rowid: Option<Column>,
-    pub primary_key: Vec<String>,
+    pub primary_key: Vec<Name>,
 }
 
 impl Definition {
     /// Returns `None` for a view, a virtual table or a missing table.
-    pub(crate) fn read(db: &Connection, name: &str) -> Option<Definition> {
+    pub(crate) fn read(db: &Connection, name: &Name) -> Option<Definition> {
         let query =
             sql!("SELECT sql FROM {OBJECTS} WHERE type = 'table' AND rootpage AND lower(name) = ?");
-        let sql: String = db.query_row(&query, [name], |row| row.get(0)).ok()?;
-        let name = name.to_owned();
+        let sql: String = db
+            .query_row(&query, [name.folded()], |row| row.get(0))
+            .ok()?;
+        let name = name.clone();
         let table = Table::from_sql(&name, &sql, Encoding::Utf8).ok()?;
         let columns = Vec::from_iter(table.columns.iter().enumerate().map(|(n, column)| Column {
-            name: column.name.to_ascii_lowercase(),
+            name: column.name.clone(),
             affinity: column.affinity,
             collation: column.collation.clone(),
             is_not_null: column.not_null || table.rowid_alias == Some(n),
@@ -79,12 +79,12 @@ impl Definition {
         })
     }
 
-    /// Resolves a lower-case name.
-    pub(crate) fn column(&self, name: &str) -> Option<&Column> {
-        if let Some(column) = self.columns.iter().find(|column| column.name == name) {
+    /// Finds a column by its name, or the rowid by any of its names.
+    pub(crate) fn column(&self, name: &Name) -> Option<&Column> {
+        if let Some(column) = self.columns.iter().find(|column| column.name == *name) {
             return Some(column);
         }
-        if ROWID_NAMES.contains(&name) {
+        if ROWID_NAMES.iter().any(|rowid| name == rowid) {
             self.rowid.as_ref()
         } else {
             None
@@ -113,7 +113,7 @@ fn hidden_rowid(columns: &[Column]) -> Option<Column> {
         .iter()
         .find(|rowid| columns.iter().all(|column| column.name != **rowid))?;
     Some(Column {
-        name: (*name).to_owned(),
+        name: Name::from(name),
         affinity: Affinity::Integer,
         collation: Collation::Binary,
         is_not_null: true,
@@ -130,7 +130,7 @@ pub(crate) fn calls_random(sql: &str) -> bool {
     let tokens = maniac_sqlite_format::tokens(sql).unwrap_or_default();
     tokens
         .windows(2)
-        .any(|call| is_random(&call[0].unquoted().to_ascii_lowercase()) && call[1].is_sign("("))
+        .any(|call| is_random(&call[0].name().folded()) && call[1].is_sign("("))
 }
 
 /// One row of `EXPLAIN` (<https://sqlite.org/opcode.html>).
@@ -158,8 +158,8 @@ impl Instruction {
 #[derive(Default)]
 pub(crate) struct Program {
     /// The tables that it reads or writes, except SQLite's own.
-    pub opened: BTreeSet<String>,
-    pub written: BTreeSet<String>,
+    pub opened: BTreeSet<Name>,
+    pub written: BTreeSet<Name>,
     pub functions: BTreeSet<String>,
     /// The addresses of its virtual tables.
     pub virtual_tables: BTreeSet<String>,
@@ -194,7 +194,7 @@ impl Program {
             .iter()
             .any(|instruction| instruction.opcode == "CreateBtree");
         let mut owner = db.prepare(&sql!(
-            "SELECT lower(tbl_name) FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"
+            "SELECT tbl_name FROM {OBJECTS} WHERE (rootpage, db) = (?, ?)"
         ))?;
         let mut program = Program::default();
         for Instruction {
@@ -225,8 +225,8 @@ impl Program {
             let table: Option<String> = owner
                 .query_row(root_and_schema, |row| row.get(0))
                 .optional()?;
-            if let Some(table) = table
-                && !table.starts_with("sqlite_")
+            if let Some(table) = table.map(Name::from)
+                && !table.has_prefix("sqlite_")
             {
                 if is_write {
                     program.written.insert(table.clone());

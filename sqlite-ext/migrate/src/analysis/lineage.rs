@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maniac_sql::Name;
+
 use super::catalog::Definition;
 use super::query::Term;
 
 /// The rows that one table of the source contributes to a table.
 #[derive(Clone, Default)]
 pub(crate) struct Origin {
-    pub source: String,
+    pub source: Name,
     /// The source's column for each column that still has its values, affinity and collation.
-    pub columns: BTreeMap<String, String>,
+    pub columns: BTreeMap<Name, Name>,
     /// True if each row of the source contributes exactly one row.
     pub has_all_rows: bool,
 }
@@ -35,7 +37,7 @@ pub(crate) struct Lineage {
     /// True if its content can differ between two runs on the same rows.
     pub is_unrepeatable: bool,
     /// The columns that may hold random values.
-    pub random_columns: BTreeSet<String>,
+    pub random_columns: BTreeSet<Name>,
     /// True if rows have been copied into it.
     pub is_filled: bool,
     /// True if SQLite has chosen hidden rowids in it, so that these depend on other rows.
@@ -69,7 +71,7 @@ impl Lineage {
         self.origins.iter().all(|origin| origin.knows(term))
     }
 
-    pub(crate) fn sources(&self) -> BTreeSet<String> {
+    pub(crate) fn sources(&self) -> BTreeSet<Name> {
         self.origins
             .iter()
             .map(|origin| origin.source.clone())
@@ -77,7 +79,7 @@ impl Lineage {
     }
 
     /// Renames a column, or drops it if `new` is `None`.
-    pub(crate) fn rename_column(&mut self, old: &str, new: Option<&String>) {
+    pub(crate) fn rename_column(&mut self, old: &Name, new: Option<&Name>) {
         for origin in &mut self.origins {
             if let Some(source) = origin.columns.remove(old)
                 && let Some(new) = new
@@ -93,5 +95,5 @@ impl Lineage {
     }
 }
 
-/// The tables that the script has used so far, by lower-case name.
-pub(crate) type Lineages = BTreeMap<String, Lineage>;
+/// The tables that the script has used so far, by name.
+pub(crate) type Lineages = BTreeMap<Name, Lineage>;

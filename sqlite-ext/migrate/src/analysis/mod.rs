@@ -20,7 +20,7 @@ mod syntax;
 
 use std::collections::BTreeSet;
 
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::tokens;
 use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::name_of;
@@ -61,7 +61,7 @@ pub(crate) enum Usage {
 struct KeyPart {
     index: String,
     /// `None` for an expression.
-    column: Option<String>,
+    column: Option<Name>,
     is_not_null: Option<bool>,
 }
 
@@ -70,17 +70,17 @@ struct KeyPart {
 pub(crate) struct Analysis {
     pub tables: Lineages,
     /// The tables of the source that the script uses.
-    pub sources: BTreeSet<String>,
+    pub sources: BTreeSet<Name>,
     /// The shadow tables of the virtual tables that the script creates or drops.
-    pub detached: BTreeSet<String>,
+    pub detached: BTreeSet<Name>,
     /// The tables that are written while foreign keys are enforced.
-    pub enforced: BTreeSet<String>,
+    pub enforced: BTreeSet<Name>,
     pub links: Vec<Link>,
     pub mandatory: Vec<Selection>,
     pub bounded: Vec<Bounded>,
     pub warnings: Vec<String>,
     /// The tables that the previous statement has made mandatory, if it was an INSERT of constants.
-    last_insert: Option<BTreeSet<String>>,
+    last_insert: Option<BTreeSet<Name>>,
 }
 
 impl Analysis {
@@ -132,7 +132,7 @@ impl Analysis {
     /// Makes those resulting tables mandatory whose rows cannot be found again without their random
     /// values. `db` has the schema after the script.
     pub(crate) fn finish(&mut self, db: &Connection) -> Result<()> {
-        let keys = r#"SELECT i.name, lower(c.name), c."notnull" OR i.origin = 'pk'
+        let keys = r#"SELECT i.name, c.name, c."notnull" OR i.origin = 'pk'
             FROM pragma_index_list(?1) i, pragma_index_info(i.name) k LEFT JOIN pragma_table_info(?1) c ON c.name = k.name
             WHERE i."unique" AND NOT i.partial"#;
         for (name, lineage) in self
@@ -146,10 +146,10 @@ impl Analysis {
             };
             let parts: Vec<KeyPart> = db
                 .prepare(keys)?
-                .query_map([&name], |row| {
+                .query_map([name.as_str()], |row| {
                     Ok(KeyPart {
                         index: row.get(0)?,
-                        column: row.get(1)?,
+                        column: row.get::<_, Option<String>>(1)?.map(Name::from),
                         is_not_null: row.get(2)?,
                     })
                 })?
@@ -182,14 +182,15 @@ impl Analysis {
         &mut self,
         db: &Connection,
         statement: &Statement,
-        name: &str,
+        name: &Name,
     ) -> Result<&mut Lineage> {
         let Some(table) = Definition::read(db, name) else {
             // Let SQLite report a missing table. If it accepts the statement, the table is virtual.
             db.prepare(&statement.sql)
                 .map_err(|error| statement.failure(error))?;
             return Err(statement.refuse(format!(
-                "{name} is a virtual table. Change it after the cutover"
+                "{} is a virtual table. Change it after the cutover",
+                name.folded()
             )));
         };
         let lineage = self
@@ -205,7 +206,7 @@ impl Analysis {
         &mut self,
         db: &Connection,
         statement: &Statement,
-        name: &str,
+        name: &Name,
     ) -> Result<&mut Lineage> {
         let lineage = self.lineage(db, statement, name)?;
         lineage.is_untouched = false;
@@ -217,7 +218,7 @@ impl Analysis {
         &mut self,
         db: &Connection,
         statement: &Statement,
-        table: &str,
+        table: &Name,
         is_copy: bool,
     ) -> Result<()> {
         let program = if is_copy {
@@ -233,7 +234,7 @@ impl Analysis {
         if existed || Definition::read(db, table).is_none() {
             return Ok(());
         }
-        self.tables.insert(table.to_owned(), Lineage::default());
+        self.tables.insert(table.clone(), Lineage::default());
         if let Some(program) = program {
             // `None` says that no INSERT of constants is taken to precede the statement.
             self.trace(db, statement, table, program, None)?;
@@ -243,20 +244,21 @@ impl Analysis {
 
     /// Analyzes DROP TABLE. With foreign keys, that deletes all rows first, which runs their
     /// actions.
-    fn drop_table(&mut self, db: &Connection, statement: &Statement, table: &str) -> Result<()> {
+    fn drop_table(&mut self, db: &Connection, statement: &Statement, table: &Name) -> Result<()> {
         self.change(db, statement, table)?;
         if statement.has_foreign_keys || statement.asks_for_foreign_keys {
             let mut children = Vec::from_iter(
                 Referrer::all(db, table, &Event::Drop)?
                     .into_iter()
-                    .map(|key| key.child),
+                    .map(|key| key.child.folded()),
             );
             children.dedup();
             let name = statement.describe();
             let list = children.join(", ");
+            let parent = table.folded();
             if statement.has_foreign_keys && !children.is_empty() {
                 self.warnings.push(format!(
-                    "{name} cascades: it deletes or changes the rows of {list} that refer to {table}, because foreign \
+                    "{name} cascades: it deletes or changes the rows of {list} that refer to {parent}, because foreign \
                      keys are enforced. To keep them, roll back, and put PRAGMA foreign_keys = OFF before it, outside \
                      any transaction"
                 ));
@@ -278,8 +280,8 @@ impl Analysis {
         &mut self,
         db: &Connection,
         statement: &Statement,
-        table: &str,
-        last_insert: Option<BTreeSet<String>>,
+        table: &Name,
+        last_insert: Option<BTreeSet<Name>>,
     ) -> Result<()> {
         // Compile it without foreign keys first, to see what those add.
         let mut program = compile(db, statement, ForeignKeys::Off)?;
@@ -300,9 +302,9 @@ impl Analysis {
         &mut self,
         db: &Connection,
         statement: &Statement,
-        target: &str,
+        target: &Name,
         mut program: Program,
-        last_insert: Option<BTreeSet<String>>,
+        last_insert: Option<BTreeSet<Name>>,
     ) -> Result<()> {
         let names = BTreeSet::from_iter(
             tokens(&statement.sql)
@@ -320,7 +322,7 @@ impl Analysis {
             program.opened.extend(mandatory_for_insert);
         }
 
-        let traced = if names.contains(COUNTERS) {
+        let traced = if names.contains(&Name::from(COUNTERS)) {
             self.complete_counters(db, statement);
             Err(USES_COUNTERS)
         } else if reads_last_write {
@@ -364,14 +366,14 @@ impl Analysis {
         &mut self,
         db: &Connection,
         statement: &Statement,
-        target: &str,
+        target: &Name,
         mut program: Program,
         reason: Reason,
     ) -> Result<()> {
         // The program may not show the target, as when the statement creates it.
         if target != COUNTERS && Definition::read(db, target).is_some() {
-            program.opened.insert(target.to_owned());
-            program.written.insert(target.to_owned());
+            program.opened.insert(target.clone());
+            program.written.insert(target.clone());
         }
 
         let mut is_unrepeatable =
@@ -421,7 +423,7 @@ impl Analysis {
 
     /// Makes all rows of a table take part in every run. `statement` and `reason` are for the
     /// message if they are too many.
-    fn make_mandatory(&mut self, source: &str, statement: String, reason: Reason, usage: Usage) {
+    fn make_mandatory(&mut self, source: &Name, statement: String, reason: Reason, usage: Usage) {
         let rows = Selection::of(source, Extent::All);
         if !self.mandatory.contains(&rows) {
             self.mandatory.push(rows.clone());
@@ -504,23 +506,24 @@ fn compile(db: &Connection, statement: &Statement, foreign_keys: ForeignKeys) ->
     Ok(program)
 }
 
-/// Returns the schema number and the lower-case name of each table.
-fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, String)>> {
-    let query = sql!("SELECT db, lower(name) FROM {OBJECTS} WHERE type = 'table'");
+/// Returns the schema number and the name of each table.
+fn table_names(db: &Connection) -> rusqlite::Result<BTreeSet<(u8, Name)>> {
+    let query = sql!("SELECT db, name FROM {OBJECTS} WHERE type = 'table'");
     db.prepare(&query)?
-        .query_map([], |row| row.try_into())?
+        .query_map([], |row| Ok((row.get(0)?, row.get::<_, String>(1)?.into())))?
         .collect()
 }
 
 /// Fails if both `temp` and `main` have a table of this name.
-fn check_one_table(db: &Connection, statement: &Statement, table: &str) -> Result<()> {
+fn check_one_table(db: &Connection, statement: &Statement, table: &Name) -> Result<()> {
     let count = table_names(db)?
         .iter()
         .filter(|(_, name)| name == table)
         .count();
     if count > 1 {
         return Err(statement.refuse(format!(
-            "the temporary table {table} hides another table. Rename it"
+            "the temporary table {} hides another table. Rename it",
+            table.folded()
         )));
     }
     Ok(())

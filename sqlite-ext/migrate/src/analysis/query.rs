@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::quote_identifier;
 
 use super::catalog::{Column, Definition};
@@ -16,7 +16,7 @@ pub(crate) struct Term {
     pub scan: usize,
     pub sql: Sql,
     /// The column for each name in `sql`.
-    pub columns: BTreeMap<String, Column>,
+    pub columns: BTreeMap<Name, Column>,
     pub is_column: bool,
 }
 
@@ -75,14 +75,14 @@ pub(crate) struct Equality {
 /// One occurrence of a table in a statement.
 pub(crate) struct Scan {
     pub table: Definition,
-    pub alias: String,
+    pub alias: Name,
     /// True for the right side of a LEFT JOIN.
     pub is_optional: bool,
     /// A row matters only if it satisfies all of these.
     pub filters: Vec<Term>,
     pub equalities: Vec<Equality>,
     /// The columns that the statement uses, other than by copying them from the driving row.
-    pub reads: BTreeSet<String>,
+    pub reads: BTreeSet<Name>,
 }
 
 /// Whether a statement needs a matching row of a scan to produce a result.
@@ -94,7 +94,7 @@ pub(crate) enum Presence {
 }
 
 impl Scan {
-    pub(crate) fn new(table: Definition, alias: String, presence: Presence) -> Scan {
+    pub(crate) fn new(table: Definition, alias: Name, presence: Presence) -> Scan {
         Scan {
             table,
             alias,
@@ -133,7 +133,7 @@ pub(crate) struct Query {
     /// The driver's columns on which rows agree that GROUP BY or DISTINCT combines.
     pub groups: Vec<Term>,
     /// The target's columns, if the statement lists them.
-    pub columns: Option<Vec<String>>,
+    pub columns: Option<Vec<Name>>,
     pub values: Vec<Stored>,
     /// True if each row of the driver yields exactly one row.
     pub is_complete: bool,

@@ -4,10 +4,10 @@
 //!
 //! An error is the reason why the statement cannot be traced row by row.
 
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::ast::{
-    As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType, Name,
+    self, As, Expr, FromClause, FunctionCallOrder, Id, JoinConstraint, JoinOperator, JoinType,
     OneSelect, Operator, ResultColumn, Select, SelectTable, With,
 };
 use maniac_sqlite_host::syntax::name_of;
@@ -25,8 +25,8 @@ pub(crate) const USES_RANDOM: Reason = "it computes with a random value";
 pub(crate) struct Scope {
     pub scans: Vec<usize>,
     /// The aliases of its subqueries and table-valued functions, whose columns are unknown.
-    pub derived: Vec<String>,
-    result_names: Vec<String>,
+    pub derived: Vec<Name>,
+    result_names: Vec<Name>,
     pub has_aggregate: bool,
     /// True if a join has USING or NATURAL.
     pub merges_columns: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Scope {
 struct ColumnUse {
     scan: usize,
     /// The name as written, which for the rowid may differ from the column's.
-    name: String,
+    name: Name,
     column: Column,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Resolver<'c> {
     pub scans: Vec<Scan>,
     pub scope: Scope,
     outer: Vec<Scope>,
-    common_tables: Vec<String>,
+    common_tables: Vec<Name>,
     /// The number of SELECTs that have been visited.
     pub selects: usize,
     /// True if a visited expression has called a random function.
@@ -95,7 +95,9 @@ impl<'c> Resolver<'c> {
             // Refuse a common table expression that hides an object of the schema.
             let hides_object = self
                 .db
-                .query_row(&find_object, [name_of(table.tbl_name.0)], |_| Ok(()))
+                .query_row(&find_object, [name_of(table.tbl_name.0).folded()], |_| {
+                    Ok(())
+                })
                 .is_ok();
             if hides_object {
                 return Err(UNKNOWN_FORM);
@@ -125,8 +127,8 @@ impl<'c> Resolver<'c> {
     /// Adds a table of a FROM clause to the scope.
     pub(crate) fn add_table(
         &mut self,
-        name: &Name<'_>,
-        alias: Option<&Name<'_>>,
+        name: &ast::Name<'_>,
+        alias: Option<&ast::Name<'_>>,
         presence: Presence,
     ) -> Result<(), Reason> {
         let alias = name_of(alias.unwrap_or(name).0);
@@ -435,13 +437,13 @@ impl<'c> Resolver<'c> {
     /// Returns `None` if the expression is not a name.
     fn resolve(&self, value: &Expr<'_>) -> Option<Uses> {
         let (table, name) = match value {
-            Expr::Id(Id(name)) | Expr::Name(Name(name)) => (None, name_of(name)),
+            Expr::Id(Id(name)) | Expr::Name(ast::Name(name)) => (None, name_of(name)),
             Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => {
                 (Some(name_of(table.0)), name_of(name.0))
             }
             _ => return None,
         };
-        let is_meant = |alias: &String| table.as_ref().is_none_or(|table| table == alias);
+        let is_meant = |alias: &Name| table.as_ref().is_none_or(|table| table == alias);
         let mut uses = Uses {
             columns: Vec::new(),
             is_opaque: matches!(value, Expr::DoublyQualified(..)),
@@ -469,7 +471,7 @@ impl<'c> Resolver<'c> {
                 || (table.is_none() && scope.result_names.contains(&name));
         }
         // A name that is no column is unknown, unless it is a boolean literal.
-        uses.is_opaque |= !["true", "false"].contains(&name.as_str());
+        uses.is_opaque |= name != "true" && name != "false";
         Some(uses)
     }
 
@@ -538,14 +540,17 @@ impl<'c> Resolver<'c> {
                 filter_over,
                 ..
             } => (
-                name_of(name.0),
+                name_of(name.0).folded(),
                 args.unwrap_or_default(),
                 order_by.as_ref(),
                 filter_over.as_ref(),
             ),
-            Expr::FunctionCallStar { name, filter_over } => {
-                (name_of(name.0), &[][..], None, filter_over.as_ref())
-            }
+            Expr::FunctionCallStar { name, filter_over } => (
+                name_of(name.0).folded(),
+                &[][..],
+                None,
+                filter_over.as_ref(),
+            ),
             _ => return Err(UNKNOWN_FORM),
         };
         let first = uses.columns.len();
@@ -604,6 +609,6 @@ fn term_of(value: &Expr<'_>, uses: &Uses) -> Option<Term> {
     })
 }
 
-fn alias_of<'a>(alias: &'a Option<As<'a>>) -> Option<&'a Name<'a>> {
+fn alias_of<'a>(alias: &'a Option<As<'a>>) -> Option<&'a ast::Name<'a>> {
     alias.as_ref().map(|(As::As(name) | As::Elided(name))| name)
 }

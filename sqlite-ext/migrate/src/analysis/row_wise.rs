@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use maniac_sql::Name;
 use maniac_sqlite_host::Connection;
 
 use super::actions::{Event, Writes, triggers_mention};
@@ -23,7 +24,7 @@ const NEW_IDS: Reason = "it assigns new ids, instead of selecting the old id, th
 pub(crate) fn trace(
     db: &Connection,
     statement: &Statement,
-    target: &str,
+    target: &Name,
     mut tables: Lineages,
 ) -> Result<(Vec<Link>, Lineages), Reason> {
     // Find all writes, including those of triggers and foreign keys.
@@ -148,8 +149,8 @@ fn check_writes(query: &Query, writes: &Writes, tables: &Lineages) -> Result<(),
     let (_, statement_event) = &writes.events[0];
     let interleaves = matches!(statement_event, Event::Update(_));
     for (table, event) in &writes.events {
-        let is_observed = |columns: &BTreeSet<String>| {
-            let is_changed = |name: &String| {
+        let is_observed = |columns: &BTreeSet<Name>| {
+            let is_changed = |name: &Name| {
                 columns.contains(name)
                     || table.column(name).is_some_and(|column| column.is_generated)
             };

@@ -2,6 +2,7 @@
 //!
 //! An error is the reason why the statement cannot be traced row by row.
 
+use maniac_sql::Name;
 use maniac_sqlite_format::tokens;
 use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::syntax::ast::{
@@ -245,7 +246,7 @@ fn results(resolver: &mut Resolver<'_>, result: &ResultColumn<'_>) -> Result<Vec
         ResultColumn::Star => None,
         ResultColumn::TableStar(name) => Some(name_of(name.0)),
     };
-    let is_meant = |alias: &String| table.as_ref().is_none_or(|table| table == alias);
+    let is_meant = |alias: &Name| table.as_ref().is_none_or(|table| table == alias);
     // The columns of a subquery are unknown, and USING or NATURAL omits some.
     if resolver.scope.merges_columns || resolver.scope.derived.iter().any(is_meant) {
         return Err(UNKNOWN_FORM);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 use maniac_sqlite_format::{Generated, Schema, Table, TableKind, Token, quote_identifier, tokens};
 use maniac_sqlite_host::{Connection, ForeignKey, ReferentialAction};
 
@@ -25,8 +25,7 @@ const UNIQUE_TERMS: &str = "SELECT (SELECT sql FROM main.sqlite_schema WHERE typ
 
 /// The ordinary tables and the foreign keys between them.
 pub(crate) struct Model {
-    /// By lower-case name.
-    relations: BTreeMap<String, Relation>,
+    relations: BTreeMap<Name, Relation>,
     pub references: Vec<Reference>,
 }
 
@@ -57,8 +56,8 @@ pub(crate) struct UniqueKey {
 pub(crate) struct Reference {
     /// The index in [`Model::references`].
     pub id: usize,
-    pub child: String,
-    pub parent: String,
+    pub child: Name,
+    pub parent: Name,
     /// The referring columns.
     pub from: Vec<usize>,
     /// The referenced columns.
@@ -84,7 +83,7 @@ impl Model {
             .filter(|table| table.kind == TableKind::Ordinary)
         {
             model.relations.insert(
-                table.name.to_ascii_lowercase(),
+                table.name.clone(),
                 Relation::read(table, rules, &mut terms)?,
             );
         }
@@ -96,14 +95,14 @@ impl Model {
         for (key, is_rule) in declared.chain(rules.references(schema).map(|key| (key, true))) {
             let Some(reference) = model.reference(&key, is_rule) else {
                 tracing::warn!(
-                    table = key.child,
-                    parent = key.parent,
+                    table = key.child.as_str(),
+                    parent = key.parent.as_str(),
                     "cannot check an invalid foreign key"
                 );
                 continue;
             };
             for (table, columns) in [(&key.child, &reference.from), (&key.parent, &reference.to)] {
-                if let Some(relation) = model.relations.get_mut(&table.to_ascii_lowercase()) {
+                if let Some(relation) = model.relations.get_mut(table) {
                     relation.constrained.push(columns.clone());
                 }
             }
@@ -137,12 +136,12 @@ impl Model {
     }
 
     pub(crate) fn relation(&self, name: &str) -> Option<&Relation> {
-        self.relations.get(&name.to_ascii_lowercase())
+        self.relations.get(&Name::from(name))
     }
 
     /// Returns the child table and the parent table of a foreign key.
     pub(crate) fn ends(&self, key: &Reference) -> [&Relation; 2] {
-        [&key.child, &key.parent].map(|name| &self.relations[&name.to_ascii_lowercase()])
+        [&key.child, &key.parent].map(|name| &self.relations[name])
     }
 
     /// Returns the foreign keys that a table declares.
@@ -233,7 +232,7 @@ impl Relation {
                 ..UniqueKey::default()
             });
         }
-        for term in terms.query_map([&table.name], |row| row.try_into())? {
+        for term in terms.query_map([table.name.as_str()], |row| row.try_into())? {
             let (sql, position, name, collation): (Option<String>, u16, Option<String>, String) =
                 term?;
             let parsed = match &sql {

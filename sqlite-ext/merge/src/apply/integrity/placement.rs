@@ -414,9 +414,6 @@ fn likely_identity(one: &Row<'_>, other: &Row<'_>) -> Option<Rule> {
     if !is_repetition(one, other) {
         return None;
     }
-    let names = key
-        .columns
-        .iter()
-        .map(|n| table.columns[*n].name.to_ascii_lowercase());
-    Some(Rule::IdentifiedBy(names.collect()))
+    let names = key.columns.iter().map(|n| &table.columns[*n].name);
+    Some(Rule::identified_by(names))
 }

@@ -56,7 +56,7 @@ pub(crate) struct Resolver<'m> {
     pub pinned: HashSet<RowKey<'m>>,
     pub conflicts: Vec<Conflict>,
     /// The tables in which two different rows have one unique key.
-    pub with_distinct_rows: HashSet<&'m String>,
+    pub with_distinct_rows: HashSet<&'m str>,
     /// The rowids under which both sides inserted different rows without a key.
     appended: HashSet<RowKey<'m>>,
     written: BTreeMap<RowKey<'m>, WrittenRow<'m>>,
@@ -117,8 +117,7 @@ impl<'m> Resolver<'m> {
         }
         // A rowid is unreliable if both sides inserted under it, or if a side has moved the rows of
         // its table, as VACUUM does.
-        if self.appended.contains(&row.key())
-            || self.plan.with_moved_rows.contains(&row.relation.table.name)
+        if self.appended.contains(&row.key()) || self.plan.has_moved_rows(&row.relation.table.name)
         {
             return Ok(false);
         }
@@ -276,7 +275,7 @@ impl<'m> Resolver<'m> {
         }
         // The rule 'identified by' holds for a whole table, and would unite the different rows too.
         for conflict in &mut self.conflicts {
-            if self.with_distinct_rows.contains(&conflict.table) {
+            if self.with_distinct_rows.contains(conflict.table.as_str()) {
                 conflict.rules.clear();
             }
         }

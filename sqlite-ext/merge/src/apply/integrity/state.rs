@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use maniac_base::Value;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{Affinity, Collation, Column, quote_identifier};
 use maniac_sqlite_host::{Connection, base_value, is_constraint};
 use rusqlite::{Result, StatementStatus};
@@ -25,12 +25,12 @@ pub(crate) type Attempt<T> = Result<std::result::Result<T, String>>;
 /// The rows of one state of the database, accessed through a connection to it.
 pub(crate) struct Rows<'c> {
     statements: RefCell<Statements<'c>>,
-    /// The lower-case names of a side's tables, or `None` for the merged state.
-    tables: Option<HashSet<String>>,
+    /// The names of a side's tables, or `None` for the merged state.
+    tables: Option<HashSet<Name>>,
     /// By table and column, the exchange of old and new ids that makes a side look renumbered.
-    ids: HashMap<String, HashMap<usize, BTreeMap<i64, i64>>>,
+    ids: HashMap<Name, HashMap<usize, BTreeMap<i64, i64>>>,
     /// The largest rowid that was deleted from each table. Its row may return, so it is not reused.
-    deleted_rowids: RefCell<HashMap<String, i64>>,
+    deleted_rowids: RefCell<HashMap<Name, i64>>,
     /// True if the last query has found no index to use.
     pub has_scanned: Cell<bool>,
 }
@@ -52,10 +52,10 @@ impl<'c> Rows<'c> {
         model: &Model,
         renumbered: &[Renumbered],
     ) -> Result<Rows<'c>> {
-        let mut names = db.prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'table'")?;
+        let mut names = db.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'")?;
         let tables = Some(
             names
-                .query_map([], |row| row.get(0))?
+                .query_map([], |row| row.get::<_, String>(0).map(Name::from))?
                 .collect::<Result<_>>()?,
         );
         let mut state = Rows {
@@ -120,7 +120,7 @@ impl<'c> Rows<'c> {
     ) -> Result<Vec<Row<'m>>> {
         // A side that lacks the table has none of its rows.
         if let Some(tables) = &self.tables
-            && !tables.contains(&relation.table.name.to_ascii_lowercase())
+            && !tables.contains(&relation.table.name)
         {
             return Ok(Vec::new());
         }

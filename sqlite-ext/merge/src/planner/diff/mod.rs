@@ -6,6 +6,7 @@ pub(crate) mod settings;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::Schema;
 use maniac_store::Snapshot;
 
@@ -24,8 +25,8 @@ pub(crate) struct Diff<'s> {
     pub theirs: Spool,
     /// True if their schema differs from that of the base.
     pub has_schema_changes: bool,
-    /// The lower-case names of tables that count as changed by them, although `theirs` lacks them.
-    pub also_changed: HashSet<String>,
+    /// The names of tables that count as changed by them, although `theirs` lacks them.
+    pub also_changed: HashSet<Name>,
     pub settings: settings::Sides,
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_changeset::Target;
 use maniac_diff::{TableMatch, match_tables};
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table};
 use maniac_store::{Snapshot, StoreError, VersionRef};
 
@@ -44,7 +45,7 @@ struct TracedTable {
 }
 
 /// The ancestor's tables, by the names that they have now.
-type Traced = HashMap<String, TracedTable>;
+type Traced = HashMap<Name, TracedTable>;
 
 /// A pair of tables after tracing.
 struct CheckedPair {
@@ -229,7 +230,7 @@ fn trace(
     for (tables, before, old_schema) in dropped {
         let before = SchemaAt::new(&before, &old_schema);
         for (name, ancestry) in step(&tables, renames, before, SchemaAt::new(side, &schema))? {
-            if tables.contains_key(&name) {
+            if tables.keys().any(|earlier| earlier.is_spelled(&name)) {
                 traced.entry(name).or_insert(ancestry);
             }
         }
@@ -319,17 +320,22 @@ impl<'p> InheritedTable<'p> {
     }
 
     /// Returns their name of each column that our side has renamed, by our name.
-    fn renamed_columns(&self) -> HashMap<&'p String, &'p String> {
+    fn renamed_columns(&self) -> HashMap<&'p str, &'p str> {
         let mut renamed = HashMap::new();
         for (column, base_column) in self.ours.columns.iter().zip(self.our_columns) {
             if let Some(base_column) = *base_column
-                && self.ancestor.columns[base_column].name != column.name
+                && !self.ancestor.columns[base_column]
+                    .name
+                    .is_spelled(&column.name)
                 && let Some(theirs) = self
                     .their_columns
                     .iter()
                     .position(|other| *other == Some(base_column))
             {
-                renamed.insert(&column.name, &self.theirs.columns[theirs].name);
+                renamed.insert(
+                    column.name.as_str(),
+                    self.theirs.columns[theirs].name.as_str(),
+                );
             }
         }
         renamed
@@ -364,8 +370,8 @@ fn through_merge(
     // Find each merged table in the source.
     let renamed_tables = inherited
         .iter()
-        .filter(|table| table.ours.name != table.ancestor.name)
-        .map(|table| (&table.ours.name, &table.theirs.name))
+        .filter(|table| !table.ours.name.is_spelled(&table.ancestor.name))
+        .map(|table| (table.ours.name.as_str(), table.theirs.name.as_str()))
         .collect();
     let source_indexes = namesakes(
         &merged.tables,
@@ -404,13 +410,14 @@ fn through_merge(
 }
 
 /// Returns the index in `old` of each item of `new`, matching by `renamed` first and then by name.
+/// A change of case is a rename too, so this compares spellings.
 fn namesakes<T>(
     new: &[T],
     old: &[T],
-    name: fn(&T) -> &String,
-    renamed: &HashMap<&String, &String>,
+    name: fn(&T) -> &str,
+    renamed: &HashMap<&str, &str>,
 ) -> Vec<Option<usize>> {
-    let index_of = |sought: &String| old.iter().position(|one| name(one) == sought);
+    let index_of = |sought: &str| old.iter().position(|one| name(one) == sought);
     let by_rename: Vec<Option<usize>> = new
         .iter()
         .map(|one| index_of(renamed.get(name(one))?))
@@ -438,7 +445,7 @@ fn base_columns(
     let proved = match traced.and_then(|traced| traced.get(&new.name)) {
         Some(ancestry) if Arc::ptr_eq(&ancestry.table, old) => Some(ancestry.columns.clone()),
         // The log shows that the table was created under its new name.
-        _ if traced.is_some() && !old.name.eq_ignore_ascii_case(&new.name) => None,
+        _ if traced.is_some() && old.name != new.name => None,
         // Otherwise compare the two versions directly. In an undo the side precedes the base, and
         // `None` accepts values that contradict a column's name.
         _ if is_reverted(base, side) => prove(base, side, pair, None)?,
@@ -457,10 +464,7 @@ fn base_columns(
     };
     // A key column keeps its identity under any name, since the rows are matched by it.
     let is_namesake = |&(from, to): &(usize, usize)| {
-        new.key_position(to) != 0
-            || old.columns[from]
-                .name
-                .eq_ignore_ascii_case(&new.columns[to].name)
+        new.key_position(to) != 0 || old.columns[from].name == new.columns[to].name
     };
     let asserted = renames.iter().filter_map(|rename| rename.column_in(pair));
     let mut columns = vec![None; new.columns.len()];

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_diff::TableMatch;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
 use crate::three_way::Side;
@@ -72,19 +73,20 @@ impl Lineage {
             .any(|table| matches!(table.kind, TableKind::Virtual { .. }))
     }
 
-    /// Returns the name in lower case, as `owner` returns it for this table's shadow tables.
-    pub(crate) fn lowercase_name(&self) -> Option<String> {
-        self.any().map(|table| table.name.to_ascii_lowercase())
+    /// Returns our name of the table, or else theirs or the base's. Its shadow tables have this
+    /// as their [`Lineage::owner`].
+    pub(crate) fn current_name(&self) -> Option<&Name> {
+        self.any().map(|table| &table.name)
     }
 
     pub(crate) fn is_shadow(&self) -> bool {
         self.owner().is_some()
     }
 
-    /// Returns the lower-case name of the virtual table, if this is a shadow table.
-    pub(crate) fn owner(&self) -> Option<String> {
+    /// Returns the name of the virtual table, if this is a shadow table.
+    pub(crate) fn owner(&self) -> Option<&Name> {
         match &self.any()?.kind {
-            TableKind::Shadow { of } => Some(of.to_ascii_lowercase()),
+            TableKind::Shadow { of } => Some(of),
             _ => None,
         }
     }
@@ -130,7 +132,7 @@ fn side(base: &Schema, pairs: Vec<TableMatch>) -> SideTables {
     // A new table with the name of a dropped table replaces that table.
     let mut unrelated = Vec::new();
     for table in new {
-        let has_same_name = |before: &Arc<Table>| before.name.eq_ignore_ascii_case(&table.name);
+        let has_same_name = |before: &Arc<Table>| before.name == table.name;
         match base.tables.iter().position(has_same_name) {
             Some(at) if !inherited.contains_key(&at) => {
                 inherited.insert(
@@ -181,7 +183,7 @@ pub(crate) fn lineages(
         })
     };
     for table in ours.new.into_iter().filter(|table| is_merged(table)) {
-        let same = |other: &Arc<Table>| other.name.eq_ignore_ascii_case(&table.name);
+        let same = |other: &Arc<Table>| other.name == table.name;
         let namesake = theirs
             .new
             .iter()

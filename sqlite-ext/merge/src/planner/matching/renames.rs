@@ -10,6 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use maniac_base::{PageNo, PageSource, Value};
 use maniac_diff::TableMatch;
 use maniac_history::{HistoryError, each_row};
+use maniac_sql::Name;
 use maniac_sqlite_format::{Generated, Table, TableKind, TableText, same_statement};
 use maniac_store::Snapshot;
 
@@ -23,12 +24,12 @@ const SCHEMA_COOKIE_OFFSET: usize = 40;
 const SAMPLE_ROWS: usize = 10_000;
 
 /// A rename that the caller of a merge asserts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Rename {
     /// `table` or `table.column`, as in the ancestor.
-    pub from: String,
+    pub from: Name,
     /// The new name of the table or of the column.
-    pub to: String,
+    pub to: Name,
 }
 
 impl Rename {
@@ -37,16 +38,17 @@ impl Rename {
         let (Some(old), Some(new)) = (&pair.old, &pair.new) else {
             return false;
         };
-        old.name.eq_ignore_ascii_case(&self.from) && new.name.eq_ignore_ascii_case(&self.to)
+        old.name == self.from && new.name == self.to
     }
 
     /// Returns the old and the new index of the column, if this renames one in the pair's table.
     pub(crate) fn column_in(&self, pair: &TableMatch) -> Option<(usize, usize)> {
         let old = pair.old.as_ref()?;
         let new = pair.new.as_ref()?;
-        let from = old.columns.iter().position(|column| {
-            format!("{}.{}", old.name, column.name).eq_ignore_ascii_case(&self.from)
-        })?;
+        let from = old
+            .columns
+            .iter()
+            .position(|column| format!("{}.{}", old.name, column.name) == self.from)?;
         let to = new.position(&self.to)?;
         let is_key = |table: &Table, column| table.key_position(column) != 0;
         // Rows are matched by their keys, so an assertion cannot pair a key column with another
@@ -68,9 +70,10 @@ pub(crate) fn is_guessed(pair: &TableMatch) -> bool {
         .columns
         .iter()
         .zip(&new.columns)
-        .take_while(|(old, new)| old.name == new.name)
+        .take_while(|(old, new)| old.name.is_spelled(&new.name))
         .count();
-    new.kind == TableKind::Ordinary && (old.name != new.name || stayed < old.columns.len())
+    new.kind == TableKind::Ordinary
+        && (!old.name.is_spelled(&new.name) || stayed < old.columns.len())
 }
 
 /// Returns the old column of each new column, as far as that is proved; `None` if the table has
@@ -90,8 +93,7 @@ pub(crate) fn prove(
     if !is_guessed(pair) || is_one_statement(before, after) {
         return Ok(Some(pair.columns.clone()));
     }
-    if !old.name.eq_ignore_ascii_case(&new.name) && !has_same_storage((before, old), (after, new))?
-    {
+    if old.name != new.name && !has_same_storage((before, old), (after, new))? {
         return Ok(None);
     }
 
@@ -167,10 +169,10 @@ fn check_names(
         };
         if let Some((rival_from, rival_to)) = rival {
             return Err(MergeError::AmbiguousRename {
-                table: old.name.clone(),
-                from: old.columns[rival_from].name.clone(),
-                to: new.columns[rival_to].name.clone(),
-                name: old.columns[from].name.clone(),
+                table: old.name.to_string(),
+                from: old.columns[rival_from].name.to_string(),
+                to: new.columns[rival_to].name.to_string(),
+                name: old.columns[from].name.to_string(),
             });
         }
     }
@@ -218,7 +220,7 @@ fn is_altered_in_place((old, from): (&Table, usize), (new, to): (&Table, usize))
         .columns
         .get(from + 1)
         .zip(new.columns.get(to + 1))
-        .is_some_and(|(old, new)| old.name == new.name);
+        .is_some_and(|(old, new)| old.name.is_spelled(&new.name));
     (old.root, old.schema_rowid, from) == (new.root, new.schema_rowid, to)
         && next_stayed
         && same_statement(before_column.definition, after_column.definition)

@@ -18,6 +18,7 @@ use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
+use maniac_sql::Name;
 
 use self::rowid_moves::{InsertedRowids, Part, RowidMoves};
 use self::shape::{ChangeWriter, Shape, bytes, take};
@@ -102,8 +103,8 @@ fn collision(lineage: &Lineage, row: SharedRow<'_>) -> KeyCollision {
         .map(|(_, value)| value.unwrap_or_default().into_owned())
         .collect();
     KeyCollision {
-        our_table: ours.name.to_owned(),
-        their_table: theirs.name.to_owned(),
+        our_table: ours.name.into(),
+        their_table: theirs.name.into(),
         key,
         is_automatic_id: lineage.tables().any(|table| table.rowid_alias.is_some()),
     }
@@ -115,8 +116,8 @@ pub(crate) struct Rows<'m> {
     shapes: HashMap<Part, Shape>,
     /// The rules of the tables in which both sides have changed a row.
     values: HashMap<Part, ValueRules<'m>>,
-    ours_by_name: HashMap<String, usize>,
-    theirs_by_name: HashMap<String, usize>,
+    ours_by_name: HashMap<Name, usize>,
+    theirs_by_name: HashMap<Name, usize>,
 }
 
 /// The changesets and conflicts collected so far.
@@ -192,12 +193,10 @@ impl<'m> Rows<'m> {
                 );
             }
             if let Some(ours) = &lineage.ours {
-                rows.ours_by_name
-                    .insert(ours.table.name.to_ascii_lowercase(), n);
+                rows.ours_by_name.insert(ours.table.name.clone(), n);
             }
             if let Some(theirs) = &lineage.theirs {
-                rows.theirs_by_name
-                    .insert(theirs.table.name.to_ascii_lowercase(), n);
+                rows.theirs_by_name.insert(theirs.table.name.clone(), n);
             }
         }
         rows
@@ -208,12 +207,12 @@ impl<'m> Rows<'m> {
     /// side.
     fn part(
         &self,
-        by_name: &HashMap<String, usize>,
+        by_name: &HashMap<Name, usize>,
         header: &TableHeader<'_>,
     ) -> Option<(Part, &Shape)> {
         let target = Target::of(header);
         let part = Part {
-            lineage: *by_name.get(&target.table.to_ascii_lowercase())?,
+            lineage: *by_name.get(&Name::from(target.table))?,
             null_key: target.null_key,
         };
         self.shapes.get(&part).map(|shape| (part, shape))
@@ -256,7 +255,7 @@ impl<'m> Rows<'m> {
 
     /// Returns the tables that keep a column which they dropped, or are refilled with their rows
     /// before our changes are replayed. See `MergePlan::reshaped`.
-    fn reshaped_tables(&self) -> impl Iterator<Item = String> {
+    fn reshaped_tables(&self) -> impl Iterator<Item = Name> {
         let report = |(lineage, decision): (&Lineage, &'m Decision)| {
             let merged = decision.merged.as_ref()?;
             let ours = lineage.ours.as_ref()?.columns.as_ref()?;
@@ -864,7 +863,7 @@ impl<'m> Rows<'m> {
         let declared = merged
             .table
             .changeset_columns()
-            .map(|(_, column)| column.name.clone());
+            .map(|(_, column)| column.name.to_string());
         let names: Vec<String> = rowid.into_iter().chain(declared).collect();
         let header = shape.header();
         // `row` decodes a change, so wrap the record in one.

@@ -3,13 +3,14 @@
 //! The new id reaches every column that refers to the old one. Such values occur only in rows that
 //! our side has written, so it suffices to rewrite our changeset.
 //!
-//! A column is given as the lower-case names of its table and itself.
+//! A column is given as the names of its table and itself.
 
 use std::collections::{BTreeMap, HashMap};
 
 use maniac_base::Value;
 use maniac_changeset::{Change, Op, Record, TableHeader, Target, push_value};
 use maniac_history::HistoryError;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Database, Schema, Table, quote_literal};
 use maniac_store::Snapshot;
 
@@ -34,8 +35,8 @@ impl Constraints {
     /// Returns true if the rules or the options let the table's rows get new ids.
     pub(crate) fn renumbers(&self, lineage: &Lineage) -> bool {
         lineage
-            .lowercase_name()
-            .is_some_and(|name| self.renumbered.contains(&name))
+            .current_name()
+            .is_some_and(|name| self.renumbered.contains(name))
     }
 
     /// Returns true if both sides' equal new rows are separate rows, in a table without a key.
@@ -52,11 +53,11 @@ impl Constraints {
             && !self
                 .unique_keys
                 .iter()
-                .any(|(name, _)| lineage.lowercase_name().as_ref() == Some(name))
+                .any(|(name, _)| lineage.current_name() == Some(name))
     }
 
     /// Returns a column, and all columns that refer to it through any number of foreign keys.
-    pub(crate) fn referring(&self, column: (String, String)) -> Vec<(String, String)> {
+    pub(crate) fn referring(&self, column: (Name, Name)) -> Vec<(Name, Name)> {
         let mut columns = vec![column];
         let mut next = 0;
         while let Some(parent) = columns.get(next).cloned() {
@@ -80,8 +81,8 @@ type Ids = BTreeMap<i64, i64>;
 /// The new ids of the values in certain columns.
 #[derive(Default)]
 pub(crate) struct Renumbering {
-    /// By lower-case table name.
-    columns: HashMap<String, Vec<(Position, Ids)>>,
+    /// By table.
+    columns: HashMap<Name, Vec<(Position, Ids)>>,
 }
 
 /// A field of a record. Columns count from the end, because a record may begin with the rowid.
@@ -102,9 +103,7 @@ pub(crate) struct Rewritten {
 impl Renumbering {
     /// Returns a record with the new ids, or `None` if it has no old one.
     fn record(&self, header: &TableHeader<'_>, record: Record<'_>) -> Option<Vec<u8>> {
-        let columns = self
-            .columns
-            .get(&Target::of(header).table.to_ascii_lowercase())?;
+        let columns = self.columns.get(&Name::from(Target::of(header).table))?;
         let mut out = Vec::new();
         for (n, field) in record.fields().enumerate() {
             let is_here = |position| match position {
@@ -260,7 +259,7 @@ impl Inputs<'_> {
                     *last_id = new;
                     ids.insert(row.id, new);
                     plan.renumbered.push(Renumbered {
-                        table: table.name.clone(),
+                        table: table.name.to_string(),
                         old: row.id,
                         new,
                     });
@@ -280,9 +279,7 @@ impl Inputs<'_> {
         // An index with external content has the old ids, so it is rebuilt.
         for index in virtual_tables(self.schema).into_values() {
             if let Content::External { table, .. } = &index.content
-                && renumbering
-                    .columns
-                    .contains_key(&table.to_ascii_lowercase())
+                && renumbering.columns.contains_key(table)
             {
                 plan.indexes.push(Index {
                     table: index.table.name.clone(),
@@ -325,11 +322,11 @@ impl Inputs<'_> {
             return Ok(None);
         }
         // A generated column cannot be given the new id, so a reference in one prevents it.
-        let is_generated = |(table, name): &(String, String)| {
+        let is_generated = |(table, name): &(Name, Name)| {
             self.schema.table(table).is_some_and(|table| {
                 !table
                     .changeset_columns()
-                    .any(|(_, column)| column.name.eq_ignore_ascii_case(name))
+                    .any(|(_, column)| column.name == *name)
             })
         };
         if self.constraints.referring(id).iter().any(is_generated) {
@@ -405,10 +402,7 @@ impl Inputs<'_> {
                 }
                 let names =
                     Vec::from_iter(table.changeset_columns().map(|(_, column)| &column.name));
-                let from_end = names
-                    .iter()
-                    .rev()
-                    .position(|name| name.eq_ignore_ascii_case(&column.1));
+                let from_end = names.iter().rev().position(|name| **name == column.1);
                 let position = match from_end {
                     Some(count) => Some(Position::FromEnd(count)),
                     // The rowid of a virtual table is the first field of its records.
@@ -437,7 +431,9 @@ pub(crate) fn explain_collisions(
         };
         let is_renumbered = constraints.is_some_and(|constraints| constraints.renumbers(lineage));
         let collides = |row: &Conflict| {
-            row.kind == Kind::Both && row.op == Some(Op::Insert) && row.table == table.name
+            row.kind == Kind::Both
+                && row.op == Some(Op::Insert)
+                && table.name.is_spelled(&row.table)
         };
         let has_ids = table.rowid_alias.is_some() && !lineage.is_virtual();
         if is_renumbered || !has_ids || !plan.conflicts.iter().any(collides) {
@@ -472,12 +468,12 @@ fn undeclared_references(schema: &Schema, rules: &Rules, parent: &str) -> Vec<St
         let is_declared = table.refers_to(parent)
             || rules
                 .references(schema)
-                .any(|key| key.child == table.name && key.parent.eq_ignore_ascii_case(parent));
+                .any(|key| key.child == table.name && key.parent == parent);
         if referenced.name == parent
             && !is_declared
             && let Some((_, column)) = table.changeset_columns().nth(field)
         {
-            let rule = Rule::References(parent.to_owned());
+            let rule = Rule::References(parent.into());
             advice.push(format!("{}.{}={rule}", table.name, column.name));
         }
     }
@@ -499,7 +495,7 @@ fn inserts<'c>(
 ) -> Result<BTreeMap<i64, (TableHeader<'c>, Record<'c>)>> {
     let mut rows = BTreeMap::new();
     each(changeset, |header, change| {
-        if header.name == table.name
+        if table.name.is_spelled(header.name)
             && let Some(id) = inserted_id(&header, &change)
         {
             rows.insert(id, (header, change.keyed()));

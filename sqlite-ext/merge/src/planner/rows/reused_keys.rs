@@ -70,17 +70,17 @@ impl ReusedKeys {
                 (&columns[..], schema.table(&child), schema.table(&parent))
                 && parent
                     .rowid_alias
-                    .is_some_and(|id| parent.columns[id].name.eq_ignore_ascii_case(to))
+                    .is_some_and(|id| parent.columns[id].name == *to)
                 && let Some(field) = child
                     .changeset_columns()
-                    .position(|(_, column)| column.name.eq_ignore_ascii_case(from))
+                    .position(|(_, column)| column.name == *from)
             {
                 let reference = IdReference {
                     from_end: child.changeset_columns().count() - field,
-                    parent: parent.name.clone(),
+                    parent: parent.name.to_string(),
                 };
                 keys.references
-                    .entry(child.name.clone())
+                    .entry(child.name.to_string())
                     .or_default()
                     .push(reference);
             }
@@ -91,7 +91,7 @@ impl ReusedKeys {
     /// Adds the undeclared columns that are named like references. They can only cause conflicts.
     pub(crate) fn guess_references(&mut self, schema: &Schema) {
         for (table, field, parent) in likely_references(schema) {
-            let references = self.references.entry(table.name.clone()).or_default();
+            let references = self.references.entry(table.name.to_string()).or_default();
             let from_end = table.changeset_columns().count() - field;
             if references
                 .iter()
@@ -99,7 +99,7 @@ impl ReusedKeys {
             {
                 references.push(IdReference {
                     from_end,
-                    parent: parent.name.clone(),
+                    parent: parent.name.to_string(),
                 });
             }
         }

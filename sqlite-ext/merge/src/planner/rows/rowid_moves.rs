@@ -411,7 +411,7 @@ impl MergeSide<'_> {
         let target = Target::of(header);
         let named = |lineage: &Lineage| {
             self.table(lineage)
-                .is_some_and(|table| table.name.eq_ignore_ascii_case(target.table))
+                .is_some_and(|table| table.name == target.table)
         };
         let n = lineages.iter().position(named)?;
         let table = self.table(&lineages[n])?;

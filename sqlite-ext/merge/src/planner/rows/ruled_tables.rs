@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use maniac_changeset::Target;
+use maniac_sql::Name;
 use maniac_store::Snapshot;
 
 use crate::conflict::{Conflict, Policy};
@@ -16,12 +17,12 @@ use crate::schema_cache::schema_of;
 use crate::spool::Spool;
 use crate::three_way::{Pair, ThreeWay};
 
-/// The local tables of a merge, by their lower-case names.
+/// The local tables of a merge.
 #[derive(Default)]
 pub(crate) struct LocalTables {
-    names: HashSet<String>,
+    names: HashSet<Name>,
     /// Those in which we have rows. They count as changed, so that no decision discards the rows.
-    pub filled: HashSet<String>,
+    pub filled: HashSet<Name>,
 }
 
 impl LocalTables {
@@ -42,11 +43,7 @@ impl LocalTables {
         let mut local = LocalTables::default();
         let mut published = HashSet::new();
         for lineage in lineages {
-            let names = || {
-                lineage
-                    .tables()
-                    .map(|table| table.name.to_ascii_lowercase())
-            };
+            let names = || lineage.tables().map(|table| table.name.clone());
             let was_local = earlier.is_local(lineage.name());
             // A local table that they have dropped has lost its rule too, but our rows are still
             // local.
@@ -57,7 +54,7 @@ impl LocalTables {
                 if let Some(here) = &lineage.ours
                     && scan::count_rows(ours, &here.table, 1)? > 0
                 {
-                    local.filled.insert(here.table.name.to_ascii_lowercase());
+                    local.filled.insert(here.table.name.clone());
                 }
             } else if was_local {
                 published.extend(names());
@@ -72,7 +69,7 @@ impl LocalTables {
         for (snapshot, changes) in [(ours, our_changes), (theirs, their_changes)] {
             remove(changes, &published)?;
             for table in &schema_of(snapshot)?.tables {
-                if published.contains(&table.name.to_ascii_lowercase()) {
+                if published.contains(&table.name) {
                     scan::append_all_rows(snapshot, table, changes)?;
                 }
             }
@@ -89,16 +86,17 @@ impl LocalTables {
     ) {
         for (lineage, decision) in lineages.iter().zip(decisions) {
             let Some(name) = lineage
-                .lowercase_name()
+                .current_name()
                 .filter(|name| self.names.contains(name))
             else {
                 continue;
             };
             // `is_whole` means that the table would get all their rows. `Changes` gives it only
             // their changes, which `separate` has removed.
-            if decision.rows == RowsFrom::TheirsAndOurs && self.filled.contains(&name) {
+            if decision.rows == RowsFrom::TheirsAndOurs && self.filled.contains(name) {
                 let reason = "its local rows do not fit the other branch's definition (change or delete them first)";
-                plan.refusals.push(Conflict::broken("table", &name, reason));
+                plan.refusals
+                    .push(Conflict::broken("table", &name.folded(), reason));
             } else if decision.rows.is_whole() {
                 decision.rows = RowsFrom::Changes;
             }
@@ -106,11 +104,11 @@ impl LocalTables {
     }
 }
 
-/// Removes the changes of the tables with these lower-case names.
-fn remove(changes: &mut Spool, tables: &HashSet<String>) -> Result<()> {
+/// Removes the changes of the tables with these names.
+fn remove(changes: &mut Spool, tables: &HashSet<Name>) -> Result<()> {
     if !changes.tables().is_disjoint(tables) {
         *changes = changes.rewritten(&mut |kept, header, change| {
-            if !tables.contains(&Target::of(&header).table.to_ascii_lowercase()) {
+            if !tables.contains(&Name::from(Target::of(&header).table)) {
                 kept.push(&header, &change);
             }
         })?;
@@ -125,9 +123,10 @@ pub(crate) fn check_rules(plan: &mut MergePlan, ours: &Snapshot, policy: Policy)
     if plan.schema_conflicts.iter().any(Conflict::is_unresolved) {
         return Ok(());
     }
-    for (rule @ (table, column, _), reason) in plan.rules.mismatches(&plan.tables) {
-        if Rules::read(ours)?.iter().any(|our_rule| our_rule == rule) {
-            return Err(bad_rule(table, column, reason));
+    for ((table, column, rule), reason) in plan.rules.mismatches(&plan.tables) {
+        let [table, column] = [table, column].map(Name::folded);
+        if Rules::read(ours)?.has(&table, &column, rule) {
+            return Err(bad_rule(&table, &column, reason));
         }
         let name = [table, column].join(".");
         plan.schema_conflicts.push(Conflict::of_object(

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use maniac_sql::sql;
+use maniac_sql::{Name, sql};
 use maniac_sqlite_format::{ModuleCall, Schema, Table, has_keyword};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Connection, is_refusal};
@@ -46,7 +46,7 @@ pub(crate) struct SearchInputs<'i> {
 pub(crate) struct Searches {
     indexes: Vec<SearchIndex>,
     /// Each index that has text of a table without a known link to its rows, with that table.
-    unlinked: Vec<(String, String)>,
+    unlinked: Vec<(Name, Name)>,
 }
 
 /// A full-text index, on the side that has its newer triggers.
@@ -92,26 +92,26 @@ fn layout(index: &VirtualTable) -> Option<(Vec<String>, Storage)> {
 }
 
 /// Returns the columns that identify a table's rows on their own, and [`ROWID`].
-fn unique_columns(db: &Connection, table: &str) -> rusqlite::Result<Vec<String>> {
+fn unique_columns(db: &Connection, table: &str) -> rusqlite::Result<Vec<Name>> {
     let mut names = db.prepare(
-        "SELECT lower(c.name) FROM pragma_index_list(?1) i, pragma_index_info(i.name) c \
+        "SELECT c.name FROM pragma_index_list(?1) i, pragma_index_info(i.name) c \
          WHERE i.\"unique\" AND NOT i.partial GROUP BY i.name HAVING count(*) = 1 AND c.name NOTNULL \
          ORDER BY i.origin <> 'pk'",
     )?;
-    let mut columns = vec![ROWID.to_owned()];
-    for name in names.query_map([table], |row| row.get(0))? {
-        columns.push(name?);
+    let mut columns = vec![Name::from(ROWID)];
+    for name in names.query_map([table], |row| row.get::<_, String>(0))? {
+        columns.push(name?.into());
     }
     Ok(columns)
 }
 
 /// Returns the name of a key column, which is [`ROWID`] for the rowid and for its alias.
-fn key_name(table: &Table, column: &str) -> String {
+fn key_name(table: &Table, column: &str) -> Name {
     let is_alias = table
         .rowid_alias
-        .is_some_and(|alias| table.columns[alias].name.eq_ignore_ascii_case(column));
+        .is_some_and(|alias| table.columns[alias].name == column);
     if is_alias {
-        ROWID.to_owned()
+        Name::from(ROWID)
     } else {
         canonical(column)
     }
@@ -137,8 +137,8 @@ impl SearchInputs<'_> {
             let Some(merged) = &decision.merged else {
                 continue;
             };
-            let name = merged.table.name.to_ascii_lowercase();
-            let indexes = all.as_ref().map(|indexes| indexes.get(&name));
+            let name = &merged.table.name;
+            let indexes = all.as_ref().map(|indexes| indexes.get(name));
             let defining_side = if decision.make {
                 Side::Theirs
             } else {
@@ -151,7 +151,7 @@ impl SearchInputs<'_> {
                 continue;
             };
             let is_same = |other: &VirtualTable| {
-                other.content == index.content && layout(other) == layout(index)
+                other.content.is_spelled_like(&index.content) && layout(other) == layout(index)
             };
             // A version takes part only if it has the index with the same content and layout.
             let versions = ThreeWay::from_fn(|role| {
@@ -164,7 +164,7 @@ impl SearchInputs<'_> {
             // ours.
             let triggers = schemas.map(|schema| {
                 HashSet::<_>::from_iter(
-                    Trigger::writers(schema, &name)
+                    Trigger::writers(schema, name)
                         .into_iter()
                         .map(|(row, _)| &row.sql),
                 )
@@ -209,7 +209,7 @@ impl SearchInputs<'_> {
         link: Link,
         index_decision: &Decision,
     ) -> Result<Option<SearchIndex>> {
-        let is_linked = |table: &Table| table.name.eq_ignore_ascii_case(&link.table);
+        let is_linked = |table: &Table| table.name == link.table;
         let mut all = self.lineages.iter().map(tables).zip(self.decisions);
         let Some((tables, decision)) =
             all.find(|(tables, _)| tables[definition.side].is_some_and(is_linked))
@@ -222,12 +222,7 @@ impl SearchInputs<'_> {
         let merged = &merged.table;
         let name = definition.index.table.name.clone();
         let storage = definition.storage;
-        let row_columns = Vec::from_iter(
-            merged
-                .columns
-                .iter()
-                .map(|column| column.name.to_ascii_lowercase()),
-        );
+        let row_columns = Vec::from_iter(merged.columns.iter().map(|column| column.name.clone()));
 
         let changed_documents = self.changed_documents(definition, &link)?;
 
@@ -291,7 +286,11 @@ impl SearchInputs<'_> {
             .iter()
             .flatten()
             .any(|formula| has_keyword(formula, "from"));
-        let shadow = format!("{}_{}", definition.name(), definition.storage.shadow());
+        let shadow = Name::from(format!(
+            "{}_{}",
+            definition.name(),
+            definition.storage.shadow()
+        ));
         let mut changed_documents = self.changes.theirs.sibling();
         let examined: &[Side] = if reads_tables {
             &Side::BOTH
@@ -300,7 +299,7 @@ impl SearchInputs<'_> {
         };
         for &side in examined {
             self.changes[side].for_each(&mut |header, change| {
-                if header.name.eq_ignore_ascii_case(&shadow) {
+                if header.name == shadow {
                     changed_documents.push(&header, &change);
                 }
             })?;
@@ -335,7 +334,7 @@ fn is_readable(index: &SearchIndex) -> Result<bool> {
 }
 
 impl Definition<'_> {
-    fn name(&self) -> &str {
+    fn name(&self) -> &Name {
         &self.index.table.name
     }
 
@@ -404,7 +403,7 @@ impl Definition<'_> {
         // the same values, which read no other table.
         let is_exact = Trigger::writers(self.schema, self.name())
             .iter()
-            .all(|(row, _)| row.table_name.eq_ignore_ascii_case(&table.name))
+            .all(|(row, _)| row.table_name == table.name)
             && inserts.iter().any(|(_, insert)| !insert.is_on_insert)
             && inserts
                 .iter()
@@ -418,7 +417,7 @@ impl Definition<'_> {
     }
 
     /// Returns the links of an index that stores its documents, and all tables whose text it has.
-    fn links_of_documents(&self, rules: &Rules) -> Result<(Vec<Link>, Vec<String>)> {
+    fn links_of_documents(&self, rules: &Rules) -> Result<(Vec<Link>, Vec<Name>)> {
         let inserts = self.inserts();
         let mut links = Vec::<(Link, &Insert)>::new();
         let mut related = Vec::from_iter(inserts.iter().map(|(table, _)| table.name.clone()));
@@ -453,15 +452,11 @@ impl Definition<'_> {
         let table = self.schema.table(table)?;
         // A rule for the whole table names no column, and means the rowid.
         let key = if key.is_empty() {
-            ROWID.to_owned()
+            Name::from(ROWID)
         } else {
             key_name(table, key)
         };
-        let column = column.and_then(|name| {
-            self.columns
-                .iter()
-                .position(|column| column.eq_ignore_ascii_case(name))
-        });
+        let column = column.and_then(|name| self.columns.iter().position(|column| column == name));
         let link = Link {
             table: table.name.clone(),
             key,
@@ -526,11 +521,11 @@ impl Searches {
         &mut self,
         definition: &Definition<'_>,
         searches: Vec<SearchIndex>,
-        related: Vec<String>,
+        related: Vec<Name>,
     ) -> Result<()> {
         if searches.is_empty() || !definition.is_covered_by(&searches)? {
             for table in related {
-                self.unlinked.push((definition.name().to_owned(), table));
+                self.unlinked.push((definition.name().clone(), table));
             }
         } else {
             self.indexes.extend(searches);
@@ -539,9 +534,7 @@ impl Searches {
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
-        self.indexes
-            .iter()
-            .any(|index| index.name.eq_ignore_ascii_case(name))
+        self.indexes.iter().any(|index| index.name == name)
     }
 
     /// Adds the indexes to a plan whose rows have been renumbered.
@@ -570,8 +563,11 @@ impl Searches {
         }
 
         // An index without a link is harmless unless rows of its table get new ids.
-        self.unlinked
-            .retain(|(_, table)| plan.renumbered.iter().any(|row| row.table == *table));
+        self.unlinked.retain(|(_, table)| {
+            plan.renumbered
+                .iter()
+                .any(|row| table.is_spelled(&row.table))
+        });
         self.unlinked.dedup_by(|one, other| one.0 == other.0);
         for (index, table) in &self.unlinked {
             let reason = format!(

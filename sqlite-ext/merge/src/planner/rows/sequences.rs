@@ -26,7 +26,7 @@ impl Sides {
                 continue;
             };
             let counter = |settings: &Settings, table: Option<&Table>| {
-                table.and_then(|table| settings.sequences.get(&table.name).copied())
+                table.and_then(|table| settings.sequences.get(table.name.as_str()).copied())
             };
             let of_side = |settings: &Settings, side: &Option<SideTable>| {
                 counter(settings, side.as_ref().map(|present| &*present.table))

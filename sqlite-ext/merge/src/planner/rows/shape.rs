@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use maniac_changeset::{Change, Field, NULL_KEY_PREFIX, Op, Record, TableHeader, push_value};
+use maniac_sql::Name;
 use maniac_sqlite_format::{Generated, KeyForm, Table};
 
 use crate::planner::key::normalized_key;
@@ -87,7 +88,7 @@ impl Shape {
         let name = if null_key {
             format!("{NULL_KEY_PREFIX}{}", table.name)
         } else {
-            table.name.clone()
+            table.name.to_string()
         };
         Shape {
             table: table.clone(),
@@ -175,13 +176,13 @@ impl Shape {
         normalized_key(&self.header(), &self.fields(sources, change.keyed()), table)
     }
 
-    /// Returns the lower-case names of the columns that a side has updated in one row, with all
-    /// generated ones. Returns `None` if the side has inserted or deleted the row.
+    /// Returns the names of the columns that a side has updated in one row, with all generated
+    /// ones. Returns `None` if the side has inserted or deleted the row.
     pub(crate) fn updated(
         &self,
         side: &[Option<usize>],
         changes: &[(TableHeader<'_>, Change<'_>)],
-    ) -> Option<Vec<String>> {
+    ) -> Option<Vec<Name>> {
         let NetChange {
             old: Some(_),
             new: Some(new),
@@ -194,7 +195,7 @@ impl Shape {
         let mut updated = Vec::new();
         for column in &self.table.columns {
             if column.generated != Generated::No || fields.next().is_some_and(Field::is_defined) {
-                updated.push(column.name.to_ascii_lowercase());
+                updated.push(column.name.clone());
             }
         }
         Some(updated)

@@ -166,7 +166,7 @@ pub(crate) fn exchanged_ids(
             let [column] = &key[..] else {
                 continue;
             };
-            if !table.eq_ignore_ascii_case(key_table) {
+            if table != key_table {
                 continue;
             }
             let moved = ids_with_moved_value([&before, &after], table, column, ids)?;

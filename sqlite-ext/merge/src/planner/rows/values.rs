@@ -187,9 +187,7 @@ impl<'t> ValueRules<'t> {
         // For a column with the rule 'newest by', this is the index of the column that has the
         // time.
         let time_of = |column: &Column| match rules.of_column(table, &column.name) {
-            Some(Rule::NewestBy(time)) => {
-                columns().position(|(_, other)| other.name.eq_ignore_ascii_case(time))
-            }
+            Some(Rule::NewestBy(time)) => columns().position(|(_, other)| other.name == *time),
             _ => None,
         };
         let times: Vec<usize> = columns()

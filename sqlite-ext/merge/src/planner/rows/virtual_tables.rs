@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use maniac_changeset::{NULL_KEY_PREFIX, Writer};
 use maniac_diff::TableMatch;
+use maniac_sql::Name;
 use maniac_sqlite_format::{
     Affinity, Collation, Column, Generated, KeyPart, ROWID_NAMES, Schema, SchemaRow, Table,
 };
@@ -68,10 +69,10 @@ pub(crate) struct Merge<'m> {
     pub base: &'m Snapshot,
     pub ours: &'m Snapshot,
     pub theirs: &'m Snapshot,
-    /// The lower-case names of the tables whose rows we have changed.
-    pub changed_here: &'m HashSet<String>,
+    /// The names of the tables whose rows we have changed.
+    pub changed_here: &'m HashSet<Name>,
     /// The same for their side.
-    pub changed_there: &'m HashSet<String>,
+    pub changed_there: &'m HashSet<Name>,
     pub lineages: &'m mut [Lineage],
     pub decisions: &'m mut [Decision],
     pub plan: &'m mut MergePlan,
@@ -102,9 +103,9 @@ impl<'t> Versions<'t> {
     }
 
     /// Returns true if `changed` contains one of the virtual table's shadow tables.
-    fn touched(&self, changed: &HashSet<String>) -> bool {
+    fn touched(&self, changed: &HashSet<Name>) -> bool {
         let mut storage = self.each().flat_map(|table| &table.storage);
-        storage.any(|table| changed.contains(&table.name.to_ascii_lowercase()))
+        storage.any(|table| changed.contains(&table.name))
     }
 }
 
@@ -118,15 +119,13 @@ impl Merge<'_> {
         for n in 0..self.lineages.len() {
             let lineage = &self.lineages[n];
             let side = |present: &Option<SideTable>| {
-                present
-                    .as_ref()
-                    .map(|present| present.table.name.to_ascii_lowercase())
+                present.as_ref().map(|present| present.table.name.clone())
             };
             let versions = Versions {
                 base: lineage
                     .base
                     .as_ref()
-                    .and_then(|table| base.get(&table.name.to_ascii_lowercase())),
+                    .and_then(|table| base.get(&table.name)),
                 ours: side(&lineage.ours).and_then(|name| ours.get(&name)),
                 theirs: side(&lineage.theirs).and_then(|name| theirs.get(&name)),
             };
@@ -188,7 +187,7 @@ impl Merge<'_> {
             for table in versions.each().flat_map(|table| &table.storage) {
                 replaced
                     .rules
-                    .insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
+                    .insert(table.name.clone(), ShadowRule::Dropped);
             }
         }
         let Decision {
@@ -227,10 +226,10 @@ impl Merge<'_> {
     fn leave_to_triggers(&mut self, index: &VirtualTable) -> bool {
         let name = &index.table.name;
         let schema = self.schemas.ours.clone();
-        let is_changed = |table: &str| self.changed_there.contains(&table.to_ascii_lowercase());
+        let is_changed = |table: &Name| self.changed_there.contains(table);
         let writers = Trigger::writers(&schema, name);
         let is_source = |maintained: &str| match &index.content {
-            Content::External { table, .. } => table.eq_ignore_ascii_case(maintained),
+            Content::External { table, .. } => table == maintained,
             Content::Opaque => index.known,
             // A row that was deleted and inserted again keeps its new rowid, unlike its old entry,
             // so the triggers must run for a table with hidden rowids.
@@ -268,11 +267,10 @@ impl Merge<'_> {
         // Without its triggers, the index cannot follow a selection that leaves it out.
         let is_torn = !self.searches.contains(name)
             && !matches!(index.content, Content::External { .. })
-            && index.storage.iter().any(|table| {
-                self.omitted
-                    .unselected
-                    .contains(&table.name.to_ascii_lowercase())
-            })
+            && index
+                .storage
+                .iter()
+                .any(|table| self.omitted.unselected.contains(&table.name))
             && writers
                 .iter()
                 .any(|(trigger, _)| is_changed(&trigger.table_name));
@@ -315,9 +313,7 @@ impl Merge<'_> {
             Content::External { .. } if self.is_complete(theirs, self.theirs)? => {
                 self.add_step(theirs, IndexStep::Rebuild);
             }
-            Content::External { table, .. }
-                if self.changed_here.contains(&table.to_ascii_lowercase()) =>
-            {
+            Content::External { table, .. } if self.changed_here.contains(table) => {
                 self.refuse(
                     theirs,
                     "it indexes some of the rows of a table that changed here",
@@ -335,7 +331,7 @@ impl Merge<'_> {
                 if theirs.known {
                     for table in &theirs.storage {
                         self.plan.push_for_table("DELETE FROM", &table.name);
-                        replaced.rules.remove(&table.name.to_ascii_lowercase());
+                        replaced.rules.remove(&table.name);
                         self.whole_from_source(&table.name);
                     }
                 }
@@ -348,7 +344,7 @@ impl Merge<'_> {
         if has_settings && let Some(settings) = theirs.shadow("config") {
             replaced
                 .rules
-                .insert(settings.name.to_ascii_lowercase(), ShadowRule::Settings);
+                .insert(settings.name.clone(), ShadowRule::Settings);
             self.whole_from_source(&settings.name);
             self.add_step(theirs, IndexStep::Configure);
         }
@@ -361,7 +357,7 @@ impl Merge<'_> {
             lineage
                 .theirs
                 .as_ref()
-                .is_some_and(|side| side.table.name.eq_ignore_ascii_case(name))
+                .is_some_and(|side| side.table.name == name)
         };
         let decision = self
             .lineages
@@ -380,7 +376,7 @@ impl Merge<'_> {
         let has_key = row_key == RowKey::FirstColumn;
         let with_rows = |table: &Arc<Table>| {
             let column = |name: &String| Column {
-                name: name.clone(),
+                name: name.into(),
                 declared_type: String::new(),
                 affinity: Affinity::Blob,
                 not_null: has_key,
@@ -503,10 +499,9 @@ impl Merge<'_> {
         let name = &ours.table.name;
         for table in versions.each() {
             if let Some(content) = table.shadow("content") {
-                replaced.rules.insert(
-                    content.name.to_ascii_lowercase(),
-                    ShadowRule::Documents(name.clone()),
-                );
+                replaced
+                    .rules
+                    .insert(content.name.clone(), ShadowRule::Documents(name.clone()));
             }
         }
         // If a trigger writes to the table, assume that its rowids are another table's keys.
@@ -545,7 +540,7 @@ impl Merge<'_> {
             .iter()
             .filter(|table| feeds(&self.schemas.ours, &self.plan.rules, table, name));
         for id in sources
-            .filter_map(|table| self.omitted.rows.get(&table.name.to_ascii_lowercase()))
+            .filter_map(|table| self.omitted.rows.get(&table.name))
             .flatten()
         {
             their_entries.remove(id);
@@ -568,21 +563,19 @@ impl Merge<'_> {
 
     /// Returns true if their index of the table `content` can be copied. It fits the merged table
     /// only if that gets exactly their rows and rowids.
-    fn their_index_fits(&self, theirs: &VirtualTable, content: &str) -> bool {
+    fn their_index_fits(&self, theirs: &VirtualTable, content: &Name) -> bool {
         // An index is not copied if an undo leaves out changes of its table, or if the plan becomes
         // a script, which may run much later.
         let may_copy = !self.omitted.has(content) && !self.is_script;
         may_copy
-            && !self.changed_here.contains(&content.to_ascii_lowercase())
+            && !self.changed_here.contains(content)
             && !self.is_view(content)
             && !self.is_renumbered(theirs)
     }
 
     /// Takes their changes of an index's settings, if they have made any.
     fn take_settings(&mut self, ours: &VirtualTable, replaced: &mut Replacements) {
-        let settings = ours
-            .shadow("config")
-            .map(|settings| settings.name.to_ascii_lowercase());
+        let settings = ours.shadow("config").map(|settings| settings.name.clone());
         if let Some(settings) = settings.filter(|settings| self.changed_there.contains(settings)) {
             replaced.rules.insert(settings, ShadowRule::Settings);
             self.add_step(ours, IndexStep::Configure);
@@ -597,7 +590,7 @@ impl Merge<'_> {
         replaced: &mut Replacements,
     ) {
         for table in ours.storage.iter().chain(&theirs.storage) {
-            replaced.rules.remove(&table.name.to_ascii_lowercase());
+            replaced.rules.remove(&table.name);
         }
         self.plan
             .indexes
@@ -616,7 +609,7 @@ impl Merge<'_> {
         // The format for rows with a NULL key has the rowid first, and then all columns.
         let by_rowid = |table: &Arc<Table>| {
             Arc::new(Table {
-                name: format!("{NULL_KEY_PREFIX}{}", table.name),
+                name: format!("{NULL_KEY_PREFIX}{}", table.name).into(),
                 key: Vec::new(),
                 ..(**table).clone()
             })
@@ -644,7 +637,7 @@ impl Merge<'_> {
             )?;
             replaced
                 .rules
-                .insert(table.name.to_ascii_lowercase(), ShadowRule::Dropped);
+                .insert(table.name.clone(), ShadowRule::Dropped);
         }
         Ok(())
     }
@@ -661,8 +654,8 @@ impl Merge<'_> {
             return Ok(());
         };
         // If the reverted versions have left the index of a view alone, so does their revert.
-        let content_changed = (self.is_view(table) && !self.is_revert)
-            || self.changed_there.contains(&table.to_ascii_lowercase());
+        let content_changed =
+            (self.is_view(table) && !self.is_revert) || self.changed_there.contains(table);
         if !changed_there && !content_changed {
             return Ok(());
         }
@@ -702,14 +695,12 @@ impl Merge<'_> {
         let Content::External { table, .. } = &index.content else {
             return false;
         };
-        self.changed_there.contains(&table.to_ascii_lowercase())
-            && index.has_loose_rowids(&self.schemas.theirs)
+        self.changed_there.contains(table) && index.has_loose_rowids(&self.schemas.theirs)
     }
 
     /// Returns true if `name` is a view, whose rows may change with any table.
     fn is_view(&self, name: &str) -> bool {
-        let is_the_view =
-            |row: &Arc<SchemaRow>| row.kind == "view" && row.name.eq_ignore_ascii_case(name);
+        let is_the_view = |row: &Arc<SchemaRow>| row.kind == "view" && row.name == name;
         self.schemas.ours.rows.iter().any(is_the_view)
     }
 
@@ -726,9 +717,9 @@ impl Merge<'_> {
         let alias = table
             .rowid_alias
             .map(|column| table.columns[column].name.as_str());
-        let by_rowid = rowid.as_deref().is_none_or(|name| {
+        let by_rowid = rowid.as_ref().is_none_or(|name| {
             let mut rowid_names = alias.into_iter().chain(ROWID_NAMES);
-            rowid_names.any(|rowid_name| rowid_name.eq_ignore_ascii_case(name))
+            rowid_names.any(|rowid_name| name == rowid_name)
         });
         // The two can be compared only if the index uses the rowids of a stored table.
         if !table.is_tracked() || table.without_rowid || !by_rowid {

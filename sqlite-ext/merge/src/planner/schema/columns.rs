@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{
     ColumnText, Encoding, Table, TableText, merged_statement, quote_identifier, same_statement,
 };
@@ -129,14 +130,15 @@ fn chosen<'t>(base: &str, ours: &'t str, theirs: &'t str) -> Option<Cow<'t, str>
 }
 
 /// Merges the three names of a table.
-fn name(base: &Table, ours: &Table, theirs: &Table) -> Result<String, String> {
-    let base = &base.name;
-    let ours = &ours.name;
-    let theirs = &theirs.name;
+fn name(base: &Table, ours: &Table, theirs: &Table) -> Result<Name, String> {
+    // A change of case is a rename too, so compare the spellings.
+    let base = base.name.as_str();
+    let ours = ours.name.as_str();
+    let theirs = theirs.name.as_str();
     if ours == theirs || base == theirs {
-        Ok(ours.clone())
+        Ok(ours.into())
     } else if base == ours {
-        Ok(theirs.clone())
+        Ok(theirs.into())
     } else {
         Err(format!(
             "renamed to \"{ours}\" on this branch, to \"{theirs}\" on the other"
@@ -184,7 +186,7 @@ fn constraints<'t>(
 
 /// A column of the merged table, with its index on each side.
 struct Column {
-    name: String,
+    name: Name,
     text: String,
     ours: Option<usize>,
     theirs: Option<usize>,
@@ -236,7 +238,7 @@ impl Columns<'_> {
         let mut names: Vec<String> = self
             .merged
             .iter()
-            .map(|column| column.name.to_ascii_lowercase())
+            .map(|column| column.name.folded())
             .collect();
         names.sort_unstable();
         match names.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -273,7 +275,7 @@ impl Columns<'_> {
         reason: &str,
     ) -> Result<(), String> {
         let name = &self.base.columns[base_column].name;
-        let is_unchanged = side.table.columns[at].name == *name
+        let is_unchanged = side.table.columns[at].name.is_spelled(name)
             && same_statement(
                 self.base_text.columns[base_column].definition,
                 side.text.columns[at].definition,
@@ -308,9 +310,10 @@ impl Columns<'_> {
         let old_name = &self.base.columns[base_column].name;
         let our_name = &self.ours.table.columns[here].name;
         let their_name = &self.theirs.table.columns[there].name;
-        let (name, written) = if our_name == their_name || old_name == their_name {
+        let (name, written) = if our_name.is_spelled(their_name) || old_name.is_spelled(their_name)
+        {
             (our_name, ours.name)
-        } else if old_name == our_name {
+        } else if old_name.is_spelled(our_name) {
             (their_name, theirs.name)
         } else {
             return Err(format!(
@@ -334,10 +337,7 @@ impl Columns<'_> {
     fn merge_added(&mut self, here: usize) -> Result<(), String> {
         let name = &self.ours.table.columns[here].name;
         let is_twin = |&at: &usize| {
-            self.theirs.base_columns[at].is_none()
-                && self.theirs.table.columns[at]
-                    .name
-                    .eq_ignore_ascii_case(name)
+            self.theirs.base_columns[at].is_none() && self.theirs.table.columns[at].name == *name
         };
         let there = (0..self.theirs.base_columns.len()).find(is_twin);
         if let Some(there) = there

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, same_statement};
 
 use crate::planner::diff::Schemas;
@@ -26,7 +27,7 @@ pub(crate) fn has_equal_constraints(
     let mut shared = lineages
         .iter()
         .filter_map(|lineage| lineage.ours.as_ref().zip(lineage.theirs.as_ref()));
-    if shared.any(|(ours, theirs)| ours.table.name != theirs.table.name) {
+    if shared.any(|(ours, theirs)| !ours.table.name.is_spelled(&theirs.table.name)) {
         return false;
     }
 
@@ -54,7 +55,7 @@ fn definitions<'s>(
     schema: &'s Schema,
     other: &Schema,
     plan: &MergePlan,
-) -> BTreeMap<String, &'s str> {
+) -> BTreeMap<&'s Name, &'s str> {
     // The rows of a table with the rule 'local' are not merged, so its constraints do not matter.
     let is_shared = |table: &str| other.table(table).is_some() && !plan.rules.is_local(table);
     let definitions = schema
@@ -64,7 +65,7 @@ fn definitions<'s>(
         .filter_map(|row| {
             let sql = row.sql.as_deref()?;
             let is_constraint = row.kind == "table" || row.is_unique_index();
-            is_constraint.then(|| (row.name.to_ascii_lowercase(), sql))
+            is_constraint.then_some((&row.name, sql))
         });
     definitions.collect()
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use maniac_history::HistoryError;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table};
 use maniac_store::Snapshot;
 
@@ -68,10 +69,8 @@ impl Ancestor<'_> {
             // itself.
             // With `false`, only a change of the schema counts as a sign of a migration.
             let repeated = self.backfilled(other, false)?;
-            let is_missed = |column: &&str| {
-                let is_repeated = repeated
-                    .iter()
-                    .any(|name| name.eq_ignore_ascii_case(column));
+            let is_missed = |column: &&Name| {
+                let is_repeated = repeated.contains(column);
                 let is_also_added = self.is_added(migrated, column) && self.is_added(other, column);
                 !is_repeated && !is_also_added
             };
@@ -132,7 +131,9 @@ impl Ancestor<'_> {
         let has_deletes = side.written.has_deletes_of(side.table);
         let is_renamed = |table: &Table| {
             let columns = self.table.columns.iter().zip(&table.columns);
-            let shared = columns.filter(|(old, new)| old.name == new.name).count();
+            let shared = columns
+                .filter(|(old, new)| old.name.is_spelled(&new.name))
+                .count();
             let is_copy = || has_deletes && self.schema.table(&table.name).is_none();
             if (table.schema_rowid, table.root) == (self.table.schema_rowid, self.table.root) {
                 // The storage is the same, so it suffices that most columns have kept their names.
@@ -160,7 +161,7 @@ impl Ancestor<'_> {
         &self,
         side: TableOnSide<'s>,
         is_recorded: bool,
-    ) -> Result<Vec<&'s str>, HistoryError> {
+    ) -> Result<Vec<&'s Name>, HistoryError> {
         let Some(base_columns) = &side.table.columns else {
             return Ok(Vec::new());
         };
@@ -189,7 +190,7 @@ impl Ancestor<'_> {
                     .default_of(&side.table.table.name, &column.name)
                     .is_none()
             {
-                names.push(&*column.name);
+                names.push(&column.name);
             }
         }
         Ok(names)
@@ -243,9 +244,7 @@ impl Ancestor<'_> {
             .columns
             .iter()
             .zip(side.table.columns.iter().flatten());
-        columns.any(|(column, base_column)| {
-            base_column.is_none() && column.name.eq_ignore_ascii_case(name)
-        })
+        columns.any(|(column, base_column)| base_column.is_none() && column.name == name)
     }
 
     /// Returns two columns of one type that have exchanged their positions and kept their names.
@@ -265,7 +264,7 @@ impl Ancestor<'_> {
         let second = self.table.columns.get(two)?;
         let is_exchange = base_columns[one] == Some(two)
             && base_columns[two] == Some(one)
-            && side.table.table.columns[one].name == second.name
+            && side.table.table.columns[one].name.is_spelled(&second.name)
             && first
                 .declared_type
                 .eq_ignore_ascii_case(&second.declared_type);

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{
     Generated, Schema, Table, TableKind, column_list, has_keyword, merged_statement,
     quote_identifier, same_statement, tokens,
@@ -29,19 +29,19 @@ fn texts(schema: &Schema) -> Vec<SchemaObject> {
         .collect()
 }
 
-/// The user-defined indexes, views and triggers, by type and lower-case name.
+/// The user-defined indexes, views and triggers, by type and name.
 type Objects = BTreeMap<ObjectKey, SchemaObject>;
 
 fn objects(schema: &Schema) -> Objects {
     let all = texts(schema)
         .into_iter()
         .map(|object| (object.key(), object));
-    all.filter(|((kind, name), _)| kind != "table" && !name.starts_with("sqlite_"))
+    all.filter(|((kind, name), _)| kind != "table" && !name.has_prefix("sqlite_"))
         .collect()
 }
 
 /// Returns the unique indexes that only our side has.
-pub(crate) fn unique_only_in_ours(schemas: &Schemas) -> Vec<String> {
+pub(crate) fn unique_only_in_ours(schemas: &Schemas) -> Vec<Name> {
     let base = objects(&schemas.base);
     let ours = objects(&schemas.ours);
     let theirs = objects(&schemas.theirs);
@@ -175,7 +175,7 @@ fn merge_object(
     let there = there?;
     let sql = merged_statement(&before.sql, &here.sql, &there.sql)?;
     // One side may have renamed the object's table.
-    let table = if here.table.eq_ignore_ascii_case(&before.table) {
+    let table = if here.table == before.table {
         &there.table
     } else {
         &here.table
@@ -198,8 +198,8 @@ fn reason(here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> &'static
 /// The conflicting tables for which one side wins entirely. That side also decides their indexes
 /// and triggers.
 struct ResolvedTables {
-    here: BTreeSet<String>,
-    there: BTreeSet<String>,
+    here: BTreeSet<Name>,
+    there: BTreeSet<Name>,
 }
 
 impl ResolvedTables {
@@ -213,12 +213,10 @@ impl ResolvedTables {
                 continue;
             }
             if let Some(ours) = &lineage.ours {
-                resolved.here.insert(ours.table.name.to_ascii_lowercase());
+                resolved.here.insert(ours.table.name.clone());
             }
             if let Some(theirs) = &lineage.theirs {
-                resolved
-                    .there
-                    .insert(theirs.table.name.to_ascii_lowercase());
+                resolved.there.insert(theirs.table.name.clone());
             }
         }
         resolved
@@ -226,8 +224,8 @@ impl ResolvedTables {
 
     /// Returns true if either side's version of an object belongs to one of the tables.
     fn includes(&self, here: Option<&SchemaObject>, there: Option<&SchemaObject>) -> bool {
-        here.is_some_and(|object| self.here.contains(&object.table.to_ascii_lowercase()))
-            || there.is_some_and(|object| self.there.contains(&object.table.to_ascii_lowercase()))
+        here.is_some_and(|object| self.here.contains(&object.table))
+            || there.is_some_and(|object| self.there.contains(&object.table))
     }
 }
 
@@ -238,7 +236,7 @@ fn check_duplicate_names(
     merged: &Objects,
     plan: &mut MergePlan,
 ) {
-    let mut taken: BTreeMap<String, &'static str> = BTreeMap::new();
+    let mut taken: BTreeMap<Name, &'static str> = BTreeMap::new();
     let tables = decisions
         .iter()
         .zip(lineages)
@@ -252,7 +250,7 @@ fn check_duplicate_names(
         Some((kind, object.name.clone()))
     });
     for (kind, name) in tables.chain(objects) {
-        let Some(other) = taken.insert(name.to_ascii_lowercase(), kind) else {
+        let Some(other) = taken.insert(name.clone(), kind) else {
             continue;
         };
         let reason = format!("the branches gave this name to two objects: {other} and {kind}");
@@ -315,14 +313,14 @@ fn drop_tables<'t>(
         .rows
         .iter()
         .chain(&schemas.theirs.rows)
-        .map(|row| row.name.to_ascii_lowercase());
-    let names: BTreeSet<String> = names.collect();
+        .map(|row| row.name.clone());
+    let names: BTreeSet<Name> = names.collect();
 
     let mut moves = Vec::new();
     for &(lineage, decision) in tables {
         let Some(ours) = &lineage.ours else { continue };
         if let Some(merged) = &decision.merged
-            && merged.table.name != ours.table.name
+            && !merged.table.name.is_spelled(&ours.table.name)
         {
             plan.renamed
                 .push((ours.table.name.clone(), merged.table.name.clone()));
@@ -335,7 +333,7 @@ fn drop_tables<'t>(
             && let Some(merged) = &decision.merged
         {
             let mut temporary = format!("maniac_merge_{}", ours.table.name);
-            while names.contains(&temporary.to_ascii_lowercase()) {
+            while names.contains(&Name::from(&temporary)) {
                 temporary.push('_');
             }
             moves.push((lineage, merged, temporary));
@@ -352,7 +350,7 @@ fn create_tables(tables: &[(&Lineage, &Decision)], theirs: &Schema, plan: &mut M
             decision
                 .merged
                 .as_ref()
-                .is_some_and(|merged| merged.table.name == name)
+                .is_some_and(|merged| merged.table.name.is_spelled(name))
         })
     };
     let modules = virtual_tables(theirs)
@@ -366,10 +364,10 @@ fn create_tables(tables: &[(&Lineage, &Decision)], theirs: &Schema, plan: &mut M
         let namesakes = tables
             .iter()
             .flat_map(|(_, decision)| &decision.merged)
-            .filter(|other| other.table.name.eq_ignore_ascii_case(&table.name));
+            .filter(|other| other.table.name == table.name);
         if created_by_modules
             .iter()
-            .any(|inner| inner.name == table.name)
+            .any(|inner| inner.name.is_spelled(&table.name))
             && namesakes.count() == 1
         {
             plan.push_for_table("DROP TABLE IF EXISTS", &table.name);

@@ -10,6 +10,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use maniac_sql::Name;
 use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
 
 use super::columns::{self, MergedTable};
@@ -152,10 +153,10 @@ pub(crate) fn identity(table: &Table) -> Vec<Option<usize>> {
     (0..table.columns.len()).map(Some).collect()
 }
 
-/// The names of tables with changed rows, in lower case.
+/// The names of tables with changed rows.
 pub(crate) struct Edited {
-    pub here: HashSet<String>,
-    pub there: HashSet<String>,
+    pub here: HashSet<Name>,
+    pub there: HashSet<Name>,
     pub columns_here: WrittenColumns,
     pub columns_there: WrittenColumns,
     pub is_undo: bool,
@@ -164,25 +165,25 @@ pub(crate) struct Edited {
 }
 
 /// Returns the tables with changed rows, including virtual tables whose shadow tables changed.
-pub(crate) fn edited(changes: &Spool, schema: &Schema) -> HashSet<String> {
+pub(crate) fn edited(changes: &Spool, schema: &Schema) -> HashSet<Name> {
     let mut edited = changes.tables();
     for table in &schema.tables {
         if let TableKind::Shadow { of } = &table.kind
-            && edited.contains(&table.name.to_ascii_lowercase())
+            && edited.contains(&table.name)
         {
-            edited.insert(of.to_ascii_lowercase());
+            edited.insert(of.clone());
         }
     }
     edited
 }
 
 /// Returns true if a side has changed the table's rows or its definition.
-fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<String>) -> bool {
+fn changed(lineage: &Lineage, side: Option<&SideTable>, edited: &HashSet<Name>) -> bool {
     match (&lineage.base, side) {
         (None, side) => side.is_some(),
         (Some(base), Some(SideTable { table, columns })) if columns.is_some() => {
-            edited.contains(&table.name.to_ascii_lowercase())
-                || table.name != base.name
+            edited.contains(&table.name)
+                || !table.name.is_spelled(&base.name)
                 || table.sql != base.sql
         }
         // The side has dropped or replaced the table.
@@ -205,16 +206,16 @@ pub(crate) fn decide(
     let mut decisions: Vec<Decision> = Vec::new();
     let virtual_tables = lineages.iter().filter(|lineage| lineage.is_virtual());
     // The *owner* of a shadow table is its virtual table.
-    let owners: HashSet<String> = virtual_tables
+    let owners: HashSet<Name> = virtual_tables
         .flat_map(Lineage::tables)
-        .map(|table| table.name.to_ascii_lowercase())
+        .map(|table| table.name.clone())
         .collect();
     for lineage in lineages {
         match decide_table(lineage, edited, policy, has_their_order, encoding) {
             Ok(decision) => decisions.push(decision),
             Err(reason) => {
                 // A shadow table needs no report if the conflict of its virtual table covers it.
-                let has_owner = lineage.owner().is_some_and(|owner| owners.contains(&owner));
+                let has_owner = lineage.owner().is_some_and(|owner| owners.contains(owner));
                 if !has_owner || same_rows(lineage) {
                     conflicts.push(Conflict {
                         omits_change_of: policy.loser().filter(|side| is_redefined(lineage, *side)),
@@ -349,7 +350,7 @@ pub(crate) fn redefined_by_loser(
     lineages: &[Lineage],
     decisions: &[Decision],
     policy: Policy,
-) -> Vec<String> {
+) -> Vec<Name> {
     let mut names = Vec::new();
     for (lineage, decision) in lineages.iter().zip(decisions) {
         let winner = match policy {
@@ -574,17 +575,17 @@ fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
 
 /// Makes shadow tables follow their virtual table if it is created, dropped or in conflict.
 fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
-    let mut owners: HashMap<String, Decision> = HashMap::new();
+    let mut owners: HashMap<&Name, Decision> = HashMap::new();
     for (lineage, decision) in lineages.iter().zip(&*decisions) {
         if lineage.is_virtual()
             && (decision.drop || decision.make || decision.resolved)
-            && let Some(name) = lineage.lowercase_name()
+            && let Some(name) = lineage.current_name()
         {
             owners.insert(name, decision.clone());
         }
     }
     for (lineage, decision) in lineages.iter().zip(decisions) {
-        let Some(owner) = lineage.owner().and_then(|owner| owners.get(&owner)) else {
+        let Some(owner) = lineage.owner().and_then(|owner| owners.get(owner)) else {
             continue;
         };
         // A virtual table that is dropped or created takes their shadow tables. Otherwise our side

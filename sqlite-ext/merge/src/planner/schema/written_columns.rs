@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use maniac_changeset::{Item, Op, Reader, Target, push_value};
+use maniac_sql::Name;
 use maniac_sqlite_format::Schema;
 
 use crate::error::Result;
@@ -11,9 +12,9 @@ use crate::spool::Spool;
 
 /// The columns that a branch has written to, by the name of their table.
 pub(crate) struct WrittenColumns {
-    written: HashMap<String, Writes>,
+    written: HashMap<Name, Writes>,
     /// The tables from which the branch has deleted rows.
-    deleted: HashSet<String>,
+    deleted: HashSet<Name>,
 }
 
 /// For each written column of a table, the number of rows in which an UPDATE has changed it.
@@ -38,7 +39,7 @@ impl WrittenColumns {
         let mut writes = None;
         // For each field of the current table: its column and default, or `None` for the rowid.
         let mut columns = Vec::new();
-        let mut name = "";
+        let mut name = None;
         for item in Reader::new(changeset) {
             match item? {
                 Item::Table(header) => {
@@ -46,7 +47,7 @@ impl WrittenColumns {
                     let Some(table) = schema.table(Target::of(&header).table) else {
                         continue;
                     };
-                    name = &table.name;
+                    name = Some(&table.name);
                     writes = Some(written.entry(table.name.clone()).or_default());
                     // A record that has more fields than the table has columns begins with the
                     // rowid.
@@ -63,8 +64,12 @@ impl WrittenColumns {
                     }));
                 }
                 Item::Change(change) => {
-                    if change.op == Op::Delete && !columns.is_empty() && !deleted.contains(name) {
-                        deleted.insert(name.to_owned());
+                    if change.op == Op::Delete
+                        && !columns.is_empty()
+                        && let Some(name) = name
+                        && !deleted.contains(name)
+                    {
+                        deleted.insert(name.clone());
                     }
                     let (Some(new), Some(writes)) = (change.new, &mut writes) else {
                         continue;

@@ -132,10 +132,8 @@ impl LaterWrites {
             .into_iter()
             .filter_map(|pair| pair.old.zip(pair.new));
         let names = pairs.map(|(old, new)| {
-            (
-                new.name.clone(),
-                self.aliases.get(&old.name).unwrap_or(&old.name).clone(),
-            )
+            let alias = self.aliases.get(old.name.as_str()).map(String::as_str);
+            (new.name.to_string(), alias.unwrap_or(&old.name).to_owned())
         });
         self.aliases = names.filter(|(name, alias)| name != alias).collect();
     }

@@ -104,7 +104,7 @@ impl Overlap<'_> {
     fn omit(&mut self, header: &TableHeader<'_>, id: Option<i64>) {
         self.omitted
             .rows
-            .entry(Target::of(header).table.to_ascii_lowercase())
+            .entry(Target::of(header).table.into())
             .or_default()
             .extend(id);
     }
@@ -213,7 +213,12 @@ impl Overlap<'_> {
                     .flat_map(defined)
                     .map(|(n, _)| &names[n]);
                 let is_kept = op != Op::Update
-                    || written.any(|name| table.columns.iter().any(|column| column.name == *name));
+                    || written.any(|name| {
+                        table
+                            .columns
+                            .iter()
+                            .any(|column| column.name.is_spelled(name))
+                    });
                 if !is_kept {
                     return None;
                 }

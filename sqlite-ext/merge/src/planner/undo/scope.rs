@@ -6,6 +6,7 @@ use maniac_base::Value;
 use maniac_changeset::{Change, Field, Record, TableHeader, Target, push_value};
 use maniac_diff::match_tables;
 use maniac_history::RowKey;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, Table, TableKind};
 
 use crate::error::{MergeError, Result};
@@ -22,7 +23,7 @@ use crate::virtual_tables::content::{Content, virtual_tables};
 #[derive(Clone, Default)]
 pub(crate) struct Scope {
     /// The only table to undo, if one is selected.
-    pub table: Option<String>,
+    pub table: Option<Name>,
     /// The key of the only row of that table to undo.
     pub key: Option<String>,
     /// True for a followed file, where a value that was changed and changed back is a conflict too.
@@ -56,28 +57,25 @@ impl Scope {
 
         // A virtual table is selected with its shadow tables, and a table with its external-content
         // indexes.
-        let mut owned = vec![name.to_owned()];
+        let mut owned = vec![Name::from(name)];
         let mut indexes = Vec::new();
         for (owner, module) in [&base, &theirs]
             .into_iter()
             .flat_map(|schema| virtual_tables(schema))
         {
             let storage = module.storage.iter().map(|table| table.name.clone());
-            if storage
-                .clone()
-                .any(|inner| inner.eq_ignore_ascii_case(name))
-            {
+            if storage.clone().any(|inner| inner == name) {
+                let owner = owner.folded();
                 return refuse(&format!(
                     "it is part of the virtual table {owner}; select that"
                 ));
-            } else if owner.eq_ignore_ascii_case(name) {
+            } else if owner == name {
                 owned.extend(storage);
-            } else if matches!(&module.content, Content::External { table, .. } if table.eq_ignore_ascii_case(name))
-            {
+            } else if matches!(&module.content, Content::External { table, .. } if table == name) {
                 indexes.extend(storage);
             }
         }
-        let is_owned = |name: &str| owned.iter().any(|table| table.eq_ignore_ascii_case(name));
+        let is_owned = |name: &str| owned.iter().any(|table| table == name);
         let mut pairs = match_tables(&base, &theirs)
             .into_iter()
             .filter_map(|pair| pair.old.zip(pair.new));
@@ -106,7 +104,7 @@ impl Scope {
             let name = Target::of(&header).table;
             let is_selected =
                 is_owned(name) && key.as_ref().is_none_or(|key| key.matches(&header, &change));
-            if is_selected || indexes.iter().any(|index| index == name) {
+            if is_selected || indexes.iter().any(|index| index.is_spelled(name)) {
                 out.push(&header, &change);
             }
         })?;
@@ -228,7 +226,7 @@ fn find_counter<'s>(
         Vec::from_iter(
             table
                 .changeset_columns()
-                .map(|(_, column)| column.name.to_ascii_lowercase()),
+                .map(|(_, column)| column.name.clone()),
         )
     };
     let base = schemas.base.table(table)?;

@@ -6,7 +6,7 @@ use std::fmt;
 
 use maniac_base::Value;
 use maniac_history::sql_literal;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{Generated, Table, column_list, quote_identifier, tokens};
 use maniac_sqlite_host::{Connection, is_refusal, row_values, sql_value};
 use rusqlite::{OptionalExtension, params_from_iter};
@@ -41,13 +41,13 @@ impl fmt::Display for RowKey {
 
 /// Where a database keeps the result of a formula.
 enum Storage {
-    Column(String),
+    Column(Name),
     Index { name: String, filter: Option<Sql> },
 }
 
 /// Expressions whose results a database stores.
 pub(super) struct Formula {
-    pub table: String,
+    pub table: Name,
     /// The words for a message, such as `index by_price`.
     pub description: String,
     storage: Storage,
@@ -55,7 +55,7 @@ pub(super) struct Formula {
     /// The expressions, followed by those of the generated columns that they read.
     all_expressions: Vec<Sql>,
     /// The ordinary columns on which the result depends.
-    inputs: Vec<String>,
+    inputs: Vec<Name>,
     /// True if the result is that of a generated column, or depends on one.
     has_generated_column: bool,
     /// The primary key, or else the rowid.
@@ -78,7 +78,7 @@ impl Formula {
             }
         }
         let mut query = db.prepare(COMPUTED_INDEXES)?;
-        let indexes = query.query_map([&table.name], |row| row.try_into())?;
+        let indexes = query.query_map([table.name.as_str()], |row| row.try_into())?;
         for index in indexes.collect::<rusqlite::Result<Vec<(String, Option<String>)>>>()? {
             let (name, sql) = index;
             let IndexExpressions { terms, filter } = match sql {
@@ -126,7 +126,7 @@ impl Formula {
         let declared = table
             .key
             .iter()
-            .map(|part| table.columns[part.column].name.clone());
+            .map(|part| table.columns[part.column].name.to_string());
         let declared = Vec::from_iter(declared);
         let rowid = if table.without_rowid {
             None
@@ -153,7 +153,7 @@ impl Formula {
 
     /// Returns true if the other formula, of another version, has this table and these expressions.
     pub(super) fn computes_same(&self, other: &Formula) -> bool {
-        self.table == other.table
+        self.table.is_spelled(&other.table)
             && self.description == other.description
             && self.all_expressions == other.all_expressions
     }

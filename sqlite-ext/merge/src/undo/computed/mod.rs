@@ -13,6 +13,7 @@ mod tests;
 use maniac_base::Value;
 use maniac_changeset::Target;
 use maniac_history::columns;
+use maniac_sql::Name;
 use maniac_sqlite_format::{Schema, TableKind};
 use maniac_sqlite_host::Connection;
 use maniac_sqlite_host::private_connection::to_snapshot;
@@ -24,7 +25,7 @@ use crate::planner::changes;
 use crate::schema_cache::schema_of;
 
 /// Returns the tables that have a stored generated column, or an index that SQLite must compute.
-pub(super) fn tables_with_formulas(snapshot: &Snapshot) -> Result<Vec<String>> {
+pub(super) fn tables_with_formulas(snapshot: &Snapshot) -> Result<Vec<Name>> {
     let formulas = Formulas::read(snapshot)?.formulas;
     Ok(formulas.into_iter().map(|formula| formula.table).collect())
 }
@@ -115,7 +116,7 @@ impl Formulas {
     fn of_table<'f>(&'f self, table: &'f str) -> impl Iterator<Item = &'f Formula> {
         self.formulas
             .iter()
-            .filter(move |formula| formula.table == table)
+            .filter(move |formula| formula.table.is_spelled(table))
     }
 }
 

@@ -137,7 +137,7 @@ impl<'m> DocumentMerge<'m> {
         let names = &self.index.row_columns;
         let namesake = names
             .iter()
-            .position(|name| name.eq_ignore_ascii_case(&self.index.columns[column]));
+            .position(|name| *name == self.index.columns[column]);
         if let Some(source) = namesake
             && versions
                 .iter()

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use maniac_base::Value;
-use maniac_sql::Sql;
+use maniac_sql::{Name, Sql};
 use maniac_sqlite_host::Connection;
 
 use crate::spool::Spool;
@@ -41,11 +41,11 @@ impl Storage {
 }
 
 /// The relation between the documents of an index and the rows of one table.
-#[derive(Clone, Default, PartialEq)]
+#[derive(Clone, Default)]
 pub(crate) struct Link {
-    pub table: String,
+    pub table: Name,
     /// The unique column of the table that a document refers to, or [`ROWID`].
-    pub key: String,
+    pub key: Name,
     /// The column of the index that has the key, or `None` for its rowid.
     pub column: Option<usize>,
     /// If tables share the index: the column that distinguishes them, and this table's literal.
@@ -61,19 +61,19 @@ pub(crate) struct Link {
 pub(crate) struct IndexedTable {
     pub db: Rc<Connection>,
     /// The name of the table there.
-    pub table: String,
+    pub table: Name,
 }
 
 /// An index, and one table that it describes.
 pub(crate) struct SearchIndex {
-    pub name: String,
+    pub name: Name,
     pub columns: Vec<String>,
     pub storage: Storage,
     pub link: Link,
     /// The columns of the merged table.
-    pub row_columns: Vec<String>,
+    pub row_columns: Vec<Name>,
     /// The columns that identify a row in all versions. A hidden rowid does not.
-    pub identity: Vec<String>,
+    pub identity: Vec<Name>,
     /// The versions that have both the index and the table.
     pub versions: ThreeWay<Option<IndexedTable>>,
     /// Changes of the shadow table, whose documents are examined even if their rows are unchanged.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use maniac_base::Value;
 use maniac_history::sql_literal;
-use maniac_sql::{Joined, Sql, sql};
+use maniac_sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::{quote_identifier, tokens};
 use maniac_sqlite_host::{Connection, base_value, is_refusal, row_values, sql_value};
 use rusqlite::{OptionalExtension, Result, Statement, params_from_iter};
@@ -52,15 +52,17 @@ fn spelling(key: &Value<'_>) -> String {
 
 /// Returns the functions and modules that a trigger may be forbidden to use. Its expressions run
 /// here as ordinary queries, which SQLite does not restrict.
-fn restricted_names(db: &Connection) -> Result<Vec<String>> {
+fn restricted_names(db: &Connection) -> Result<Vec<Name>> {
     let direct_only = rusqlite::ffi::SQLITE_DIRECTONLY;
     let innocuous = rusqlite::ffi::SQLITE_INNOCUOUS;
     let mut names = db.prepare(&sql!(
-        "SELECT lower(name) FROM pragma_function_list, pragma_trusted_schema \
+        "SELECT name FROM pragma_function_list, pragma_trusted_schema \
          WHERE flags & {direct_only} OR NOT (trusted_schema OR flags & {innocuous}) \
-         UNION ALL SELECT lower(name) FROM pragma_module_list WHERE name NOT LIKE 'json%'"
+         UNION ALL SELECT name FROM pragma_module_list WHERE name NOT LIKE 'json%'"
     ))?;
-    names.query_map([], |row| row.get(0))?.collect()
+    names
+        .query_map([], |row| row.get::<_, String>(0).map(Name::from))?
+        .collect()
 }
 
 /// Reads the rows and documents of one [`SearchIndex`] through one connection.
@@ -87,15 +89,15 @@ impl<'c> Reader<'c> {
     ) -> Result<Reader<'c>> {
         let link = &index.link;
         let from = sql!("FROM main.{} AS new", quote_identifier(table));
-        let field = |name: &String| sql!("new.{}", quote_identifier(name));
+        let field = |name: &Name| sql!("new.{}", quote_identifier(name));
 
         // Select the key, the identity, and each term that this connection may and can compute.
         let restricted = restricted_names(db)?;
         // Refuse an expression with a restricted name, unless that is a column after `new.`.
         let is_allowed = |sql: &Sql| {
-            let is_restricted = |name: String| restricted.contains(&name.to_ascii_lowercase());
             tokens(sql).unwrap_or_default().windows(3).all(|three| {
-                (three[0].is("new") && three[1].is_sign(".")) || !is_restricted(three[2].unquoted())
+                (three[0].is("new") && three[1].is_sign("."))
+                    || !restricted.contains(&three[2].name())
             })
         };
         let condition = link.condition.clone().unwrap_or(Sql::new("1"));
@@ -121,7 +123,7 @@ impl<'c> Reader<'c> {
                 is_known.push(false);
             }
         }
-        let select_by = |names: &[String]| {
+        let select_by = |names: &[Name]| {
             let tests = names
                 .iter()
                 .map(|name| sql!("{} = ?", field(name)))

@@ -3,7 +3,7 @@
 //! A merge runs no triggers, so it evaluates their expressions itself.
 
 use maniac_changeset::Op;
-use maniac_sql::{Sql, sql};
+use maniac_sql::{Name, Sql, sql};
 
 use super::index::ROWID;
 use crate::trigger::{InsertedRow, InsertedValue, Trigger};
@@ -15,18 +15,18 @@ pub(crate) struct Insert {
     /// The trigger's WHEN clause.
     when: Option<Sql>,
     /// The columns that the statement names.
-    targets: Vec<String>,
+    targets: Vec<Name>,
     /// The expression for each of them.
     values: Vec<InsertedValue>,
     /// The clauses of a SELECT after its expressions.
     clauses: Sql,
 }
 
-/// Returns [`ROWID`] for any name of a rowid, and other names in lower case.
-pub(crate) fn canonical(name: &str) -> String {
-    let name = name.to_ascii_lowercase();
-    if ["rowid", "oid"].contains(&&*name) {
-        ROWID.to_owned()
+/// Returns [`ROWID`] for any name of a rowid, and any other name as it is.
+pub(crate) fn canonical(name: &str) -> Name {
+    let name = Name::from(name);
+    if name == "rowid" || name == "oid" {
+        ROWID.into()
     } else {
         name
     }
@@ -36,16 +36,16 @@ pub(crate) fn canonical(name: &str) -> String {
 pub(crate) fn inserts(trigger: &Trigger, index: &str, columns: &[String]) -> Vec<Insert> {
     let all = Vec::from_iter(columns.iter().map(|name| canonical(name)));
     // FTS3 and FTS4 call the rowid `docid`, unless a column has that name.
-    let target = |name: &String| {
+    let target = |name: &Name| {
         if name == "docid" && !all.contains(name) {
-            ROWID.to_owned()
+            ROWID.into()
         } else {
             canonical(name)
         }
     };
     let mut inserts = Vec::new();
     for write in &trigger.writes {
-        if !write.table.eq_ignore_ascii_case(index) {
+        if write.table != index {
             continue;
         }
         // Only a statement with a single list of expressions can be evaluated for one row.

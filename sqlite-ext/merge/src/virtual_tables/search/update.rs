@@ -365,7 +365,7 @@ impl<'c> IndexUpdate<'c> {
             "the document cannot be computed from its row in \"{}\"; index that row again",
             link.table
         );
-        let key = json(std::slice::from_ref(&link.key), std::slice::from_ref(key));
+        let key = json(&[link.key.folded()], std::slice::from_ref(key));
         let resolution = if self.policy == Policy::Abort {
             Resolution::Aborted
         } else {
