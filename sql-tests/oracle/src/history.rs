@@ -231,7 +231,7 @@ impl History {
                 let Some(new) = &pair.new else { return false };
                 // The generator uses no name twice.
                 let first_name = first_name(&new.name, ddl.unwrap_or_default());
-                first_name != pair.old.as_ref().unwrap_or(new).name
+                first_name != pair.old.as_ref().unwrap_or(new).name.as_str()
             })
     }
 
@@ -260,7 +260,7 @@ impl History {
                 .iter()
                 .enumerate()
                 .map(|(i, column)| dump::ColumnInfo {
-                    name: column.name.clone(),
+                    name: column.name.to_string(),
                     declared_type: column.declared_type.clone(),
                     not_null: column.not_null,
                     default: column.default_sql.as_deref().map(unparenthesised),

@@ -24,7 +24,7 @@ fn extents(
     let captured =
         case.tracker
             .capture_filtered(&before, &case.pages, &case.dirty, &mut |table, extent| {
-                extents.insert(table.name.clone(), extent);
+                extents.insert(table.name.to_string(), extent);
                 table.name != unwanted
             });
     let captured = captured.unwrap();

@@ -241,7 +241,8 @@ fn a_long_definition_may_change_in_its_overflow_pages_alone() {
             .columns
             .last()
             .unwrap()
-            .name,
+            .name
+            .as_str(),
         "tail"
     );
 }

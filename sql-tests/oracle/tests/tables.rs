@@ -70,7 +70,7 @@ fn shadow_tables_are_rows_and_virtual_tables_are_not() {
     for name in &tables {
         let kind = &case.tracker.schema().table(name).unwrap().kind;
         assert!(
-            matches!(kind, TableKind::Shadow { of } if of == "docs" || of == "box"),
+            matches!(kind, TableKind::Shadow { of } if of.is_spelled("docs") || of.is_spelled("box")),
             "{name}: {kind:?}"
         );
     }

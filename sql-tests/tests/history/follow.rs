@@ -337,7 +337,7 @@ fn coalesced_transactions_have_their_net_changes() {
     // The callback is asked about each table, and leaves out `other`.
     let mut asked = Vec::new();
     let coalesced = backlog.coalesce(&mut |at, table, extent| {
-        asked.push((at, table.name.clone(), extent.rows));
+        asked.push((at, table.name.to_string(), extent.rows));
         ControlFlow::Continue(table.name == "t")
     });
     let entry = coalesced.unwrap().unwrap();
