@@ -1,9 +1,11 @@
 //! Compares the names of SQL objects as both databases do.
 
 use std::cmp::Ordering;
+use std::convert::Infallible;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +50,11 @@ impl Name {
         self.0.to_ascii_lowercase()
     }
 
+    /// Returns the names with `separator` between them, for a message.
+    pub fn join<'n>(names: impl IntoIterator<Item = &'n Name>, separator: &str) -> String {
+        Vec::from_iter(names.into_iter().map(Name::as_str)).join(separator)
+    }
+
     fn folded_bytes(&self) -> impl Iterator<Item = u8> {
         self.0.bytes().map(|byte| byte.to_ascii_lowercase())
     }
@@ -88,6 +95,14 @@ impl From<String> for Name {
 impl<T: AsRef<str> + ?Sized> From<&T> for Name {
     fn from(spelling: &T) -> Name {
         Name(spelling.as_ref().to_owned())
+    }
+}
+
+impl FromStr for Name {
+    type Err = Infallible;
+
+    fn from_str(spelling: &str) -> Result<Name, Infallible> {
+        Ok(Name::from(spelling))
     }
 }
 
