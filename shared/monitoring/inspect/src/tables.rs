@@ -88,7 +88,7 @@ impl StoreTables {
             } => {
                 let (_, head) = store.newest_snapshot(branch_id(branch)?).map_err(failure)?;
                 let after = Version(after as u64);
-                let rows = relations::row_history(&head, table.to_owned(), key.to_owned(), after);
+                let rows = relations::row_history(&head, table.into(), key.to_owned(), after);
                 (
                     relations::ROW_HISTORY,
                     rows.map(|rows| first_rows(rows, limit)),
