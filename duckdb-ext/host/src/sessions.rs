@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::{Activity, Busy, CatalogCache, Session, busy, drop_unless_exiting};
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 /// The maximum number of mirrors per instance. Their connections must be opened at load time.
 pub const MIRROR_LIMIT: usize = 32;
@@ -26,8 +26,8 @@ pub const OWN_SESSIONS: usize = 7;
 pub struct Sessions {
     idle: Mutex<Idle>,
     state_changed: Condvar,
-    /// One lock per lake, keyed by its lower-case name.
-    lakes: DashMap<String, Arc<Mutex<()>>>,
+    /// One lock per lake, keyed by its name.
+    lakes: DashMap<Name, Arc<Mutex<()>>>,
     /// The checkpoint state of each database that has had a mirror.
     checkpoints: DashMap<String, Arc<Mutex<Checkpoints>>>,
     /// Held for reading by each transaction of a mirror. Holding it for writing pauses all mirrors.
@@ -133,15 +133,13 @@ impl Sessions {
     /// Returns the lock that serializes the mirrors of a lake. A compaction fails if another
     /// transaction commits meanwhile (docs/design/lakes.md#concurrent-clients).
     pub fn lake(&self, name: &str) -> Arc<Mutex<()>> {
-        self.lakes.entry(name.to_lowercase()).or_default().clone()
+        self.lakes.entry(name.into()).or_default().clone()
     }
 
     /// Returns the lock of [`Sessions::lake`] if a mirror has ever been in this lake. A reader of
     /// another lake needs none, and must not make all mirrors pause for that lake from then on.
     pub fn existing_lake(&self, name: &str) -> Option<Arc<Mutex<()>>> {
-        self.lakes
-            .get(&name.to_lowercase())
-            .map(|lock| lock.clone())
+        self.lakes.get(&Name::from(name)).map(|lock| lock.clone())
     }
 
     /// Returns the lock that a mirror holds while it waits to checkpoint `database`. The other

@@ -224,7 +224,10 @@ impl Applier {
                 // The source cannot supply a history table's rows again, so the lake must protect
                 // its files during the commit.
                 sink.connection().with_continuity(|continuity| {
-                    continuity.files().histories.extend(working.history_names())
+                    continuity
+                        .files()
+                        .histories
+                        .extend(working.history_names().into_iter().map(String::from))
                 });
                 Ok(value)
             })
@@ -290,7 +293,7 @@ impl Applier {
             // Retry only once for each mapping, so that the loop ends.
             let is_new_failure = match table {
                 Some(table) => failed_mappings
-                    .insert(table.to_ascii_lowercase(), error.to_string())
+                    .insert(table.into(), error.to_string())
                     .is_none(),
                 None => false,
             };
@@ -767,7 +770,7 @@ fn release_suspect(cx: &mut Context, table: &str) -> Result<()> {
         return Ok(());
     }
     for source in cx.selected_tables(cx.state.version)? {
-        if source.name.eq_ignore_ascii_case(table) {
+        if source.name == table {
             cx.state.mapper.trust(&source);
             cx.revise_definition();
         }

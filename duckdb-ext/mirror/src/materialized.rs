@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use maniac_model::error::{Error, Result};
+use maniac_model::sql::Name;
 use maniac_views::{Functions, MaterializedView, OLD, PlannedStep, SHADOW, ViewRequest};
 
 use crate::applier::Applier;
@@ -72,7 +73,7 @@ pub fn create(
     let created = applier
         .materialized_views()
         .into_iter()
-        .find(|view| view.name.eq_ignore_ascii_case(name));
+        .find(|view| view.name == name);
     created.ok_or_else(|| Error::input(format!("view {name} was not made")))
 }
 
@@ -86,7 +87,7 @@ pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(Materialize
     let view = applier
         .materialized_views()
         .into_iter()
-        .find(|view| view.name.eq_ignore_ascii_case(name));
+        .find(|view| view.name == name);
     Ok((view.ok_or_else(|| not_found(applier, name))?, is_due))
 }
 
@@ -108,7 +109,7 @@ pub fn remove(applier: &mut Applier, name: &str) -> Result<()> {
 }
 
 fn not_found(applier: &Applier, name: &str) -> Error {
-    let names: Vec<String> = applier
+    let names: Vec<Name> = applier
         .materialized_views()
         .into_iter()
         .map(|view| view.name)
@@ -116,7 +117,7 @@ fn not_found(applier: &Applier, name: &str) -> Error {
     let names = if names.is_empty() {
         "none".to_string()
     } else {
-        names.join(", ")
+        Name::join(&names, ", ")
     };
     let schema = applier.connection().target.display_name();
     Error::not_found(format!(

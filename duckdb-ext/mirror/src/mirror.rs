@@ -12,6 +12,7 @@ use maniac_iceberg::{Listing, Status};
 use maniac_model::config::Attachment;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
+use maniac_model::sql::Name;
 use maniac_sink::tiered::TierLink;
 use maniac_sink::{Target, starvation_advice};
 use parking_lot::{Condvar, Mutex};
@@ -61,7 +62,7 @@ pub enum TierRole {
 /// waits for the worker.
 pub struct Mirror {
     /// The name by which SQL functions address the mirror.
-    pub name: String,
+    pub name: Name,
     /// The source's location as the user gave it.
     pub location: String,
     /// The database and schema that hold the tables.
@@ -299,14 +300,14 @@ impl Mirror {
         self.inner.lock().report.table_changes
     }
 
-    /// Returns the lower-case names of the stopped tables. One that has stopped before it was
+    /// Returns the names of the stopped tables. One that has stopped before it was
     /// created has its name in the source.
-    pub fn stopped_tables(&self) -> Vec<String> {
+    pub fn stopped_tables(&self) -> Vec<Name> {
         let inner = self.inner.lock();
         let stopped = inner.report.stopped.iter();
         stopped
             .map(|(source, stopped)| stopped.table.as_ref().unwrap_or(source))
-            .map(|name| name.to_ascii_lowercase())
+            .cloned()
             .collect()
     }
 
@@ -682,11 +683,11 @@ impl Mirror {
     }
 
     /// Runs `request` as [`Mirror::interrupting_views`] does, but interrupts only this view.
-    pub fn interrupting_view<T>(&self, view: &str, request: impl FnOnce() -> T) -> T {
+    pub fn interrupting_view<T>(&self, view: &Name, request: impl FnOnce() -> T) -> T {
         self.interrupting(Some(view), request)
     }
 
-    fn interrupting<T>(&self, view: Option<&str>, request: impl FnOnce() -> T) -> T {
+    fn interrupting<T>(&self, view: Option<&Name>, request: impl FnOnce() -> T) -> T {
         const GRACE: Duration = Duration::from_millis(500);
         let Some(activity) = self.activity.get() else {
             return request();
@@ -697,7 +698,7 @@ impl Mirror {
             scope.spawn(move || {
                 while done.recv_timeout(GRACE / 5) == Err(mpsc::RecvTimeoutError::Timeout) {
                     activity.interrupt_if(|running, time| {
-                        time > GRACE && view.is_none_or(|view| view.eq_ignore_ascii_case(running))
+                        time > GRACE && view.is_none_or(|view| view == running)
                     });
                 }
             });

@@ -23,12 +23,12 @@
 //! use maniac_model::source::{SourceColumn, SourceTable};
 //!
 //! let column = |name: &str, declared: &str| SourceColumn {
-//!     name: name.to_string(),
+//!     name: name.into(),
 //!     declared: declared.to_string(),
 //!     default: None,
 //! };
 //! let orders = SourceTable {
-//!     name: "orders".to_string(),
+//!     name: "orders".into(),
 //!     columns: vec![column("id", "INTEGER"), column("created", "DATETIME")],
 //!     key: vec![0],
 //!     key_is_rowid: true,

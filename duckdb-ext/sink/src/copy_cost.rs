@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 
 use maniac_base::Version;
+use maniac_model::sql::Name;
 
 use crate::Costs;
 use maniac_model::source::Extent;
@@ -50,7 +51,7 @@ pub fn is_worth_joining(changesets: u64, pages: u64) -> bool {
 #[derive(Debug, Default)]
 pub struct CopyCosts {
     /// The changed tables, by lowercase source name.
-    pub tables: HashMap<String, TableCost>,
+    pub tables: HashMap<Name, TableCost>,
     /// True if the current batch must apply all changes incrementally, and not choose a reload.
     pub follow_all: bool,
     /// Becomes `follow_all` when the next batch begins.
@@ -216,7 +217,7 @@ mod tests {
         let mut batches = 0;
         loop {
             costs.begin(true, &NATIVE);
-            let table = costs.tables.entry("t".to_string()).or_default();
+            let table = costs.tables.entry("t".into()).or_default();
             table.rows = 50_000;
             table.size = Some(size);
             if NATIVE.prefer_copy(table.spent, table.rows, size) {

@@ -26,10 +26,7 @@ pub(crate) const GONE: &str = "_maniac_gone";
 /// Returns true if the table can have a delta, which requires that no column is named
 /// `_maniac_gone`.
 pub fn is_possible(table: &MirrorTable) -> bool {
-    !table
-        .output_columns()
-        .iter()
-        .any(|(name, _)| name.eq_ignore_ascii_case(GONE))
+    !table.output_columns().iter().any(|(name, _)| *name == GONE)
 }
 
 pub(crate) fn create(connection: &Connection, table: &MirrorTable, name: &str) -> Result<()> {
@@ -148,7 +145,7 @@ fn delta_table<'t>(
     columns: impl Iterator<Item = &'t MirrorColumn>,
 ) -> MirrorTable {
     let gone = MirrorColumn {
-        name: GONE.to_string(),
+        name: GONE.into(),
         column_type,
         ..MirrorColumn::default()
     };
@@ -156,7 +153,7 @@ fn delta_table<'t>(
     let columns = once(gone).chain(columns.cloned()).collect();
     MirrorTable {
         source,
-        name: name.to_string(),
+        name: name.into(),
         columns,
         key: Vec::new(),
         key_is_rowid: false,
@@ -193,7 +190,7 @@ pub(crate) fn write(
 
     // Remove the delta's earlier rows and tombstones for these keys.
     let delta = MirrorTable {
-        name: name.to_string(),
+        name: name.into(),
         ..table.clone()
     };
     upsert::delete_by(connection, &delta, search, &keys)?;

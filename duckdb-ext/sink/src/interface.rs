@@ -10,7 +10,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::{Commit, TableScan};
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 use crate::netting::NetTable;
 use crate::state::VersionChange;
@@ -33,7 +33,7 @@ pub trait Sink: Any + Send {
     fn session_mut(&mut self) -> &mut Lease;
 
     /// Says how a table is stored. This runs no statement.
-    fn storage(&self, table: &str) -> Storage;
+    fn storage(&self, table: &Name) -> Storage;
     /// Returns true if the table exists with the columns that the mirror gave it.
     fn is_intact(&self, table: &MirrorTable) -> bool;
     /// Returns the reason why an intact table should be reloaded instead of receiving `changes`.
@@ -118,12 +118,12 @@ pub enum Operation<'o> {
     /// Executes one step of a schema change. A table that the step drops is retired.
     Alter(&'o Step),
     /// Gives the rows of a table this other name, and retires the table.
-    Move(&'o MirrorTable, &'o str),
+    Move(&'o MirrorTable, &'o Name),
     /// Drops a table if it exists.
-    Drop(&'o str, OldRows),
+    Drop(&'o Name, OldRows),
     /// Drops a table that the transaction may create again. A sink with a change feed then keeps
     /// the table and replaces its rows, so the table stays visible until `DropRetired`.
-    Retire(&'o str, OldRows),
+    Retire(&'o Name, OldRows),
     /// Drops the retired tables that have not been created again. A commit does that too.
     DropRetired,
     /// Records the version that a batch reaches. Fails with `Fenced` if the mirror has another
@@ -166,4 +166,4 @@ pub struct Batch<'b> {
 }
 
 /// The source names of the tables that another client has invalidated, and that must be reloaded.
-pub type Drift = HashSet<String>;
+pub type Drift = HashSet<Name>;

@@ -249,7 +249,7 @@ impl LakeFiles {
                 continue;
             }
             if !self.restore_file(session, &file.path)? {
-                tracing::warn!(table = file.table, "a file of the lake is missing");
+                tracing::warn!(table = file.table.as_str(), "a file of the lake is missing");
                 missing
                     .entry(file.table)
                     .or_default()

@@ -4,6 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use maniac_model::sql::Name;
+
 /// The maintenance settings stored with a mirror.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct MaintenanceSettings {
@@ -107,7 +109,7 @@ pub struct StepReport {
     /// The step that did the work.
     pub step: MaintenanceStep,
     /// The name of the table, or of the lake for `expire` and `clean`.
-    pub name: String,
+    pub name: Name,
     /// The amount of work, in `unit`.
     pub count: u64,
     /// Either `files` or `snapshots`.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
 use maniac_model::source::{Commit, Row, RowChange, TableChanges, Value};
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 /// A *net change*: the combined effect of all changes of a batch on one key.
 ///
@@ -102,7 +102,7 @@ impl NetTable {
 }
 
 /// Returns the net changes of the commits, by source table name.
-pub fn net(commits: &[Commit]) -> Vec<(String, NetTable)> {
+pub fn net(commits: &[Commit]) -> Vec<(Name, NetTable)> {
     let mut nets = Nets::default();
     for changes in commits.iter().flat_map(|commit| &commit.tables) {
         nets.add(changes);
@@ -135,12 +135,12 @@ impl<'c> Nets<'c> {
     }
 
     /// Returns the net changes by source table name, in the order of each table's first change.
-    pub fn finish(self) -> Vec<(String, NetTable)> {
+    pub fn finish(self) -> Vec<(Name, NetTable)> {
         let mut tables: Vec<(&str, (usize, Netting))> = self.tables.into_iter().collect();
         tables.sort_unstable_by_key(|(_, (number, _))| *number);
         tables
             .into_iter()
-            .map(|(name, (_, netting))| (name.to_string(), netting.finish()))
+            .map(|(name, (_, netting))| (name.into(), netting.finish()))
             .collect()
     }
 }

@@ -7,7 +7,7 @@ use super::*;
 
 fn commit(rows: Vec<RowChange>) -> Commit {
     let tables = vec![TableChanges {
-        table: "t".to_string(),
+        table: "t".into(),
         key: vec![0],
         rows,
     }];
@@ -39,7 +39,7 @@ fn insert_then_delete_leaves_no_change() {
     assert_eq!(
         net(&commits),
         [(
-            "t".to_string(),
+            "t".into(),
             NetTable {
                 transient: vec![vec![int(1)]],
                 ..NetTable::default()

@@ -7,7 +7,7 @@ use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable};
 use maniac_model::source::Value;
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 
 use crate::locator::{EXPECTED_NUMBER, HistoryScope, MAX_COMMITTED_ROWID};
 use crate::rows_job::register_rows;
@@ -23,11 +23,11 @@ const ROWID: &str = "_maniac_rowid";
 /// The columns of a history table, and the rows of it that a batch may change.
 pub struct HistoryLayout<'h> {
     /// The history table's name in the mirror.
-    pub name: &'h str,
+    pub name: &'h Name,
     /// The names and types of the columns that hold the rows of the mapped table.
-    pub values: Vec<(String, Sql)>,
+    pub values: Vec<(Name, Sql)>,
     /// The names and types of the columns that record versions and times.
-    pub metadata: Vec<(String, Sql)>,
+    pub metadata: Vec<(Name, Sql)>,
     /// The condition on alias `t` for the rows that a batch may change.
     pub may_change: Sql,
 }
@@ -65,7 +65,7 @@ impl<'h> StagedHistory<'h> {
         // A history table keeps the columns that its table has lost, and one of them may hide the
         // rowid.
         let mut names = layout.values.iter().map(|(name, _)| name);
-        if names.any(|name| name.eq_ignore_ascii_case("rowid")) {
+        if names.any(|name| name == "rowid") {
             return Ok(None);
         }
         let Connection {
@@ -75,7 +75,7 @@ impl<'h> StagedHistory<'h> {
             ..
         } = connection;
         let history = MirrorTable {
-            name: layout.name.to_owned(),
+            name: layout.name.clone(),
             ..table.key_table()
         };
         let staged = StagedHistory { connection, layout };
@@ -145,7 +145,7 @@ impl<'h> StagedHistory<'h> {
         Ok(())
     }
 
-    fn columns(&self) -> impl Iterator<Item = &(String, Sql)> {
+    fn columns(&self) -> impl Iterator<Item = &(Name, Sql)> {
         self.layout.values.iter().chain(&self.layout.metadata)
     }
 
@@ -161,7 +161,7 @@ impl<'h> StagedHistory<'h> {
         let mut values = Vec::new();
         for (name, data_type) in &self.layout.values {
             let mut names = outputs.iter().map(|(output, _)| output);
-            let value = if names.any(|output| output.eq_ignore_ascii_case(name)) {
+            let value = if names.any(|output| *output == name) {
                 ident(name)
             } else {
                 Sql::new("NULL")
@@ -238,7 +238,7 @@ impl<'h> StagedHistory<'h> {
 /// Returns the definition of a relation that pairs rowids with the numbers of expected rows.
 fn pair_table() -> MirrorTable {
     let column = |name: &str| MirrorColumn {
-        name: name.to_owned(),
+        name: name.into(),
         column_type: ColumnType::BigInt,
         ..MirrorColumn::default()
     };

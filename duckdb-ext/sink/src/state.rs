@@ -18,7 +18,7 @@ use maniac_model::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch,
     STATE_TABLE, Selection, Tables,
 };
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 
 /// Ends the type of a column in `_maniac_columns`, if it has read numbers as times.
 const FROM_NUMBERS: &str = " FROM NUMBERS";
@@ -766,8 +766,8 @@ pub fn read_tables(session: &Session, target: &Target) -> Result<Tables> {
 
 /// A row of `_maniac_columns`.
 struct ColumnRow {
-    table_source: String,
-    table_name: String,
+    table_source: Name,
+    table_name: Name,
     column: MirrorColumn,
     /// The column's position in the key, counting from 1. It is 0 for other columns.
     key_position: usize,

@@ -11,7 +11,7 @@ use maniac_duckdb_host::sessions::Sessions;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 use parking_lot::Mutex;
 
 /// The schema that holds a mirror, in a DuckDB database or in a [`Lake`].
@@ -20,9 +20,9 @@ use parking_lot::Mutex;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Target {
     /// The name of the attached database.
-    pub catalog: String,
+    pub catalog: Name,
     /// The name of the schema.
-    pub schema: String,
+    pub schema: Name,
     kind: TargetKind,
     /// The location of a lake's catalog.
     pub(crate) location: Option<CatalogLocation>,
@@ -73,7 +73,7 @@ impl Lake<'_> {
 
 /// A row of `duckdb_databases()`.
 struct AttachedDatabase {
-    name: String,
+    name: Name,
     /// The database's type, such as `duckdb` or `ducklake`.
     kind: String,
     is_read_only: bool,
@@ -144,10 +144,7 @@ impl Target {
                 .catalog_value("SELECT current_database()")?
                 .unwrap_or_default(),
         };
-        let Some(attached) = databases
-            .iter()
-            .find(|attached| attached.name.eq_ignore_ascii_case(&requested))
-        else {
+        let Some(attached) = databases.iter().find(|attached| attached.name == requested) else {
             return Err(not_attached(&requested, lake.is_some(), &databases));
         };
 
@@ -172,7 +169,7 @@ impl Target {
                 "{catalog} is attached read only, and a mirror has to write to it"
             )));
         }
-        Target::of_database_type(session, kind, catalog.clone(), schema.to_string())
+        Target::of_database_type(session, kind, catalog.clone(), schema.into())
     }
 
     /// Returns an untiered target in a database whose type in `duckdb_databases()` is `kind`.
@@ -182,8 +179,8 @@ impl Target {
     pub fn of_database_type(
         session: &Session,
         kind: &str,
-        catalog: String,
-        schema: String,
+        catalog: Name,
+        schema: Name,
     ) -> Result<Target> {
         let mut target = Target::for_reading(&catalog, &schema, kind);
         if target.is_lake() {
@@ -303,8 +300,10 @@ impl Target {
         &self,
         session: &Session,
         table: &str,
-    ) -> Option<Vec<(String, Option<ColumnType>)>> {
-        maniac_duckdb_host::columns(session, &self.catalog, &self.schema, table)
+    ) -> Option<Vec<(Name, Option<ColumnType>)>> {
+        let columns = maniac_duckdb_host::columns(session, &self.catalog, &self.schema, table)?;
+        let named = |(name, data_type)| (Name::from(name), data_type);
+        Some(columns.into_iter().map(named).collect())
     }
 
     /// Returns a FROM item with the schema's rows of `duckdb_tables()` or a similar function, which
@@ -322,23 +321,27 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the catalog of any attached database cannot be read.
-    pub fn relation_names(&self, session: &Session) -> Result<Vec<String>> {
+    pub fn relation_names(&self, session: &Session) -> Result<Vec<Name>> {
         let tables = self.listing("tables");
         let views = self.listing("views");
         let rows = session.query(&sql!(
             "SELECT table_name FROM {tables} UNION ALL SELECT view_name FROM {views}"
         ))?;
-        Ok(rows.into_iter().flatten().flatten().collect())
+        Ok(rows
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(Name::from)
+            .collect())
     }
 
     /// Checks that none of `names` is among the `taken` names of the schema's tables and views.
     ///
     /// # Errors
     /// Returns an input error if one is.
-    pub fn check_names_free(&self, taken: &[String], names: &[String]) -> Result<()> {
-        let taken: HashSet<String> = taken.iter().map(|name| name.to_ascii_lowercase()).collect();
-        let is_taken = |name: &&String| taken.contains(&name.to_ascii_lowercase());
-        match names.iter().find(is_taken) {
+    pub fn check_names_free(&self, taken: &[Name], names: &[Name]) -> Result<()> {
+        let taken: HashSet<&Name> = taken.iter().collect();
+        match names.iter().find(|name| taken.contains(name)) {
             None => Ok(()),
             Some(name) => Err(Error::input(format!(
                 "{} has a table {name} that is not a mirror's: rename it, or choose another schema with \
@@ -353,7 +356,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the table is missing or unreadable.
-    pub fn describe(&self, session: &Session, table: &str) -> Result<Vec<(String, String)>> {
+    pub fn describe(&self, session: &Session, table: &str) -> Result<Vec<(Name, String)>> {
         if !self.is_lake()
             && let Some(columns) = self.describe_without_statement(session, table)
         {
@@ -374,7 +377,7 @@ impl Target {
         &self,
         session: &Session,
         table: &str,
-    ) -> Option<Vec<(String, String)>> {
+    ) -> Option<Vec<(Name, String)>> {
         self.columns(session, table)?
             .into_iter()
             .map(|(name, data_type)| Some((name, data_type?.to_string())))
@@ -387,7 +390,7 @@ impl Target {
     /// it has the same name as the schema. The schema is included so that a temporary table cannot
     /// shadow the table.
     pub fn table_in_view(&self, name: &str) -> Sql {
-        if self.schema.eq_ignore_ascii_case(&self.catalog) {
+        if self.schema == self.catalog {
             self.table(name)
         } else {
             sql!("{}.{}", ident(&self.schema), ident(name))
@@ -397,7 +400,7 @@ impl Target {
     /// Returns the target for another schema of the same database.
     pub fn with_schema(&self, schema: &str) -> Target {
         Target {
-            schema: schema.to_string(),
+            schema: schema.into(),
             ..self.clone()
         }
     }

@@ -17,7 +17,7 @@ use maniac_duckdb_host::{Session, TableWriter};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Cell, ColumnType, Fitted, MirrorTable, Tables, typed_literal};
 use maniac_model::source::{Row, Value};
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 
 /// The most keys in an IN list, which an index or zone maps can answer. For more keys a scan is
 /// faster, unless the table is large and indexed. DuckDB uses an index for up to 2,048 keys.
@@ -347,7 +347,7 @@ pub(crate) fn is_intact(
     let expected = table
         .output_columns()
         .into_iter()
-        .map(|(name, data_type)| (name, data_type.parse().ok()));
+        .map(|(name, data_type)| (name.as_str(), data_type.parse().ok()));
     actual
         .iter()
         .map(|(name, column_type)| (name.as_str(), *column_type))
@@ -363,7 +363,7 @@ pub fn drifted_tables(
     session: &Session,
     target: &Target,
     tables: &Tables,
-) -> Result<HashSet<String>> {
+) -> Result<HashSet<Name>> {
     /// Beyond this, a query per table may cost more than listing the columns of all mirrors.
     const MAX_DESCRIBED_TABLES: usize = 100;
     let is_described = |table: &Arc<MirrorTable>| {
@@ -414,7 +414,7 @@ fn has_columns<'c>(table: &MirrorTable, actual: impl Iterator<Item = (&'c str, &
     let visible = table.output_columns();
     let expected = visible
         .iter()
-        .map(|(name, data_type)| (*name, data_type.as_str()));
+        .map(|(name, data_type)| (name.as_str(), data_type.as_str()));
     expected.eq(actual)
 }
 

@@ -29,7 +29,7 @@ impl Wal {
         let database = target
             .location
             .as_ref()
-            .map_or(&target.catalog, |location| &location.catalog);
+            .map_or(target.catalog.as_str(), |location| &location.catalog);
         let statement = sql!("CHECKPOINT {}", ident(database));
         let Some(path) = target.file(session)? else {
             return Ok(None);

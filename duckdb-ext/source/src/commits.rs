@@ -11,6 +11,7 @@ use std::sync::Arc;
 use maniac_base::{Kind, Version};
 use maniac_changeset::{Change, ChangesetError, Item, Op, Reader, Record, TableHeader, Target};
 use maniac_history::{HistoryError, StreamReader, sound_difference, table_difference};
+use maniac_model::sql::Name;
 use maniac_sqlite_format::{Selection, Table};
 use maniac_store::{Entry, Snapshot, Unreadable};
 
@@ -272,7 +273,7 @@ fn read(
 
     // The filter decides on a shadow table under the name of its virtual table.
     let mut follows = |version, name: &str, extent| {
-        let name = match virtual_tables.shadow(name) {
+        let name = match virtual_tables.shadow(&name.into()) {
             Some(table) => filtered_name(table, extent, &**wanted),
             None => Some(name),
         };
@@ -305,7 +306,7 @@ fn commit_of(
 ) -> std::result::Result<Commit, ChangesetError> {
     let mut commit = Commit {
         schema,
-        left_out: entry.left_out.clone(),
+        left_out: entry.left_out.iter().map(Name::from).collect(),
         ..Commit::empty(entry.version, entry.time_ms)
     };
 
@@ -345,9 +346,7 @@ fn commit_of(
             decode(&entry.changeset[section.range.clone()], &mut commit)?;
         }
     }
-    commit
-        .left_out
-        .extend(left_out.into_iter().map(str::to_string));
+    commit.left_out.extend(left_out.into_iter().map(Name::from));
     Ok(commit)
 }
 
@@ -360,7 +359,7 @@ fn decode(changeset: &[u8], commit: &mut Commit) -> std::result::Result<(), Chan
                 let target = Target::of(&header);
                 current_table = if target.null_key {
                     // A mirror cannot look up a row whose key has NULL, so only name the table.
-                    commit.unkeyed.push(target.table.to_string());
+                    commit.unkeyed.push(target.table.into());
                     None
                 } else {
                     Some(table_index(&mut commit.tables, target.table, &header))
@@ -432,7 +431,7 @@ fn table_index(tables: &mut Vec<TableChanges>, name: &str, header: &TableHeader<
         .filter(|column| header.is_key(*column))
         .collect();
     tables.push(TableChanges {
-        table: name.to_string(),
+        table: name.into(),
         key,
         rows: Vec::new(),
     });

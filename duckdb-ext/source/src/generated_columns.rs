@@ -106,7 +106,7 @@ impl GeneratedColumns {
                 tracker.capture(&before, &after, &pages)?
             } else {
                 tracker.capture_filtered(&before, &after, &pages, &mut |table, _| {
-                    !entry.left_out.contains(&table.name)
+                    entry.left_out.iter().all(|name| *name != table.name)
                 })?
             };
             tracker.advance(captured.update);

@@ -62,7 +62,7 @@ pub(crate) fn resolve(name: &str, table: &Table, given: &Key) -> Result<Vec<Valu
         } else {
             given
                 .iter()
-                .find(|(given, _)| given.eq_ignore_ascii_case(name))
+                .find(|(given, _)| given == name)
                 .ok_or_else(|| refuse(format!("key := lacks {name}")))?
         };
         if matches!(value, Value::Null) {

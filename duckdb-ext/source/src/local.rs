@@ -213,7 +213,7 @@ impl Source for LocalSource {
         let pairs = match_tables(&*self.schema(from)?, &*self.schema(to)?);
         let is_table = |side: &Option<Arc<Table>>| {
             side.as_ref()
-                .is_some_and(|side| is_mirrored(side) && side.name.eq_ignore_ascii_case(table))
+                .is_some_and(|side| is_mirrored(side) && side.name == table)
         };
         if !pairs
             .iter()

@@ -39,7 +39,7 @@ pub(crate) fn refusal(schema: &Schema, name: &str) -> Option<String> {
         let is_view = schema
             .rows
             .iter()
-            .any(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name));
+            .any(|row| row.kind == "view" && row.name == name);
         return is_view.then(|| {
             format!("{name} is a view, which stores no rows: name the tables that it reads")
         });
@@ -66,7 +66,7 @@ pub(crate) fn source_table(table: &Table) -> SourceTable {
     if by_rowid {
         key.push(0);
         columns.push(SourceColumn {
-            name: ROWID_COLUMN.to_string(),
+            name: ROWID_COLUMN.into(),
             declared: "INTEGER".to_string(),
             default: Some(Value::Null),
         });
@@ -94,7 +94,7 @@ pub(crate) fn source_table(table: &Table) -> SourceTable {
 
     // Core Data begins each table of an entity with these columns. Its timestamps have an epoch of
     // their own, so they get a type of their own.
-    let first_names = columns.iter().take(3).map(|column| &column.name);
+    let first_names = columns.iter().take(3).map(|column| column.name.as_str());
     if first_names.eq(["Z_PK", "Z_ENT", "Z_OPT"]) {
         for column in &mut columns {
             if column.declared == "TIMESTAMP" {

@@ -78,7 +78,7 @@ fn all_branches(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQu
     answered.extend(mirrors.iter().map(|mirror| mirror.source.identity().branch));
     check_detached(instance, &chosen, &answered)?;
 
-    mirrors.sort_by(|a, b| a.name.cmp(&b.name));
+    mirrors.sort_by(|a, b| a.name.as_str().cmp(&b.name));
     Ok(Box::new(AllBranchesQuery {
         sessions: instance.sessions.clone(),
         mirrors,

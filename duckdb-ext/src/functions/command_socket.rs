@@ -22,7 +22,7 @@ use maniac_duckdb_host::{
 };
 use maniac_mirror::Mirror;
 use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_monitor::Observer;
 use maniac_route::protocol::{Command, CommandOutcome, Format, Reply, receive, send};
 use maniac_status::{ReportedState, StatusReply};
@@ -231,7 +231,7 @@ fn may_read_stopped_table(mirror: &Mirror, query: &str) -> bool {
         // The views of the source have the table's name there.
         stale.push(source.clone());
         let mapping = report.mappings.get(source).cloned().unwrap_or_default();
-        stale.extend(mapping.history.or(mapping.soft_deletes));
+        stale.extend(mapping.history.or(mapping.soft_deletes).map(Name::from));
     }
 
     let source_views = report.views.into_iter().map(|view| (view.name, view.sql));
@@ -299,7 +299,7 @@ fn query(
 /// Returns the warnings about the tables whose names occur in a query, or all if a view's does.
 fn warnings(mirror: &Mirror, query: &str) -> Vec<String> {
     let report = mirror.report();
-    let is_named = |name: &String| mentions(query, name);
+    let is_named = |name: &Name| mentions(query, name);
     let mut views = report
         .views
         .iter()

@@ -43,7 +43,7 @@ fn config(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             deferred: view.is_deferred,
             partition_by: view.partition_by,
         };
-        views.0.push((view.name, definition));
+        views.0.push((view.name.into(), definition));
     }
 
     let config = Config {

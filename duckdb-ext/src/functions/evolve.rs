@@ -181,7 +181,7 @@ fn row(status: EvolutionStatus) -> Vec<Field> {
         _ => Field::Null,
     };
     vec![
-        Field::text(&evolution.table),
+        Field::text(evolution.table.as_str()),
         Field::text(state),
         version,
         rows_read,

@@ -11,6 +11,7 @@ use maniac_mirror::AlteredColumn;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::ColumnType;
 use maniac_model::source::Source;
+use maniac_model::sql::Name;
 use maniac_source::{LocalSource, StoreRelation};
 use maniac_store::Store;
 
@@ -110,7 +111,7 @@ pub(crate) static DIFF: Function<Instance> = relation_function!(
             ));
         };
         let to = args.text("to_version").map(Point::Text);
-        let table = args.text("table_name");
+        let table = args.text("table_name").map(Name::from);
         read(instance, args, |store, branch| {
             let to = match to {
                 Some(to) => to,
@@ -289,7 +290,7 @@ const NOT_STORED: &str =
 fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let source = source_of(instance, args)?;
     let identity = source.identity();
-    let mut differing: Vec<(String, Vec<AlteredColumn>)> = Vec::new();
+    let mut differing: Vec<(Name, Vec<AlteredColumn>)> = Vec::new();
     for mirror in instance.mirrors() {
         let mirrored = mirror.source.identity();
         if mirrored.store == identity.store && mirrored.branch_id == identity.branch_id {
@@ -307,7 +308,7 @@ fn tables(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Appends the `MIRRORED` columns to a row. `differing` has the altered columns of each mirror.
-fn mirrored(mut row: Vec<Field>, differing: &[(String, Vec<AlteredColumn>)]) -> Vec<Field> {
+fn mirrored(mut row: Vec<Field>, differing: &[(Name, Vec<AlteredColumn>)]) -> Vec<Field> {
     let [
         Field::Text(table),
         Field::Text(column),

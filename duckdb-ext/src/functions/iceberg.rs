@@ -73,7 +73,7 @@ fn serve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             .unwrap_or_default();
         let published = mirrors
             .iter()
-            .filter_map(|mirror| Some((mirror.name.clone(), mirror.iceberg()?)));
+            .filter_map(|mirror| Some((mirror.name.to_string(), mirror.iceberg()?)));
         maniac_iceberg::rest::respond(request, &published.collect::<Vec<_>>())
     })
 }

@@ -62,7 +62,7 @@ pub(crate) fn with_overdue_warning(rows: Rows, mirror: &Mirror, error: &Error) -
 /// an attach.
 pub(crate) fn warn_of_overdue_work(mirror: &Mirror, error: &Error) -> String {
     tracing::error!(
-        mirror = mirror.name,
+        mirror = mirror.name.as_str(),
         kind = ?error.kind(),
         "overdue work is not done; the result of the attach has the reason"
     );

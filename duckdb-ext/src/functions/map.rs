@@ -12,6 +12,7 @@ use maniac_mirror::{
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Pairs};
 use maniac_model::source::Value;
+use maniac_model::sql::Name;
 
 use super::loaded_tables::{COLUMNS, rows};
 use crate::instance::Instance;
@@ -72,20 +73,17 @@ pub(crate) fn mapping_of(args: &Args) -> Result<Mapping> {
 pub(crate) fn mapping_request(
     instance: &Arc<Instance>,
     args: &Args,
-) -> Result<(Arc<Mirror>, String, Mapping)> {
+) -> Result<(Arc<Mirror>, Name, Mapping)> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
     let mapping = mapping_of(args)?;
     let head = mirror.source.head()?;
     let sources = mirror.source.tables(head)?;
-    let Some(source) = sources
-        .iter()
-        .find(|source| source.name.eq_ignore_ascii_case(&table))
-    else {
+    let Some(source) = sources.iter().find(|source| source.name == table) else {
         // The mapping of a table that no longer exists can still be removed.
         if mapping == Mapping::default() && mirror.report().mappings.get(&table).is_some() {
             wait_for_schema(&mirror, head);
-            return Ok((mirror, table, mapping));
+            return Ok((mirror, table.into(), mapping));
         }
         // The source explains why it cannot supply a table that exists, such as a view or an
         // internal table.

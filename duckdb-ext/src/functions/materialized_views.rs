@@ -8,6 +8,7 @@ use maniac_mirror::tiers::{change_definition, commit_definition};
 use maniac_mirror::{Mirror, RunState};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
+use maniac_model::sql::Name;
 use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
 
 use crate::instance::Instance;
@@ -117,7 +118,7 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         .report()
         .materialized_views
         .iter()
-        .any(|view| view.name.eq_ignore_ascii_case(&name));
+        .any(|view| view.name == name);
     let config = ViewConfig {
         query: sql,
         refresh: args.text("refresh"),
@@ -308,11 +309,7 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         .into_iter()
         .filter(|view| view.is_live && !view.is_awaiting_rows)
         .collect();
-    let is_chosen = |name: &str| {
-        requested
-            .as_ref()
-            .is_none_or(|requested| requested.eq_ignore_ascii_case(name))
-    };
+    let is_chosen = |name: &Name| requested.as_ref().is_none_or(|requested| requested == name);
     if let Some(name) = &requested
         && !views.iter().any(|view| is_chosen(&view.name))
     {
@@ -351,7 +348,7 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let name = args.text_at(1, VIEW_NAME)?;
-    let view_name = name.clone();
+    let view_name = Name::from(&name);
     // The worker may be computing this very view, so interrupt that instead of waiting for it.
     let remove =
         || mirror.with_applier(move |applier| maniac_mirror::materialized::remove(applier, &name));

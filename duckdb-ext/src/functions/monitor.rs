@@ -200,8 +200,8 @@ impl Observer for InstanceObserver {
                     .into_iter()
                     .filter(|(_, files)| !files.is_empty());
                 rows.extend(used.map(|(tier, files)| TierRow {
-                    mirror: mirror.name.clone(),
-                    table: lake.table.name.clone(),
+                    mirror: mirror.name.to_string(),
+                    table: lake.table.name.to_string(),
                     tier: tier.to_owned(),
                     rows: files.iter().map(|file| file.live()).sum(),
                     bytes: files.iter().map(|file| file.bytes).sum(),

@@ -7,6 +7,7 @@ use maniac_duckdb_host::{Args, Kind, Parameter, Producer, Scan, ScanFunction, Sc
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, ValueProfile, show};
 use maniac_model::source::{BorrowedValue, Reader, Source, SourceTable};
+use maniac_model::sql::Name;
 
 use super::fill::{Destination, Filler};
 use super::store_args::StoreArgs;
@@ -66,7 +67,10 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let table = find_table(&*source, &location, version, &name)?;
 
     let all_varchar = args.flag("all_varchar");
-    let key = args.values("key").map(<[_]>::to_vec);
+    let key = args.values("key").map(|members| {
+        let members = members.iter().cloned();
+        Vec::from_iter(members.map(|(name, value)| (Name::from(name), value)))
+    });
     let mut names = Names::default();
     let mut columns: Vec<(String, ColumnType)> = table
         .columns
@@ -77,7 +81,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
             } else {
                 ColumnType::of_declared(&column.declared)
             };
-            (names.claim(&column.name), column_type)
+            (names.claim(&column.name).into(), column_type)
         })
         .collect();
     let rows = {
@@ -144,10 +148,7 @@ fn find_table(
     name: &str,
 ) -> Result<SourceTable> {
     let tables = source.tables(version)?;
-    if let Some(table) = tables
-        .iter()
-        .find(|table| table.name.eq_ignore_ascii_case(name))
-    {
+    if let Some(table) = tables.iter().find(|table| table.name == name) {
         return Ok(table.clone());
     }
 
@@ -155,11 +156,8 @@ fn find_table(
         return Err(Error::input(format!("{location}: {reason}")));
     }
     // A table with a damaged definition is absent from the list, and this reports the damage.
-    let missing_name = name.to_string();
-    source.check_readable(
-        version,
-        Arc::new(move |table, _| table.eq_ignore_ascii_case(&missing_name)),
-    )?;
+    let missing_name = Name::from(name);
+    source.check_readable(version, Arc::new(move |table, _| missing_name == table))?;
     let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
     let names = if names.is_empty() {
         "none".to_string()
@@ -174,7 +172,7 @@ fn find_table(
 /// `columns` are the names and types of the reader's columns.
 fn producer(
     mut reader: Box<dyn Reader>,
-    table: String,
+    table: Name,
     columns: Vec<(String, ColumnType)>,
 ) -> Producer {
     let mut filler = Filler::default();

@@ -235,7 +235,7 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
     }
 
     MirrorRow {
-        mirror: Some(mirror.name.clone()),
+        mirror: Some(mirror.name.to_string()),
         source: Some(mirror.location.clone()),
         branch: Some(mirror.source.identity().branch),
         target: Some(mirror.target.display_name()),

@@ -42,7 +42,7 @@ pub(crate) fn read(instance: &Instance, name: Option<&str>) -> StoredStatus {
     let omission = omissions.reduce(|all, omission| format!("{all}; {omission}"));
 
     let mut mirrors = listing.mirrors;
-    mirrors.retain(|mirror| name.is_none_or(|name| mirror.name.eq_ignore_ascii_case(name)));
+    mirrors.retain(|mirror| name.is_none_or(|name| mirror.name == name));
     let generations = last_generations(instance, &mirrors);
     let mut rows = Vec::new();
     for mirror in &mirrors {
@@ -87,10 +87,7 @@ fn last_generations(instance: &Instance, stored: &[StoredMirror]) -> HashMap<Str
 
 /// Returns true if the two schemas are the hot tier and the lake tier of one mirror.
 fn are_tiers(hot: &StoredMirror, lake: &StoredMirror) -> bool {
-    if hot.database.is_lake()
-        || !lake.database.is_lake()
-        || !hot.name.eq_ignore_ascii_case(&lake.name)
-    {
+    if hot.database.is_lake() || !lake.database.is_lake() || hot.name != lake.name {
         return false;
     }
     let hot = attachment_of(hot);
@@ -101,7 +98,7 @@ fn are_tiers(hot: &StoredMirror, lake: &StoredMirror) -> bool {
 fn describe(mirror: &StoredMirror, last_generation: u32) -> MirrorRow {
     let target = format!("{}.{}", mirror.database.name, mirror.name);
     let row = MirrorRow {
-        mirror: Some(mirror.name.clone()),
+        mirror: Some(mirror.name.to_string()),
         target: Some(target),
         ..MirrorRow::default()
     };

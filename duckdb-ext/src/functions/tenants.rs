@@ -88,7 +88,7 @@ fn row(
     vec![
         Field::text(set.name()),
         Field::optional(tenant.map(|tenant| &tenant.address.name)),
-        Field::optional(tenant.map(|tenant| &tenant.mirror_name)),
+        Field::optional(tenant.map(|tenant| tenant.mirror_name.as_str())),
         Field::optional(tenant.map(|tenant| &tenant.address.location)),
         Field::text(status.state.to_string()),
         status

@@ -168,19 +168,18 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, link) = tiered(instance, args)?;
     let mut tables =
         mirror.with_applier(|applier| Ok(maniac_mirror::tiers::native_parts(applier)))?;
-    tables.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+    tables.sort_by(|(one, _), (other, _)| one.name.as_str().cmp(&other.name));
 
     let session = instance.sessions.lease()?;
     let inventory = link.inventory();
     let mut rows = Vec::new();
     for (table, parts) in tables {
         // The option may name a column that the table does not have at present.
-        let age = link.rules.age_column.get(&table.name).filter(|age| {
-            table
-                .output_columns()
-                .iter()
-                .any(|(name, _)| name.eq_ignore_ascii_case(age))
-        });
+        let age = link
+            .rules
+            .age_column
+            .get(&table.name)
+            .filter(|age| table.output_columns().iter().any(|(name, _)| *name == age));
         // A table that does not read the lake is entirely hot, and has no delta.
         let native = parts.map_or_else(|| vec![table.name.clone()], Vec::from);
         for (tier, part) in ["hot", "delta"].into_iter().zip(native) {
@@ -345,7 +344,7 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let name = inventory
             .as_ref()
             .and_then(|inventory| inventory.table(&table))
-            .map(|lake| lake.table.name.clone());
+            .map(|lake| lake.table.name.to_string());
         // A reading describes a column, or a range of rowids or of times in milliseconds. A table
         // that moves between the tiers as a whole has no bounds.
         let (keys, times) = match slice {
@@ -356,7 +355,7 @@ fn temperature(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             Some((TieringKey::Whole, _)) | None => (None, None),
         };
         Ok(vec![
-            Field::text(name.unwrap_or(table)),
+            Field::text(name.unwrap_or_else(|| table.folded())),
             Field::optional(column),
             keys.map_or(Field::Null, |(min, _)| Field::Integer(min)),
             keys.map_or(Field::Null, |(_, max)| Field::Integer(max)),

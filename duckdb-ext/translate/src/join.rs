@@ -1,6 +1,6 @@
 //! Translates FROM clauses.
 
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 use maniac_sqlite_format::Collation;
 use sqlite3_parser::ast::{
     FromClause, JoinConstraint, JoinOperator, JoinType, JoinedSelectTable, QualifiedName,
@@ -118,8 +118,9 @@ impl Scope<'_> {
         let Some(schema) = &name.db_name else {
             return (self.catalog)(&unquote(name.name.0));
         };
+        let schema = Name::from(unquote(schema.0));
         // This refuses only a routed query, whose connection may have attached other databases.
-        let is_attached = !unquote(schema.0).eq_ignore_ascii_case("main");
+        let is_attached = schema != "main";
         self.refuse_if(is_attached, "it reads another database")?;
         // A name with a schema cannot refer to a table of WITH.
         (self.stored)(&unquote(name.name.0))
@@ -129,7 +130,7 @@ impl Scope<'_> {
 /// Makes a relation an item of FROM, which SQLite knows as `name`, and DuckDB as `unique`.
 fn qualified(mut relation: Relation, name: &str, unique: &Sql) -> Relation {
     for Column { table, value, .. } in &mut relation.columns {
-        *table = name.to_owned();
+        *table = name.into();
         value.sql = sql!("{unique}.{}", value.sql);
         // Outside its subquery, a result is a plain column, whose collation defaults to BINARY.
         value.has_collate_clause = false;

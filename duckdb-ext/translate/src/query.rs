@@ -1,7 +1,7 @@
 //! Translates whole queries: WITH, compound operators such as UNION, and LIMIT
 //! (<https://sqlite.org/lang_select.html>). [`crate::select`] translates each of their SELECTs.
 
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::Affinity;
 use sqlite3_parser::ast::{
     CommonTableExpr, CompoundOperator, Expr, Select, SortOrder, UnaryOperator,
@@ -18,7 +18,7 @@ const NO_LIMIT: u64 = 1 << 60;
 
 /// A table of a WITH clause.
 struct LocalTable {
-    name: String,
+    name: Name,
     /// The table, or the reason why it cannot be read yet.
     relation: Outcome<Relation>,
 }
@@ -80,7 +80,7 @@ impl Scope<'_> {
         // All names hide the schema's tables from the start, even before they are defined.
         let mut locals = Vec::new();
         for table in tables {
-            let name = unquote(table.tbl_name.0);
+            let name = Name::from(unquote(table.tbl_name.0));
             let refusal = format!("it reads {name} before WITH has defined it");
             locals.push(LocalTable {
                 name,
@@ -160,10 +160,7 @@ impl Scope<'_> {
         locals: &[LocalTable],
         work: impl FnOnce(&Scope<'_>) -> Outcome<Relation>,
     ) -> Outcome<Relation> {
-        let catalog = |name: &str| match locals
-            .iter()
-            .find(|local| local.name.eq_ignore_ascii_case(name))
-        {
+        let catalog = |name: &str| match locals.iter().find(|local| local.name == name) {
             Some(local) => local.relation.clone(),
             None => (self.catalog)(name),
         };

@@ -69,7 +69,7 @@ pub(crate) fn view_statement<'s>(schema: &'s Schema, name: &str) -> Option<&'s s
     schema
         .rows
         .iter()
-        .find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?
+        .find(|row| row.kind == "view" && row.name == name)?
         .sql
         .as_deref()
 }

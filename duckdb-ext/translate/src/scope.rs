@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 use maniac_route::protocol::Query;
 use sqlite3_parser::ast::{As, Expr, IndexedColumn, WindowDef};
 
@@ -22,8 +22,8 @@ pub(crate) type Catalog<'a> = &'a dyn Fn(&str) -> Outcome<Relation>;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Column {
     /// The alias of its table in a FROM clause.
-    pub table: String,
-    pub name: String,
+    pub table: Name,
+    pub name: Name,
     pub value: Value,
     /// `*` omits it, as it does `rowid`.
     pub is_hidden: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Column {
 impl Column {
     pub(crate) fn new(name: &str, value: Value) -> Column {
         Column {
-            table: String::new(),
+            table: Name::default(),
             name: name.into(),
             value,
             is_hidden: false,
@@ -43,7 +43,7 @@ impl Column {
     }
 
     pub(crate) fn is_named(&self, name: &str) -> bool {
-        self.name.eq_ignore_ascii_case(name)
+        self.name == name
     }
 
     /// Returns the value, unless the mirror lacks it.
@@ -63,7 +63,7 @@ impl Column {
     /// Returns true if a reference with this qualifier, or without one, can mean the column.
     pub(crate) fn is_in(&self, table: Option<&str>) -> bool {
         match table {
-            Some(table) => self.table.eq_ignore_ascii_case(table),
+            Some(table) => self.table == table,
             None => !self.is_merged,
         }
     }
@@ -102,7 +102,7 @@ impl Relation {
             return Err("its column list does not match its query".into());
         }
         for (column, name) in self.columns.iter_mut().zip(names.unwrap_or_default()) {
-            column.name = unquote(name.col_name.0);
+            column.name = unquote(name.col_name.0).into();
         }
         Ok(self)
     }
@@ -211,7 +211,7 @@ pub(crate) struct Scope<'a> {
     /// The columns of the FROM clause.
     pub columns: &'a [Column],
     /// The aliases of the results, with their expressions.
-    pub aliases: &'a [(String, &'a Expr<'a>)],
+    pub aliases: &'a [(Name, &'a Expr<'a>)],
     pub windows: &'a [WindowDef<'a>],
     pub aggregates: Option<&'a Aggregates>,
     /// Present while the output of an aggregate query is translated.
@@ -290,10 +290,7 @@ impl<'a> Scope<'a> {
             return Some(self.read(column));
         }
 
-        let aliased = self
-            .aliases
-            .iter()
-            .find(|(alias, _)| alias.eq_ignore_ascii_case(name));
+        let aliased = self.aliases.iter().find(|(alias, _)| alias == name);
         if table.is_none()
             && let Some((_, expression)) = aliased
         {

@@ -1,6 +1,6 @@
 //! Translates a single SELECT (<https://sqlite.org/lang_select.html#simple_select_processing>).
 
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Name, Sql, sql};
 use maniac_sqlite_format::Collation;
 use sqlite3_parser::ast::{Distinctness, Expr, FromClause, OneSelect, ResultColumn, SelectTable};
 
@@ -165,11 +165,7 @@ impl Scope<'_> {
         };
         let results = without_aliases.results(columns)?;
 
-        let is_alias = |name: &str| {
-            self.aliases
-                .iter()
-                .any(|(alias, _)| alias.eq_ignore_ascii_case(name))
-        };
+        let is_alias = |name: &str| self.aliases.iter().any(|(alias, _)| alias == name);
         let order = Order::of(terms, |term| match result_of(term, &results, is_alias)? {
             Some(result) => Ok(result),
             None => self.value(term),
@@ -245,7 +241,7 @@ impl Scope<'_> {
             .find(|column| {
                 is_column(expression) && !column.is_hidden && column.value.sql == value.sql
             })
-            .map(|column| column.name.clone());
+            .map(|column| column.name.to_string());
         let name = alias
             .or(declared)
             .unwrap_or_else(|| name_of(expression, self.statement));
@@ -297,9 +293,9 @@ fn has_joins(from: &FromClause<'_>) -> bool {
 }
 
 /// Returns the aliases of the results, with their expressions.
-fn aliases_of<'a>(columns: &'a [ResultColumn<'a>]) -> Vec<(String, &'a Expr<'a>)> {
+fn aliases_of<'a>(columns: &'a [ResultColumn<'a>]) -> Vec<(Name, &'a Expr<'a>)> {
     let aliases = columns.iter().filter_map(|column| match column {
-        ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias), expression)),
+        ResultColumn::Expr(expression, Some(alias)) => Some((alias_of(alias).into(), expression)),
         _ => None,
     });
     aliases.collect()
@@ -333,7 +329,7 @@ fn number_columns(results: &mut [Column]) -> Sql {
             .any(|earlier| earlier.is_named(&results[index].name))
         {
             count += 1;
-            results[index].name = format!("{stem}:{count}");
+            results[index].name = format!("{stem}:{count}").into();
         }
 
         let value = &mut results[index].value;

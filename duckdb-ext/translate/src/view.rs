@@ -1,7 +1,7 @@
 //! Translates a view, or replaces it by one that reports why it has no translation.
 
 use maniac_model::schema::Names;
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 use maniac_sqlite_format::Schema;
 use sqlite3_parser::ast::{Cmd, OneSelect, ResultColumn, Select, SelectTable, Stmt};
 use sqlite3_parser::lexer::sql::Parser;
@@ -140,22 +140,20 @@ impl ColumnSearch<'_> {
         statement: &str,
     ) -> Vec<String> {
         let name = match table {
-            SelectTable::Table(name, ..) => unquote(name.name.0),
+            SelectTable::Table(name, ..) => Name::from(unquote(name.name.0)),
             SelectTable::Select(inner, _) => return self.of_query(inner, statement),
             _ => return Vec::new(),
         };
         // A table of WITH hides a table or view of the same name.
         let mut locals = query.with.iter().flat_map(|with| with.ctes);
-        if let Some(local) =
-            locals.find(|local| unquote(local.tbl_name.0).eq_ignore_ascii_case(&name))
-        {
+        if let Some(local) = locals.find(|local| unquote(local.tbl_name.0) == name) {
             return self.of_query(local.select, statement);
         }
         if let Some(table) = self.schema.table(&name) {
             return table
                 .columns
                 .iter()
-                .map(|column| column.name.clone())
+                .map(|column| column.name.to_string())
                 .collect();
         }
         match view_statement(self.schema, &name) {

@@ -1,6 +1,6 @@
 //! Translates the OVER clauses of window functions (<https://sqlite.org/windowfunctions.html>).
 
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 use sqlite3_parser::ast::{self, Expr, FrameBound, FrameClause, FrameMode, Over, SortOrder};
 
 use crate::error::Outcome;
@@ -76,10 +76,11 @@ impl Scope<'_> {
         match over {
             Over::Window(window) => self.window_definition(window),
             Over::Name(name) => {
+                let name = Name::from(name.0);
                 let named = self
                     .windows
                     .iter()
-                    .find(|named| named.name.0.eq_ignore_ascii_case(name.0))
+                    .find(|named| name == named.name.0)
                     .ok_or(UNSUPPORTED_WINDOW)?;
                 self.window_definition(&named.window)
             }

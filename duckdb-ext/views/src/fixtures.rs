@@ -17,7 +17,7 @@ use crate::plan::step_plan::StepPlan;
 use crate::view_plan::{Mode, ViewPlan};
 use maniac_duckdb_host::{Executor, TextRow};
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, ident};
+use maniac_model::sql::{Name, Sql, ident};
 use maniac_sink::Target;
 
 const SCHEMA: &str = "CREATE TABLE orders (id BIGINT, region VARCHAR, weight DOUBLE); \
@@ -63,7 +63,7 @@ impl Fixture {
             [("orders", "id region weight"), ("items", "id amount")].map(|(name, columns)| {
                 Relation {
                     name: name.into(),
-                    columns: columns.split(' ').map(String::from).collect(),
+                    columns: columns.split(' ').map(Name::from).collect(),
                     from: Some(ident(name)),
                     size: Size::Table,
                 }

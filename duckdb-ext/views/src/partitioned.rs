@@ -14,7 +14,7 @@ use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::schema::partition_keys;
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 
 /// Returns a plan whose last step stores the view's own columns under the view's own name. A view
 /// that stores the state of aggregates, or has hidden steps, gets one more step for that. `terms`
@@ -41,16 +41,16 @@ pub(crate) fn partitioned(
     for column in columns.iter_mut() {
         column.data_type = stored_type(planner.target, &column.data_type).clone()
     }
-    let typed: Vec<(&str, Sql)> = columns
+    let typed: Vec<(&Name, Sql)> = columns
         .iter()
-        .map(|column| (column.name.as_str(), column.data_type.clone()))
+        .map(|column| (&column.name, column.data_type.clone()))
         .collect();
     let partitions = Some(partition_keys(terms, &typed).map_err(|error| refusal(&error.message))?);
 
     // An aggregation stores the state of its aggregates, so turn it into a hidden step.
     if plan.graph.is_none() && matches!(plan.definition.shape, Shape::Aggregation(_)) {
         let step = HiddenStep {
-            name: format!("{prefix}1"),
+            name: format!("{prefix}1").into(),
             query: plan.definition.query.clone(),
             plan: plan.definition.clone(),
         };

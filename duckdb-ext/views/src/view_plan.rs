@@ -16,7 +16,7 @@ use crate::plan::graph::{Graph, Projection};
 use crate::plan::planner::{Planner, Recomputation};
 use crate::plan::step_plan::{Class, RUNS_ON_READ, StepPlan};
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The delta of a composed view's last step, projected to the view's columns `r0`, `r1`, ...
@@ -70,10 +70,10 @@ impl ViewPlan {
         check_names(&whole.columns)?;
 
         // Find out whether the result depends on anything but the rows of the mirror.
-        let aliases = aliases(&statement);
+        let aliases = Vec::from_iter(aliases(&statement).into_iter().map(Name::from));
         let is_column = |name: &str| {
             planner.relations.iter().any(|relation| relation.has(name))
-                || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
+                || aliases.iter().any(|alias| alias == name)
         };
         let check = |clock| check_functions(planner.functions, &is_column, clock, &statement);
         let clock_view = planner.clock_views.iter().find(|view| whole.reads(view));
@@ -234,7 +234,7 @@ impl ViewPlan {
     }
 
     /// Returns the name of the table that stores the result of the view `name`.
-    pub(crate) fn backing_table(&self, name: &str, target: &Target) -> String {
+    pub(crate) fn backing_table(&self, name: &str, target: &Target) -> Name {
         self.steps(name)
             .pop()
             .map(|(name, plan)| plan.backing_table(name, target))
@@ -368,8 +368,8 @@ fn check_names(columns: &[Column]) -> PlanResult<()> {
     for (index, column) in columns.iter().enumerate() {
         let is_duplicate = columns[..index]
             .iter()
-            .any(|other| other.name.eq_ignore_ascii_case(&column.name));
-        if is_duplicate || column.name.eq_ignore_ascii_case("rowid") {
+            .any(|other| other.name == column.name);
+        if is_duplicate || column.name == "rowid" {
             let reason = format!(
                 "a column called {} needs another name: give it one with AS",
                 column.name

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Name, Sql, sql};
 use maniac_sink::{Connection, Drift, repairs};
 use maniac_views::{Class, MaterializedView};
 
@@ -21,9 +21,9 @@ use crate::execute::copy::CopyJob;
 #[derive(Debug)]
 pub(crate) enum Subject {
     /// A table, by its name in the source.
-    Table(String),
+    Table(Name),
     /// A materialized view.
-    View(String),
+    View(Name),
 }
 
 impl fmt::Display for Subject {
@@ -37,7 +37,7 @@ impl fmt::Display for Subject {
 
 pub(crate) struct Comparison {
     /// The subject's name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// The number of rows that it should have.
     pub rows: Option<i64>,
     pub is_equal: bool,
@@ -75,7 +75,7 @@ impl Subject {
     }
 }
 
-pub(crate) fn find_table<'a>(applier: &'a Applier, source: &str) -> Option<&'a MirrorTable> {
+pub(crate) fn find_table<'a>(applier: &'a Applier, source: &Name) -> Option<&'a MirrorTable> {
     let tables = &applier.state().tables;
     let index = tables.position(source)?;
     Some(&tables[index])

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{Name, Sql, literal, sql};
 use maniac_sink::{AUTHOR, Lake};
 
 /// The kinds of change that add or remove rows, as a regular expression.
@@ -18,7 +18,7 @@ const ROW_CHANGES: &str = "inserted_into_table|deleted_from_table|inlined_insert
 /// - those that another client has created, or whose rows it has changed;
 /// - the sorted ones that an earlier release has merged with DuckLake's function, after which it
 ///   may have deleted the wrong rows (docs/design/lakes.md#maintenance).
-pub(crate) fn suspect_tables(session: &Session, lake: Lake<'_>) -> Result<HashSet<String>> {
+pub(crate) fn suspect_tables(session: &Session, lake: Lake<'_>) -> Result<HashSet<Name>> {
     let catalog = lake.metadata();
     let schema = literal(&lake.schema);
     let is_written_by_client = is_changed(ROW_CHANGES, "NOT is_own");
@@ -31,7 +31,12 @@ pub(crate) fn suspect_tables(session: &Session, lake: Lake<'_>) -> Result<HashSe
            AND (t.begin_snapshot IN (SELECT snapshot_id FROM snapshots WHERE NOT is_own) OR {is_written_by_client} \
              OR ({is_merged_by_mirror} AND table_id IN (SELECT table_id FROM {catalog}.ducklake_sort_info)))"
     ))?;
-    Ok(names.into_iter().flatten().flatten().collect())
+    Ok(names
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(Name::from)
+        .collect())
 }
 
 /// Returns the predicate that one of the `snapshots` that meet `condition` has changed `table_id`

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use maniac_model::error::Result;
 use maniac_model::schema::COMPARISONS_TABLE;
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, state};
 
 use self::background::{BackgroundComparison, ComparisonPermit};
@@ -36,7 +37,7 @@ const MAX_POLL: Duration = Duration::from_secs(30);
 const MAX_POSTPONEMENTS: u32 = 3;
 
 /// The kinds of repair, by the name of the table or view in the mirror.
-type Repairs = HashMap<String, &'static str>;
+type Repairs = HashMap<Name, &'static str>;
 
 /// The comparisons that an attach has left to the background.
 #[derive(Default)]
@@ -75,7 +76,7 @@ impl Audit {
             Some(lake) => Some(lake_writes::suspect_tables(session, lake)?),
             None => None,
         };
-        let is_suspect = |name: &String| match &written {
+        let is_suspect = |name: &Name| match &written {
             Some(written) => written.contains(name),
             // A client cannot write to a view, such as an overlay or the union of two tiers.
             None => {
@@ -253,7 +254,7 @@ fn check(applier: &mut Applier, subject: &Subject, repairs: &mut Repairs) -> Res
     match subject.compare(applier) {
         Ok(Some(comparison)) if !comparison.is_equal => {
             tracing::error!(
-                table = comparison.name,
+                table = comparison.name.as_str(),
                 "repairing rows that differ from the source; a client may have written them"
             );
             repairs.insert(comparison.name, subject.repair(applier)?);

@@ -4,6 +4,7 @@
 
 use maniac_base::Version;
 use maniac_model::error::Result;
+use maniac_model::sql::Name;
 use maniac_views::MaterializedView;
 
 use crate::applier::Applier;
@@ -15,7 +16,7 @@ use crate::tiers::lake_tier::InventoryTrigger;
 /// The result of comparing one table or materialized view.
 pub struct Verified {
     /// The name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// The version at which it was compared.
     pub version: Version,
     /// The number of rows that it should have, unless it has stopped.
@@ -33,7 +34,7 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     let (sources, mut results) = mirror.with_applier(|applier| {
         let state = applier.state();
         let version = applier.version();
-        let stopped = |name: &String| Verified {
+        let stopped = |name: &Name| Verified {
             name: name.clone(),
             version,
             rows: None,
@@ -102,7 +103,7 @@ pub fn check_tables(mirror: &Mirror) -> Result<()> {
 }
 
 /// Returns `None` for a view that has been dropped or cannot be compared.
-fn verify_view(applier: &mut Applier, name: String) -> Result<Option<Verified>> {
+fn verify_view(applier: &mut Applier, name: Name) -> Result<Option<Verified>> {
     applier.reconcile()?;
     let has_stopped = applier
         .materialized_views()

@@ -57,8 +57,12 @@ pub fn attach(
 ) -> Result<(Pipeline, Vec<LoadedTable>)> {
     let source = mirror.source.clone();
     let target = mirror.target.clone();
-    let _span =
-        tracing::error_span!("mirror", mirror = mirror.name, database = target.catalog).entered();
+    let _span = tracing::error_span!(
+        "mirror",
+        mirror = mirror.name.as_str(),
+        database = target.catalog.as_str()
+    )
+    .entered();
 
     // Find out what the target already contains, and whose definition holds.
     let inspect = || -> Result<(Option<Continuity>, Inspection)> {
@@ -614,7 +618,7 @@ impl InitialLoad<'_> {
             None => Vec::new(),
         };
         loaded.extend(execute::run(cx, plan, progress)?.loaded);
-        loaded.sort_by(|a, b| a.table.cmp(&b.table));
+        loaded.sort_by(|a, b| a.table.as_str().cmp(&b.table));
         self.write_definition(cx, at)?;
         Ok(loaded)
     }

@@ -7,7 +7,7 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Source;
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::{new_owner, repeat_aborted, state};
 use maniac_views::ViewDefinitions;
 
@@ -71,16 +71,11 @@ fn can_replay(source: &dyn Source, behind: &Predecessor, ahead: &Predecessor) ->
 }
 
 /// Returns the histories of the outdated schema whose names the newest definition uses.
-fn replaced_histories(
-    session: &Lease,
-    outdated: &Predecessor,
-    newest: &Predecessor,
-) -> Vec<String> {
+fn replaced_histories(session: &Lease, outdated: &Predecessor, newest: &Predecessor) -> Vec<Name> {
     let inherited = newest.definition.histories(session, &newest.target);
-    let is_replaced = |name: &String| {
+    let is_replaced = |name: &Name| {
         let mut inherited = inherited.iter();
-        newest.definition.records(name)
-            || inherited.any(|other| other.name.eq_ignore_ascii_case(name))
+        newest.definition.records(name) || inherited.any(|other| other.name == *name)
     };
     let histories = outdated.definition.histories(session, &outdated.target);
     let names = histories.into_iter().map(|history| history.name);
@@ -116,7 +111,7 @@ pub(crate) fn run(session: &Lease, outdated: &Predecessor, newest: &Predecessor)
 fn drop_statements(
     session: &Session,
     outdated: &Predecessor,
-    histories: Vec<String>,
+    histories: Vec<Name>,
 ) -> Result<Vec<Sql>> {
     let target = &outdated.target;
     let mut names = histories;
@@ -128,11 +123,9 @@ fn drop_statements(
         names.extend(stopped.table.clone());
     }
     for (view, _) in ViewDefinitions::read(session, target)?.queries() {
-        names.push(view.to_owned());
+        names.push(view.into());
     }
-    let is_own = |name: &str| {
-        name.starts_with(INTERNAL_PREFIX) || names.iter().any(|own| own.eq_ignore_ascii_case(name))
-    };
+    let is_own = |name: &Name| name.starts_with(INTERNAL_PREFIX) || names.contains(name);
 
     let mut statements = SourceViews::find(session, target)?.drop_statements(target);
     let relations = session.query(&sql!(
@@ -141,7 +134,7 @@ fn drop_statements(
         target.listing("tables")
     ))?;
     for mut row in relations.into_iter().map(Row::from) {
-        let name: String = row.get()?;
+        let name: Name = row.get()?;
         let is_view: bool = row.get()?;
         if is_own(&name) {
             let kind = if is_view { "VIEW" } else { "TABLE" };

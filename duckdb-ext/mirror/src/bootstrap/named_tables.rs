@@ -6,6 +6,7 @@ use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mappings, MirrorTable, Names, Selection};
 use maniac_model::source::{Source, SourceTable};
+use maniac_model::sql::Name;
 use maniac_sqlite_format::{Schema, Table};
 use maniac_translate::{Outcome, Untranslatable};
 
@@ -114,11 +115,9 @@ fn check_names(
         return Ok(());
     }
     // The schema omits a table whose definition is damaged. It can still be excluded.
-    let missing_name = name.clone();
-    if let Err(error) = source.check_readable(
-        head,
-        Arc::new(move |table, _| table.eq_ignore_ascii_case(&missing_name)),
-    ) {
+    let missing_name = Name::from(name);
+    if let Err(error) = source.check_readable(head, Arc::new(move |table, _| missing_name == table))
+    {
         return if selection.has(name) {
             Err(error)
         } else {
@@ -142,11 +141,7 @@ fn check_names(
 /// # Errors
 /// Fails if it leaves one of them out, or if the source cannot be read.
 pub fn check_selected(source: &dyn Source, selection: &Selection, mapped: &[&str]) -> Result<()> {
-    let is_mapped = |table: &SourceTable| {
-        mapped
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(&table.name))
-    };
+    let is_mapped = |table: &SourceTable| mapped.iter().any(|name| table.name == *name);
     let mut tables = source.tables(source.head()?)?.into_iter().filter(is_mapped);
     let Some(SourceTable { name, .. }) =
         tables.find(|table| !selection.has_table(&table.name, table.is_virtual))
@@ -176,7 +171,7 @@ impl ViewChecker<'_> {
         self.schema
             .rows
             .iter()
-            .find(|row| row.kind == "view" && row.name.eq_ignore_ascii_case(name))?
+            .find(|row| row.kind == "view" && row.name == name)?
             .sql
             .as_deref()
     }

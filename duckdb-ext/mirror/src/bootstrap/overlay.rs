@@ -208,7 +208,7 @@ impl Overlay {
         let base = forked
             .tables
             .iter()
-            .find(|(base, _)| base.source == table.source && is_compatible(base, table));
+            .find(|(base, _)| base.source.is_spelled(&table.source) && is_compatible(base, table));
         let Some((base, fork)) = base else {
             return Ok(None);
         };
@@ -299,7 +299,7 @@ fn is_compatible(base: &MirrorTable, table: &MirrorTable) -> bool {
         table
             .columns
             .iter()
-            .map(|column| (column.source.clone(), column.declared.clone()))
+            .map(|column| (column.source.to_string(), column.declared.clone()))
             .collect()
     };
     // The overlay takes the base's types, which may be wider than the declared ones, so compare the

@@ -4,6 +4,7 @@ use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_model::source::Source;
+use maniac_model::sql::Name;
 
 use crate::applier::Applier;
 use crate::execute;
@@ -16,7 +17,7 @@ use crate::read::table_filter;
 /// Fails with the error for a selection that matches nothing, unless the source has no ordinary
 /// tables.
 pub(crate) fn reject_empty_selection(source: &dyn Source, at: Version) -> Result<()> {
-    let names: Vec<String> = source
+    let names: Vec<Name> = source
         .tables(at)?
         .into_iter()
         .filter(|table| !table.is_virtual)
@@ -28,7 +29,7 @@ pub(crate) fn reject_empty_selection(source: &dyn Source, at: Version) -> Result
         Err(Error::input(format!(
             "tables := ... and exclude_tables := ... choose none of the tables of {} ({}): name one of them, or a pattern such as '*'",
             source.identity().location,
-            names.join(", ")
+            Name::join(&names, ", ")
         )))
     }
 }
@@ -51,7 +52,7 @@ pub(crate) fn replace_tables(
     cx.source.check_readable(at, table_filter(cx.options))?;
     let plan = cx.plan(|planner| planner.resync(at, common, reason, failed_mappings))?;
     let mut loaded = execute::run(cx, plan, progress)?.loaded;
-    loaded.sort_by(|a, b| a.table.cmp(&b.table));
+    loaded.sort_by(|a, b| a.table.as_str().cmp(&b.table));
     Ok(loaded)
 }
 

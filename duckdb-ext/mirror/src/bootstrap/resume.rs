@@ -11,7 +11,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
-use maniac_model::sql::literal;
+use maniac_model::sql::{Name, literal};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
 use maniac_sink::{
@@ -109,8 +109,7 @@ pub(crate) fn resume(
     salvage::drop_derived_tables(applier, &inspection.missing)?;
     let cx = applier.context();
     let mut drift = cx.sink.find_drift(&cx.state.tables, cx.state.version)?;
-    let needs_reload =
-        |name: &String| inspection.missing.contains_key(name) || inlined.contains(name);
+    let needs_reload = |name: &str| inspection.missing.contains_key(name) || inlined.contains(name);
     drift.extend(
         cx.state
             .tables
@@ -345,11 +344,7 @@ pub(crate) fn configure_ahead(
         form(session, target, mapping, source, None)?;
     }
 
-    let has = |tables: &[SourceTable], name: &str| {
-        tables
-            .iter()
-            .any(|table| table.name.eq_ignore_ascii_case(name))
-    };
+    let has = |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name == name);
     // A table that the newest schema lacks keeps its present mapping.
     for (name, mapping) in cx
         .state
@@ -373,7 +368,7 @@ pub(crate) fn configure_ahead(
         let chosen_after = mapping.chosen();
         let names = source.columns.iter().map(|column| &column.name);
         let revealed = names.filter(|name| chosen_after.has(name) && !chosen_before.has(name));
-        mapping.exclude.extend(revealed.cloned());
+        mapping.exclude.extend(revealed.map(Name::to_string));
         mappings.set(&source.name, mapping);
     }
 

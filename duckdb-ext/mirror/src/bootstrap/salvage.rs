@@ -12,7 +12,7 @@ use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{
     COLUMNS_TABLE, CONFIG_TABLE, Mappings, REJECTS_TABLE, STATE_TABLE, VIEWS_TABLE,
 };
-use maniac_model::sql::sql;
+use maniac_model::sql::{Name, sql};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::{
     Connection, Continuity, DEFINITION_TABLES, MissingFiles, OldRows, Operation, Target, repairs,
@@ -255,10 +255,10 @@ fn recreate_internal_tables(cx: &Context) -> Result<()> {
 /// Drops the auxiliary tables that lack files, such as those of views. They are computed again.
 pub(crate) fn drop_derived_tables(applier: &mut Applier, missing: &MissingFiles) -> Result<()> {
     let views = applier.state().views.tables();
-    let is_derived = |table: &&String| {
-        views.contains(table) || (table.starts_with("_maniac_") && *table != STATE_TABLE)
+    let is_derived = |table: &Name| {
+        views.contains(table) || (table.starts_with("_maniac_") && table != STATE_TABLE)
     };
-    let tables: Vec<&String> = missing.keys().filter(is_derived).collect();
+    let tables: Vec<Name> = missing.keys().map(Name::from).filter(is_derived).collect();
     if tables.is_empty() {
         return Ok(());
     }

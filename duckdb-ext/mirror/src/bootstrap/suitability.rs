@@ -9,6 +9,7 @@ use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Mapping, Mappings, MirrorTable, Tables};
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, Locators, Target, new_owner, state};
 use maniac_views::references::references;
 use maniac_views::{Functions, MaterializedViews};
@@ -125,7 +126,7 @@ fn check_mappings(
     }
 
     for (name, mapping) in mappings {
-        let Some(index) = stored.position(name) else {
+        let Some(index) = stored.position(&name.into()) else {
             continue;
         };
         let mut table = MirrorTable::clone(&stored[index]);
@@ -191,7 +192,7 @@ fn check_views(
 
     let functions = Arc::new(session.with_writers_paused(Functions::read)?);
     let views = MaterializedViews::inherited(definitions.clone(), functions);
-    let unplannable_in = |target: Target| -> Result<Vec<(String, String)>> {
+    let unplannable_in = |target: Target| -> Result<Vec<(Name, String)>> {
         let busy = || Error::input("all of maniac's connections are in use");
         let connection = Connection {
             session: session.another().ok_or_else(busy)?,
@@ -227,9 +228,7 @@ fn check_references(
     }
     // A query that cannot be parsed has stopped already.
     for reference in references(session, query).unwrap_or_default() {
-        if reference.catalog.eq_ignore_ascii_case(&old.catalog)
-            && reference.schema.eq_ignore_ascii_case(&old.schema)
-        {
+        if reference.catalog == old.catalog && reference.schema == old.schema {
             return Err(Error::input(format!(
                 "view {view} reads {}.{}: leave the database out of that name",
                 old.display_name(),

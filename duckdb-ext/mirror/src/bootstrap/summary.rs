@@ -53,6 +53,6 @@ pub(crate) fn count_rows(
             },
         });
     }
-    counted.sort_by(|a, b| a.table.cmp(&b.table));
+    counted.sort_by(|a, b| a.table.as_str().cmp(&b.table));
     Ok(counted)
 }

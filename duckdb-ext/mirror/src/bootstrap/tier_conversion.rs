@@ -54,7 +54,7 @@ pub(crate) fn leave_tiers(applier: &mut Applier, progress: LoadObserver) -> Resu
     applier.reconfigure(&|_, _| false, |cx, failed_mappings| {
         lake_views.clone().clear(&mut *cx.sink)?;
         cx.sink
-            .execute(Operation::Drop(BACKUP_TABLE, OldRows::Valid))?;
+            .execute(Operation::Drop(&BACKUP_TABLE.into(), OldRows::Valid))?;
         cx.state.views.create_catalog(&mut *cx.sink)?;
         if !lake_views.tables().is_empty() {
             cx.state.views.write(&mut *cx.sink)?;

@@ -29,10 +29,7 @@ pub(crate) fn replace_inlined_tables(applier: &mut Applier) -> Result<BTreeSet<S
     .concat();
     // These tables are copied within the lake, because they are not reloaded from the source.
     let needs_copy = |name: &String| {
-        name.starts_with("_maniac_")
-            || derived_tables
-                .iter()
-                .any(|table| table.eq_ignore_ascii_case(name))
+        name.starts_with("_maniac_") || derived_tables.iter().any(|table| table == name)
     };
     let copied: Vec<String> = inlined.extract_if(.., needs_copy).collect();
 

@@ -11,7 +11,7 @@ use maniac_duckdb_host::sessions::Sessions;
 use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult, Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 use maniac_views::references::{references, replace};
 
 use crate::mirror::Mirror;
@@ -29,15 +29,13 @@ pub struct AllBranchesQuery {
 impl BoundQuery for AllBranchesQuery {
     fn execute(&self, fetch: Fetch) -> Result<QueryResult> {
         let session = self.sessions.lease()?;
-        let mut tables_by_mirror: Vec<(&Mirror, Vec<String>)> = Vec::new();
+        let mut tables_by_mirror: Vec<(&Mirror, Vec<Name>)> = Vec::new();
         for mirror in &self.mirrors {
             tables_by_mirror.push((mirror, mirror.target.relation_names(&session)?));
         }
 
         // Find the query's references to mirrored tables.
-        let has = |tables: &[String], name: &str| {
-            tables.iter().any(|table| table.eq_ignore_ascii_case(name))
-        };
+        let has = |tables: &[Name], name: &str| tables.iter().any(|table| table == name);
         let is_table = tables_by_mirror
             .iter()
             .any(|(_, tables)| has(tables, &self.asked));
@@ -123,10 +121,10 @@ fn column_names(session: &Session, branches: &BTreeMap<String, Sql>) -> Result<N
     for (branch, query) in branches {
         let describe = sql!("SELECT column_name, column_type FROM (DESCRIBE FROM {query})");
         for mut row in session.query(&describe)?.into_iter().map(Row::from) {
-            let column: String = row.get()?;
+            let column: Name = row.get()?;
             let column_type: String = row.get()?;
             let (first_branch, first_type) = types
-                .entry(column.to_ascii_lowercase())
+                .entry(column.clone())
                 .or_insert((branch, column_type.clone()));
             // The union would turn the other branch's values into texts.
             if (column_type == "VARCHAR") != (first_type == "VARCHAR") {

@@ -121,9 +121,9 @@ impl BranchDifference {
         let (before, old) = version_and_tables(session, from)?;
         let (after, new) = version_and_tables(session, to)?;
         let old = self.table_of(from, &old, |old| {
-            old.name.eq_ignore_ascii_case(table) || old.source == *table
+            old.name == *table || old.source.is_spelled(table)
         })?;
-        let new = self.table_of(to, &new, |new| new.source == old.source)?;
+        let new = self.table_of(to, &new, |new| new.source.is_spelled(&old.source))?;
         Ok(((before, old), (after, new)))
     }
 

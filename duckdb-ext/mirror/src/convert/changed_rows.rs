@@ -41,7 +41,7 @@ pub(crate) fn register(
     let old = match look_up(source, table, &changes.keys(Net::was_there), before) {
         Ok(rows) => rows,
         Err(error) => {
-            tracing::debug!(kind = ?error.kind(), table = table.name, "cannot read old rows from the source");
+            tracing::debug!(kind = ?error.kind(), table = table.name.as_str(), "cannot read old rows from the source");
             return None;
         }
     };

@@ -17,7 +17,7 @@ use maniac_model::schema::{
     null_on_error,
 };
 use maniac_model::source::SourceTable;
-use maniac_model::sql::{Joined, Sql, ident, literals, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literals, sql};
 use maniac_sink::Target;
 use serde_json::Value as Json;
 
@@ -41,11 +41,11 @@ const SESSION_DEPENDENT: [&str; 16] = [
     "version",
 ];
 
-/// The names that an expression uses, in lower case.
+/// The names that an expression uses. Those of functions and types are in lower case.
 #[derive(Default)]
 struct Uses {
     /// Columns, and functions written without parentheses. Only ASCII letters are case-folded.
-    names: BTreeSet<String>,
+    names: BTreeSet<Name>,
     functions: BTreeSet<String>,
     /// Types that DuckDB looks up by their names.
     types: BTreeSet<String>,
@@ -61,16 +61,12 @@ pub fn check_deterministic(session: &Lease, source: &SourceTable, mapping: &Mapp
             |message| table_error(&source.name, MappingError::new(key.clone(), message));
         let mut uses = read(session, expression)?.map_err(mapping_error)?;
         // A name that is not a column may be a function that is written without parentheses.
-        let is_column = |name: &String| {
-            source
-                .columns
-                .iter()
-                .any(|column| column.name.eq_ignore_ascii_case(name))
-        };
+        let is_column = |name: &Name| source.columns.iter().any(|column| column.name == *name);
         uses.functions.extend(
             std::mem::take(&mut uses.names)
                 .into_iter()
-                .filter(|name| !is_column(name)),
+                .filter(|name| !is_column(name))
+                .map(|name| name.folded()),
         );
         let session_dependent = uses
             .functions
@@ -154,10 +150,7 @@ pub(crate) fn unprojected(
             column.column_type = ColumnType::of_declared(&column.declared);
         }
     }
-    table.name = mapping
-        .target
-        .clone()
-        .unwrap_or_else(|| source.name.clone());
+    table.name = mapping.target.as_deref().unwrap_or(&source.name).into();
     table
 }
 
@@ -399,7 +392,7 @@ impl Uses {
                     .into_iter()
                     .flatten();
                 self.names
-                    .extend(names.filter_map(Json::as_str).map(str::to_ascii_lowercase));
+                    .extend(names.filter_map(Json::as_str).map(Name::from));
             }
             "TYPE" => {
                 self.types.insert(text("type_name").to_lowercase());
@@ -410,7 +403,7 @@ impl Uses {
                 let before_dot = [text("catalog"), text("schema")]
                     .into_iter()
                     .filter(|name| !name.is_empty());
-                self.names.extend(before_dot.map(str::to_ascii_lowercase));
+                self.names.extend(before_dot.map(Name::from));
             }
             _ => {}
         }

@@ -318,8 +318,8 @@ pub(crate) fn mismatch_error<'v>(
 ) -> Error {
     let shape = &table.columns[column];
     Error::TypeMismatch {
-        table: table.source.clone(),
-        column: shape.source.clone(),
+        table: table.source.to_string(),
+        column: shape.source.to_string(),
         key: table.key_text(key),
         value: show(value),
         wanted: shape.column_type.to_string(),

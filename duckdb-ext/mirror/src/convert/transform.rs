@@ -82,7 +82,7 @@ pub(crate) fn reject_failed_rows(
         };
         let reason = first_failure.optional()?.unwrap_or_default();
         return Err(Error::Transform {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             column,
             key,
             reason,

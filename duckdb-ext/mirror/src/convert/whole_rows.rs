@@ -10,6 +10,7 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::{Row, Source, Value};
+use maniac_model::sql::Name;
 use maniac_sink::Storage;
 use maniac_sink::netting::{Key, Net, NetTable};
 
@@ -94,7 +95,7 @@ pub(crate) fn look_up(
     let all_columns: Vec<usize> = (0..table.columns.len()).collect();
     for (key, row) in keys.iter().zip(&mut rows) {
         let names = table.key_columns().map(|column| column.source.clone());
-        let key: Vec<(String, Value)> = names.zip(key.iter().cloned()).collect();
+        let key: Vec<(Name, Value)> = names.zip(key.iter().cloned()).collect();
         // We cannot seek by a key with an application's own collation, so stop looking up rows.
         let Ok(scan) = source.seek(at, &table.source, &key) else {
             break;

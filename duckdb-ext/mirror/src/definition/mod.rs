@@ -6,6 +6,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{BACKUP_TABLE, Lineage, Mappings};
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, Target, state};
 use maniac_views::ViewDefinitions;
 use serde::{Deserialize, Serialize};
@@ -43,9 +44,9 @@ pub(crate) struct Definition {
 
 /// A history table that exists, whether or not a mapping still adds to it.
 pub(crate) struct RecordedHistory {
-    pub name: String,
+    pub name: Name,
     /// The name of its table in the source, if that is known.
-    pub table: Option<String>,
+    pub table: Option<Name>,
 }
 
 impl Definition {
@@ -125,7 +126,7 @@ impl Definition {
             if let Some(history) = self.mappings.history_of(table) {
                 histories.push(RecordedHistory {
                     name: history.name,
-                    table: Some(table.to_owned()),
+                    table: Some(table.into()),
                 });
             }
         }
@@ -139,7 +140,7 @@ impl Definition {
         let mut existing: Vec<RecordedHistory> = Vec::new();
         for history in histories {
             let mut listed = existing.iter();
-            let is_listed = listed.any(|other| other.name.eq_ignore_ascii_case(&history.name));
+            let is_listed = listed.any(|other| other.name == history.name);
             if !is_listed && target.columns(session, &history.name).is_some() {
                 existing.push(history);
             }
@@ -150,20 +151,19 @@ impl Definition {
     /// Returns the columns that a copy of a history must lack, because the mapping that continues
     /// it leaves them out. Each is listed by its name in the source, and by any that this
     /// definition gives it.
-    pub(crate) fn omitted_columns(&self, history: &str, mappings: &Mappings) -> Vec<String> {
+    pub(crate) fn omitted_columns(&self, history: &str, mappings: &Mappings) -> Vec<Name> {
         let Some((table, mapping)) = mappings.with_history(history) else {
             return Vec::new();
         };
         let mut names = self.lineage.omitted_columns(table, mapping);
         if let Some(own) = self.mappings.get(table) {
             let renamed = names.iter().filter_map(|name| own.rename.get(name));
-            names.extend(Vec::from_iter(renamed.map(str::to_owned)));
+            names.extend(Vec::from_iter(renamed.map(Name::from)));
         }
         // A mapping may give the name of an omitted column to another one.
-        let is_reused = |name: &String| {
+        let is_reused = |name: &Name| {
             let mut renames = mapping.rename.0.iter();
-            mapping.computed.get(name).is_some()
-                || renames.any(|(_, to)| to.eq_ignore_ascii_case(name))
+            mapping.computed.get(name).is_some() || renames.any(|(_, to)| to == name)
         };
         names.retain(|name| !is_reused(name));
         names

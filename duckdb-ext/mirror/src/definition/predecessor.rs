@@ -10,7 +10,7 @@ use maniac_model::config::Attachment;
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::source::Identity;
-use maniac_model::sql::{literal, sql};
+use maniac_model::sql::{Name, literal, sql};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version};
 use maniac_sink::{DATABASE_TYPES, Target};
@@ -99,7 +99,7 @@ impl Predecessor {
         ))?;
         let mut schemas = Vec::new();
         for mut row in rows.into_iter().map(Row::from) {
-            let catalog: String = row.get()?;
+            let catalog: Name = row.get()?;
             let kind: String = row.get()?;
             let target = Target::of_database_type(session, &kind, catalog, target.schema.clone())?;
             let state = state::read(session, &target)?;
@@ -149,13 +149,11 @@ impl Predecessor {
     }
 
     /// Returns the names of the histories and the views, which a successor creates too.
-    pub(crate) fn inherited_names(&self, session: &Session) -> Vec<String> {
+    pub(crate) fn inherited_names(&self, session: &Session) -> Vec<Name> {
         let histories = self.definition.histories(session, &self.target);
         let views = self.definition.views.queries();
         let names = histories.into_iter().map(|history| history.name);
-        names
-            .chain(views.map(|(name, _)| name.to_owned()))
-            .collect()
+        names.chain(views.map(|(name, _)| name.into())).collect()
     }
 
     pub(crate) fn generation(&self) -> u32 {

@@ -13,6 +13,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mapping, Mappings, MirrorTable, Names, keep_widened};
 use maniac_model::source::now_ms;
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, Operation, indexes, state};
 use maniac_views::{Functions, Readiness, ViewRequest};
 
@@ -58,7 +59,7 @@ impl Evolver {
     pub fn evolve(
         &mut self,
         applier: &mut Applier,
-        table: &str,
+        table: &Name,
         mapping: Mapping,
         keep: Duration,
     ) -> Result<()> {
@@ -71,7 +72,7 @@ impl Evolver {
         let keeps_name = applier
             .state()
             .name_of(table)
-            .is_some_and(|name| name.eq_ignore_ascii_case(&evolved.name));
+            .is_some_and(|name| name == evolved.name);
         // A mapping's name is never given a suffix, so refuse one that is taken now, and not at the
         // swap.
         if evolved.projection.is_some()
@@ -110,7 +111,7 @@ impl Evolver {
         let view = applier
             .materialized_views()
             .into_iter()
-            .find(|view| view.name.eq_ignore_ascii_case(name));
+            .find(|view| view.name == name);
         let view = view.ok_or_else(|| {
             Error::not_found(format!(
                 "the mirror has no view {name}: make it with maniac_view"
@@ -292,13 +293,13 @@ impl Evolver {
             return Ok(true);
         }
         self.failures += 1;
-        tracing::warn!(kind = ?error.kind(), table = evolution.table, failures = self.failures, "evolution step failed");
+        tracing::warn!(kind = ?error.kind(), table = evolution.table.as_str(), failures = self.failures, "evolution step failed");
         // A value on which the mapping fails would fail again, so it gets no retry.
         if error.is_value_error() || self.failures >= MAX_FAILURES {
             // The user knows the table by its own name, and not by that of its shadow.
             let reason = error
                 .to_string()
-                .replace(&evolution.shadow_name(), &evolution.table);
+                .replace(evolution.shadow_name().as_str(), &evolution.table);
             self.end(applier, evolution, Stage::Failed(reason))?;
         }
         Ok(false)
@@ -432,7 +433,7 @@ impl Evolver {
             }
 
             // Give the shadow its final name.
-            let name = evolution.mapping.target.as_ref().unwrap_or(source).clone();
+            let name = Name::from(evolution.mapping.target.as_deref().unwrap_or(source));
             // A mapping's name must be free, whereas an unmapped table may get a suffix.
             let table = match shadow.projection {
                 Some(_) => claim(
@@ -518,7 +519,7 @@ impl Evolver {
         self.failures = 0;
         self.view_check = None;
         tracing::info!(
-            table = evolution.table,
+            table = evolution.table.as_str(),
             is_swapped = evolution.exchanged.is_some(),
             "evolution changed its stage"
         );
@@ -548,7 +549,7 @@ pub(crate) fn drop_shadow(cx: &mut Context, table: &str) -> Result<()> {
 }
 
 /// Returns true if a source table is mirrored as an overlay, the only view that cannot be altered.
-fn is_overlay(applier: &Applier, source: &str) -> bool {
+fn is_overlay(applier: &Applier, source: &Name) -> bool {
     let tables = &applier.state().tables;
     tables
         .position(source)
@@ -594,7 +595,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
     let source = cx
         .selected_tables(cx.state.version)?
         .into_iter()
-        .find(|source| source.name.eq_ignore_ascii_case(table));
+        .find(|source| source.name == *table);
     let source = source.ok_or_else(|| {
         Error::not_found(format!(
             "the mirror has no table {table} at version {}",
@@ -607,7 +608,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
     // Refuse a mapping under which the table might reveal a concealed column.
     if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {
         return Err(Error::HeldBack {
-            table: source.name,
+            table: source.name.into(),
             reason,
         });
     }

@@ -11,7 +11,7 @@ use maniac_duckdb_host::{self as host, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch};
 use maniac_model::source::{Commit, Extent, Reader, Row, Source, TableChange};
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 use maniac_sink::netting::{Net, NetTable, net};
 use maniac_sink::upsert::Outcome;
 use maniac_sink::{Changes, Connection, OldRows, Operation, RowsJob, Sink, repairs};
@@ -318,7 +318,7 @@ impl Shadow {
         let (commits, is_caught_up) = self.commits(applied)?;
 
         // Give up if the commits alter the table or do not contain its changes row by row.
-        let is_source_table = |name: &String| name.eq_ignore_ascii_case(&self.table.source);
+        let is_source_table = |name: &Name| *name == self.table.source;
         let alters_table = |change: &TableChange| {
             change.before.as_ref().is_some_and(is_source_table)
                 || change
@@ -402,8 +402,7 @@ impl Shadow {
     /// Returns the commits for one step, and whether they reach the mirror's version.
     fn commits(&self, applied: Version) -> Result<(Vec<Commit>, bool)> {
         let name = self.table.source.clone();
-        let is_source_table =
-            Arc::new(move |table: &str, _: bool| table.eq_ignore_ascii_case(&name));
+        let is_source_table = Arc::new(move |table: &str, _: bool| name == table);
         let began = Instant::now();
         let mut commits = Vec::new();
         let mut stream = self.source.commits(self.version, is_source_table.clone())?;

@@ -10,7 +10,7 @@ use maniac_duckdb_host::{Activity, Handle, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, OnMismatch, ValueProfile};
 use maniac_model::source::{BorrowedValue, Source, TableScan, Value};
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
 use parking_lot::Mutex;
 
@@ -366,10 +366,10 @@ fn widen_before_reuse(
         session, target, ..
     } = connection;
     let present = target.describe(session, &table.name)?;
-    let changes_type = |(name, new_type): &(&str, Sql)| {
+    let changes_type = |(name, new_type): &(&Name, Sql)| {
         present
             .iter()
-            .any(|(other, data_type)| other == name && data_type != new_type.as_str())
+            .any(|(other, data_type)| other.is_spelled(name) && data_type != new_type.as_str())
     };
     let mut widened = 0;
     while table.output_columns().iter().any(changes_type) {

@@ -57,7 +57,7 @@ fn record_each_commit(
         Recorded::KeysClash(_) if commits.len() == 1 => compare_changed_keys(cx, table, at),
         // This error makes the applier split the batch into single commits.
         Recorded::KeysClash(key) => Err(Error::Transform {
-            table: cx.state.tables[index].name.clone(),
+            table: cx.state.tables[index].name.to_string(),
             column: "the key".into(),
             key,
             reason: "two source rows have this key in the mirror".into(),

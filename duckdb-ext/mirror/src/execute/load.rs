@@ -53,7 +53,7 @@ pub(super) fn load(
     };
     let table = &cx.state.tables[index];
     tracing::info!(
-        table = table.name,
+        table = table.name.as_str(),
         version = at.0,
         rows = copied.rows,
         "table loaded"

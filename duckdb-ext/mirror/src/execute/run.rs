@@ -159,7 +159,11 @@ impl TableWriter<'_> {
 
     fn load(&mut self, cx: &mut Context, index: usize, reason: ReloadReason) -> Result<()> {
         let table = cx.state.tables[index].name.clone();
-        tracing::info!(table, reason = reason.name(), "loading a table");
+        tracing::info!(
+            table = table.as_str(),
+            reason = reason.name(),
+            "loading a table"
+        );
         let copied = load::load(cx, index, self.at, &|rows| (self.progress)(&table, rows))?;
         if self.counts_loads {
             cx.state.reloads.record(&table, reason);

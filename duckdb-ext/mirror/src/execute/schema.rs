@@ -2,6 +2,7 @@
 
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Step};
+use maniac_model::sql::Name;
 use maniac_sink::Operation;
 
 use super::context::Context;
@@ -35,14 +36,14 @@ fn alter(cx: &mut Context, step: &Step) -> Result<()> {
 }
 
 /// Drops a table by its name in the mirror, and releases the name.
-pub(crate) fn drop_table(cx: &mut Context, name: &str) -> Result<()> {
+pub(crate) fn drop_table(cx: &mut Context, name: &Name) -> Result<()> {
     cx.state.tables.names().release(name);
-    let table = name.to_owned();
+    let table = name.clone();
     alter(cx, &Step::Drop { table })
 }
 
 /// Gives the rows and the rejects of a table another name.
-pub(crate) fn move_rows(cx: &mut Context, table: &MirrorTable, to: &str) -> Result<()> {
+pub(crate) fn move_rows(cx: &mut Context, table: &MirrorTable, to: &Name) -> Result<()> {
     cx.source_views
         .drop_conflicting_view(cx.sink.connection(), to)?;
     cx.rejects.rename(cx.sink.connection(), &table.name, to)?;

@@ -2,6 +2,8 @@
 
 use std::ops::AddAssign;
 
+use maniac_model::sql::Name;
+
 /// The counters of a table load or of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct WriteStats {
@@ -48,7 +50,7 @@ impl AddAssign for WriteStats {
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoadedTable {
     /// The table's name in the mirror.
-    pub table: String,
+    pub table: Name,
     /// The counters of its load. Only `rows` is set if the table already existed.
     pub copied: WriteStats,
 }

@@ -12,7 +12,7 @@
 
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{History, Mapping, MirrorTable, Step, Tables, masks};
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::{Connection, HistoryLayout, Operation, Sink, reuse, state};
 
 use crate::convert::expressions::bind;
@@ -62,10 +62,7 @@ fn former_mapping(connection: &Connection, history: &str) -> Result<Option<Mappi
     }
     // The mapping of an ended history is not known any more, so assume that it has shown
     // everything.
-    let has_ended = stored
-        .gaps()
-        .iter()
-        .any(|gap| gap.history.eq_ignore_ascii_case(history));
+    let has_ended = stored.gaps().iter().any(|gap| gap.history == history);
     Ok(has_ended.then(Mapping::default))
 }
 
@@ -92,9 +89,7 @@ pub(crate) fn widen_key_for_history(
     let mut has_widened = false;
     for index in table.key.clone() {
         let column = &mut table.columns[index];
-        let stored = stored_columns
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(&column.name));
+        let stored = stored_columns.iter().find(|(name, _)| *name == column.name);
         let Some(&(_, Some(stored_type))) = stored else {
             continue;
         };
@@ -132,8 +127,9 @@ fn is_altered_by_cast(column: &str, from: &Sql, to: &Sql) -> Sql {
 }
 
 /// Returns true if a history with these columns keeps every version, and not only the last.
-pub(crate) fn has_versions<T>(columns: &[(String, T)]) -> bool {
-    let is_present = |(name, _): &(&str, &str)| columns.iter().any(|(column, _)| column == name);
+pub(crate) fn has_versions<T>(columns: &[(Name, T)]) -> bool {
+    let is_present =
+        |(name, _): &(&str, &str)| columns.iter().any(|(column, _)| column.is_spelled(name));
     VERSION_COLUMNS.iter().all(is_present)
 }
 
@@ -154,7 +150,7 @@ fn metadata_columns(history: &History) -> &'static [(&'static str, &'static str)
 
 fn mapping_error(table: &MirrorTable, history: &History, message: String) -> Error {
     Error::Mapping {
-        table: table.source.clone(),
+        table: table.source.to_string(),
         key: history.key().to_string(),
         message,
     }
@@ -165,11 +161,9 @@ fn check_names(tables: &Tables, table: &MirrorTable, history: &History) -> Resul
     let name = &history.name;
     // The name must be neither that of a mirrored table nor that of another table's history.
     let is_taken = |other: &MirrorTable| {
-        other.name.eq_ignore_ascii_case(name)
+        other.name == *name
             || (other.source != table.source
-                && other
-                    .history()
-                    .is_some_and(|taken| taken.name.eq_ignore_ascii_case(name)))
+                && other.history().is_some_and(|taken| taken.name == *name))
     };
     if tables.iter().any(|other| is_taken(other)) {
         let message = format!("the mirror has a table {name} already: choose another name");
@@ -178,7 +172,7 @@ fn check_names(tables: &Tables, table: &MirrorTable, history: &History) -> Resul
 
     for (column, _) in table.output_columns() {
         let mut reserved = metadata_columns(history).iter();
-        if reserved.any(|(reserved, _)| reserved.eq_ignore_ascii_case(column)) {
+        if reserved.any(|(reserved, _)| column == reserved) {
             let message = format!("{name} has a column {column} of its own: rename the table's");
             return Err(mapping_error(table, history, message));
         }
@@ -203,7 +197,7 @@ fn create(connection: &Connection, table: &MirrorTable, history: &History) -> Re
 }
 
 /// Renames a history's key columns to the names that they now have in the table.
-fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Result<()> {
+fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &Name) -> Result<()> {
     let Connection {
         session, target, ..
     } = sink.connection();
@@ -211,11 +205,7 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
     let Some(history_columns) = target.columns(session, history) else {
         return Ok(());
     };
-    let history_has = |name: &str| {
-        history_columns
-            .iter()
-            .any(|(column, _)| column.eq_ignore_ascii_case(name))
-    };
+    let history_has = |name: &str| history_columns.iter().any(|(column, _)| column == name);
     let keys = |table: &MirrorTable| {
         table
             .key_columns()
@@ -236,7 +226,7 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
         table
             .output_columns()
             .iter()
-            .all(|(column, _)| !column.eq_ignore_ascii_case(name))
+            .all(|(column, _)| *column != name)
     };
     let renamed = former
         .into_iter()
@@ -244,7 +234,7 @@ fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &str) -> Resul
         .filter(|(from, to)| history_has(from) && is_gone(from) && !history_has(to));
     for (from, to) in renamed {
         sink.execute(Operation::Alter(&Step::RenameColumn {
-            table: history.to_string(),
+            table: history.clone(),
             from,
             to,
         }))?;
@@ -258,12 +248,12 @@ pub(crate) struct HistoryColumns<'a> {
     table: &'a MirrorTable,
     history: &'a History,
     /// The names and types of the history's columns.
-    columns: Vec<(String, Sql)>,
+    columns: Vec<(Name, Sql)>,
 }
 
 /// A column that has one type in a mapped table, and another in its history.
 struct DifferingColumn {
-    name: String,
+    name: Name,
     own_type: Sql,
     stored_type: Sql,
 }
@@ -291,9 +281,9 @@ impl DifferingColumn {
 /// The changes to a history's columns. The first two have names with their new types.
 #[derive(Default)]
 struct Alteration {
-    casts: Vec<(String, Sql)>,
-    added: Vec<(String, Sql)>,
-    dropped: Vec<String>,
+    casts: Vec<(Name, Sql)>,
+    added: Vec<(Name, Sql)>,
+    dropped: Vec<Name>,
     /// The keys with old values that do not fit the table's type.
     retyped_keys: Vec<DifferingColumn>,
 }
@@ -354,8 +344,11 @@ impl<'a> HistoryColumns<'a> {
     /// Describes the history for a [`StagedHistory`](maniac_sink::StagedHistory).
     pub(crate) fn layout(&self) -> HistoryLayout<'a> {
         let metadata_columns = metadata_columns(self.history);
-        let is_metadata =
-            |(name, _): &(String, Sql)| metadata_columns.iter().any(|(other, _)| other == name);
+        let is_metadata = |(name, _): &(Name, Sql)| {
+            metadata_columns
+                .iter()
+                .any(|(other, _)| name.is_spelled(other))
+        };
         let (metadata, values) = self.columns.iter().cloned().partition(is_metadata);
         // A version that has a successor is final. A soft-deleted row may return.
         let may_change = if self.history.has_versions {
@@ -378,7 +371,7 @@ impl<'a> HistoryColumns<'a> {
     fn type_of(&self, name: &str) -> Option<&Sql> {
         self.columns
             .iter()
-            .find(|(column, _)| column.eq_ignore_ascii_case(name))
+            .find(|(column, _)| column == name)
             .map(|(_, data_type)| data_type)
     }
 
@@ -408,7 +401,7 @@ impl<'a> HistoryColumns<'a> {
                 && *stored_type != own_type
             {
                 differing.push(DifferingColumn {
-                    name: name.to_owned(),
+                    name: name.clone(),
                     own_type,
                     stored_type: stored_type.clone(),
                 });
@@ -424,12 +417,12 @@ impl<'a> HistoryColumns<'a> {
 
     /// Chooses the columns and their types, now that the mapped table has been loaded. A `dropped`
     /// column that the table still has is added again, without its values.
-    fn alteration_after_load(&self, dropped: Vec<String>) -> Result<Alteration> {
-        let is_dropped = |name: &str| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+    fn alteration_after_load(&self, dropped: Vec<Name>) -> Result<Alteration> {
+        let is_dropped = |name: &Name| dropped.contains(name);
         let mut alteration = Alteration::default();
         for (name, data_type) in self.table.output_columns() {
             if self.type_of(name).is_none() || is_dropped(name) {
-                alteration.added.push((name.to_owned(), data_type));
+                alteration.added.push((name.clone(), data_type));
             }
         }
 
@@ -462,7 +455,7 @@ impl<'a> HistoryColumns<'a> {
     /// # Errors
     /// Fails if the mapping has just concealed a column, and the history has others that the table
     /// no longer has. One of those may be the same column under an earlier name.
-    fn dropped_columns(&self, mapping: &Mapping) -> Result<Vec<String>> {
+    fn dropped_columns(&self, mapping: &Mapping) -> Result<Vec<Name>> {
         let mut dropped = self.omitted_columns()?;
         let former = former_mapping(self.connection, &self.history.name)?;
         let Some(former) = former.filter(|former| former != mapping) else {
@@ -470,7 +463,7 @@ impl<'a> HistoryColumns<'a> {
         };
         for (name, _) in &self.columns {
             let mut sources = self.table.columns.iter();
-            let is_of_source = sources.any(|column| column.name.eq_ignore_ascii_case(name));
+            let is_of_source = sources.any(|column| column.name == *name);
             if is_of_source && masks(mapping, name) && !masks(&former, name) {
                 dropped.push(name.clone());
             }
@@ -504,13 +497,11 @@ impl<'a> HistoryColumns<'a> {
     /// Returns true if the mapped table has a column of this name.
     fn is_shown(&self, name: &str) -> bool {
         let outputs = self.table.output_columns();
-        outputs
-            .iter()
-            .any(|(output, _)| output.eq_ignore_ascii_case(name))
+        outputs.iter().any(|(output, _)| *output == name)
     }
 
     /// Returns the history's columns that the source still has, but the mapping leaves out.
-    fn omitted_columns(&self) -> Result<Vec<String>> {
+    fn omitted_columns(&self) -> Result<Vec<Name>> {
         let Connection {
             session, target, ..
         } = self.connection;
@@ -525,7 +516,10 @@ impl<'a> HistoryColumns<'a> {
         let mut names = Vec::from_iter(omitted.iter().map(|column| &column.name));
         if let Some(index) = stored_tables.position(&self.table.source) {
             for former in &stored_tables[index].columns {
-                if omitted.iter().any(|column| column.source == former.source) {
+                if omitted
+                    .iter()
+                    .any(|column| column.source.is_spelled(&former.source))
+                {
                     names.push(&former.name);
                 }
             }
@@ -533,7 +527,7 @@ impl<'a> HistoryColumns<'a> {
 
         let mut dropped = Vec::new();
         for (column, _) in &self.columns {
-            let is_omitted = names.iter().any(|name| name.eq_ignore_ascii_case(column));
+            let is_omitted = names.contains(&column);
             if is_omitted && !self.is_shown(column) && !is_metadata(column) {
                 dropped.push(column.clone());
             }
@@ -545,8 +539,8 @@ impl<'a> HistoryColumns<'a> {
         let name = &self.history.name;
         for column in &alteration.dropped {
             tracing::warn!(
-                history = name,
-                column,
+                history = name.as_str(),
+                column = column.as_str(),
                 "dropping an excluded column from a history"
             );
         }
@@ -601,9 +595,9 @@ impl<'a> HistoryColumns<'a> {
         let mut columns = Vec::new();
         for (name, _) in &self.columns {
             let mut casts = alteration.casts.iter();
-            let cast = casts.find(|(column, _)| column.eq_ignore_ascii_case(name));
+            let cast = casts.find(|(column, _)| column == name);
             let mut retyped_keys = alteration.retyped_keys.iter();
-            if let Some(key) = retyped_keys.find(|key| key.name.eq_ignore_ascii_case(name)) {
+            if let Some(key) = retyped_keys.find(|key| key.name == *name) {
                 columns.extend(self.split_key(key));
             } else if let Some((_, data_type)) = cast {
                 columns.push(sql!("CAST({0} AS {data_type}) AS {0}", ident(name)));

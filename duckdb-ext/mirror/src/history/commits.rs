@@ -21,7 +21,7 @@ use maniac_model::schema::{
     ColumnType, History, MirrorColumn, MirrorTable, OnMismatch, OutputColumn,
 };
 use maniac_model::source::{Commit, Row, Source, Value};
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::netting::{Key, Net, NetTable, Nets};
 use maniac_sink::{Connection, RowsJob, Sink, StagedHistory, delta, upsert};
 
@@ -286,7 +286,7 @@ impl RowVersions {
             None => rows,
         };
         // A deleted key has no row in `r`, so the key columns come from `k`.
-        let value = |(name, _): (&str, Sql)| {
+        let value = |(name, _): (&Name, Sql)| {
             let alias = if is_key(table, name) { "k" } else { "r" };
             sql!("{alias}.{}", ident(name))
         };
@@ -328,7 +328,7 @@ fn is_key(table: &MirrorTable, column: &str) -> bool {
 
 fn integer_column(name: &str) -> MirrorColumn {
     MirrorColumn {
-        name: name.to_string(),
+        name: name.into(),
         column_type: ColumnType::BigInt,
         ..MirrorColumn::default()
     }
@@ -349,9 +349,9 @@ fn with_ordinal(table: &MirrorTable) -> MirrorTable {
     let mut table = table.clone();
     table.columns.push(integer_column(ORDINAL));
     if let Some(projection) = table.projection.as_mut().map(Arc::make_mut) {
-        projection.inputs.push(ORDINAL.to_string());
+        projection.inputs.push(ORDINAL.into());
         projection.outputs.push(OutputColumn {
-            name: ORDINAL.to_string(),
+            name: ORDINAL.into(),
             expression: Sql::new(ORDINAL),
             is_computed: false,
             data_type: Sql::new("BIGINT"),

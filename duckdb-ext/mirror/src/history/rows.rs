@@ -20,7 +20,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, History, MirrorTable};
 use maniac_model::source::{Value, now_ms};
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::{Connection, Sink, Target, delta, reuse, upsert};
 
 use crate::history::columns::{self as history_columns, HistoryColumns};
@@ -156,7 +156,7 @@ pub(crate) fn record(
         // `of_keys` passes the text after FROM that selects the rows with these keys.
         Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
             let history = MirrorTable {
-                name: name.to_string(),
+                name: name.clone(),
                 ..MirrorTable::clone(&table)
             };
             upsert::of_keys(session, target, &history, changed, |rows| {
@@ -298,22 +298,17 @@ pub(crate) struct ChangesSince {
 pub(crate) fn copy_from(
     connection: &Connection,
     from: &Target,
-    name: &str,
-    omitted: &[String],
+    name: &Name,
+    omitted: &[Name],
     changes: Option<ChangesSince>,
 ) -> Result<()> {
     let Connection {
         session, target, ..
     } = connection;
     // The source cannot supply these rows again, so a lake must protect the history's files.
-    connection.with_continuity(|continuity| continuity.files().histories.insert(name.to_owned()));
+    connection.with_continuity(|continuity| continuity.files().histories.insert(name.to_string()));
     let mut columns = from.columns(session, name).unwrap_or_default();
-    columns.retain(|(column, _)| {
-        history_columns::is_metadata(column)
-            || omitted
-                .iter()
-                .all(|other| !other.eq_ignore_ascii_case(column))
-    });
+    columns.retain(|(column, _)| history_columns::is_metadata(column) || !omitted.contains(column));
     let mut selected = Vec::new();
     for (column, column_type) in &mut columns {
         // A lake would round a HUGEINT.
@@ -329,7 +324,10 @@ pub(crate) fn copy_from(
     let copy = target.table(name);
 
     // A partial copy needs the same columns on both sides.
-    let has_same_columns = target.columns(session, name).as_ref() == Some(&columns);
+    let has_same_columns = target.columns(session, name).is_some_and(|copied| {
+        let mut pairs = copied.iter().zip(&columns);
+        copied == columns && pairs.all(|((one, _), (other, _))| one.is_spelled(other))
+    });
     let ChangesSince { keys, version } = match changes {
         Some(changes) if has_same_columns => changes,
         _ => return reuse::replace_rows(connection, name, &sql!("FROM {original}")),

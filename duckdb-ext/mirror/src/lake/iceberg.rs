@@ -6,6 +6,7 @@ use std::time::Duration;
 use maniac_base::Version;
 use maniac_iceberg::{Listing, Publication, Publisher, Relation, Rows};
 use maniac_model::error::Result;
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, Target};
 use maniac_views::stored_view_names;
 
@@ -85,8 +86,8 @@ impl IcebergExport {
             session, target, ..
         } = applier.connection();
         let state = applier.state();
-        let in_lake = |name: String, version: Version| Relation {
-            name,
+        let in_lake = |name: Name, version: Version| Relation {
+            name: name.into(),
             rows: Rows::Lake(version),
         };
         let names = state
@@ -125,7 +126,7 @@ impl IcebergExport {
                 relations.push(in_lake(name, state.version));
             } else {
                 relations.push(Relation {
-                    name,
+                    name: name.into(),
                     rows: Rows::Hot(hot.clone()),
                 });
             }

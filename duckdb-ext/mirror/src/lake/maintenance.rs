@@ -3,6 +3,7 @@
 //! Only a lake needs [maintenance](maniac_sink::MaintenanceStep).
 
 use maniac_model::error::Result;
+use maniac_model::sql::Name;
 use maniac_sink::{Continuity, DuckLakeSink, MaintenanceRequest, StepReport, downcast_mut};
 
 use crate::applier::Applier;
@@ -21,7 +22,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
         options,
         ..
     } = applier.context();
-    let mut shadows: Vec<String> = state
+    let mut shadows: Vec<Name> = state
         .mapper
         .evolutions()
         .iter()
@@ -38,7 +39,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
     // The source cannot supply these tables again, so the lake must protect their files during
     // commits.
     sink.connection().with_continuity(|continuity| {
-        continuity.files().histories = histories.iter().cloned().collect()
+        continuity.files().histories = histories.iter().map(Name::to_string).collect()
     });
     let others = [state.views.tables(), histories, shadows].concat();
 

@@ -6,7 +6,7 @@
 
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, Names, Step, typed_literal};
 use maniac_model::source::{SourceColumn, SourceTable};
-use maniac_model::sql::{Sql, ident};
+use maniac_model::sql::{Name, Sql, ident};
 
 /// A table's new definition, and the steps that lead to it.
 pub(super) struct Alteration {
@@ -19,7 +19,7 @@ type Origins = [Option<usize>];
 
 /// A column that a table has in the mirror.
 struct Output<'t> {
-    name: &'t str,
+    name: &'t Name,
     data_type: Sql,
     content: Content<'t>,
 }
@@ -71,7 +71,7 @@ pub(super) fn in_place(
 
     let mut steps = Vec::new();
     // Names ignore case, so a rename that changes only the case needs no statement.
-    if table.name.eq_ignore_ascii_case(&before.name) {
+    if table.name == before.name {
         table.name.clone_from(&before.name);
     } else if table_names.is_free(&table.name) {
         steps.push(Step::RenameTable {
@@ -116,14 +116,14 @@ pub(super) fn with_new_source_names(before: &MirrorTable, source: &SourceTable) 
 /// dropped columns, and has kept the key. A mixture cannot be told from other changes.
 fn match_columns(before: &MirrorTable, source: &SourceTable) -> Option<Vec<Option<usize>>> {
     let is_same = |old: &MirrorColumn, new: &SourceColumn| {
-        old.source == new.name && old.declared == new.declared
+        old.source.is_spelled(&new.name) && old.declared == new.declared
     };
     let mut origins = Vec::new();
     if source.columns.len() == before.columns.len() {
         for (index, new) in source.columns.iter().enumerate() {
             // If the name belonged to another column, the columns were reordered.
             let mut old_columns = before.columns.iter();
-            let named = old_columns.position(|old| old.source.eq_ignore_ascii_case(&new.name));
+            let named = old_columns.position(|old| old.source == new.name);
             let is_reordered = named.is_some_and(|other| other != index);
             if is_reordered || new.declared != before.columns[index].declared {
                 return None;
@@ -170,7 +170,7 @@ fn unmapped(
                 ..MirrorColumn::default()
             },
         };
-        let is_renamed = column.source != new.name && !column.name.eq_ignore_ascii_case(&new.name);
+        let is_renamed = !column.source.is_spelled(&new.name) && column.name != new.name;
         if origin.is_none() || is_renamed {
             column.name = names.claim(&new.name);
         }
@@ -179,7 +179,7 @@ fn unmapped(
     }
 
     // A name with a suffix stays, unless the source's name has changed.
-    let name = if before.source == source.name {
+    let name = if before.source.is_spelled(&source.name) {
         &before.name
     } else {
         &source.name
@@ -222,11 +222,7 @@ fn column_steps(
     origins: &Origins,
 ) -> Option<Vec<Step>> {
     let old_outputs = outputs(before);
-    let is_old_name = |name: &str| {
-        old_outputs
-            .iter()
-            .any(|old| old.name.eq_ignore_ascii_case(name))
-    };
+    let is_old_name = |name: &str| old_outputs.iter().any(|old| old.name == name);
     let table = || after.name.clone();
     let mut steps = Vec::new();
 
@@ -237,7 +233,7 @@ fn column_steps(
             Content::Column(index) if !origins.contains(&Some(index)) => {
                 steps.push(Step::DropColumn {
                     table: table(),
-                    column: old.name.to_owned(),
+                    column: old.name.clone(),
                 });
             }
             _ => kept.push(old),
@@ -256,16 +252,16 @@ fn column_steps(
         if content != old.content || new.data_type != old.data_type {
             return None;
         }
-        if new.name == old.name {
+        if new.name.is_spelled(old.name) {
             continue;
         }
-        if is_old_name(new.name) && !new.name.eq_ignore_ascii_case(old.name) {
+        if is_old_name(new.name) && new.name != old.name {
             return None;
         }
         steps.push(Step::RenameColumn {
             table: table(),
-            from: old.name.to_owned(),
-            to: new.name.to_owned(),
+            from: old.name.clone(),
+            to: new.name.clone(),
         });
     }
 

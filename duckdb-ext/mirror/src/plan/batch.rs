@@ -4,6 +4,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::OnMismatch;
 use maniac_model::source::Commit;
+use maniac_model::sql::Name;
 use maniac_sink::netting::NetTable;
 
 use super::planner::Planner;
@@ -14,7 +15,7 @@ use crate::convert::narrow;
 /// A table whose rows a batch changes.
 pub(crate) struct ChangedTable {
     /// The table's name in the source, after the batch.
-    pub source: String,
+    pub source: Name,
     pub rows: ChangedRows,
 }
 
@@ -63,7 +64,7 @@ impl Planner<'_> {
             let Some(index) = self.tables.position(&source) else {
                 continue;
             };
-            if self.loads.contains_key(&source.to_ascii_lowercase()) {
+            if self.loads.contains_key(&source) {
                 continue;
             }
             writes.push(TablePlan {
@@ -107,7 +108,7 @@ impl Planner<'_> {
 
         // The facts describe the table as it is before the batch's schema changes.
         let table = &self.tables[index];
-        let stored = match self.altered.get(&table.source.to_ascii_lowercase()) {
+        let stored = match self.altered.get(&table.source) {
             Some(altered) => &altered.stored,
             None => table,
         };

@@ -42,7 +42,7 @@ impl Planner<'_> {
             let Some(evolution) = self.mapper.evolution_of(before) else {
                 continue;
             };
-            if evolution.is_view || before.eq_ignore_ascii_case(&after.name) {
+            if evolution.is_view || *before == after.name {
                 continue;
             }
             // A shadow that is being built is abandoned, and a kept table can no longer be

@@ -5,6 +5,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mapping, MirrorTable};
 use maniac_model::source::{SourceTable, TableChange};
+use maniac_model::sql::Name;
 use maniac_sink::Target;
 use maniac_sink::netting::NetTable;
 
@@ -41,10 +42,10 @@ pub(crate) trait Facts {
     ) -> Result<MirrorTable>;
 
     /// Returns the names of a table's columns, or `None` if the target has no such table.
-    fn columns(&self, table: &str) -> Option<Vec<String>>;
+    fn columns(&self, table: &str) -> Option<Vec<Name>>;
 
     /// Returns true if the sink can alter a table.
-    fn can_alter(&self, table: &str) -> bool;
+    fn can_alter(&self, table: &Name) -> bool;
 
     /// Returns true if a table may have rejected values.
     fn may_have_rejects(&self, table: &str) -> bool;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maniac_model::schema::{History, MirrorTable, Step};
 use maniac_model::source::{Commit, Value};
+use maniac_model::sql::Name;
 use maniac_sink::StagedHistory;
 
 use super::planner::Planner;
@@ -91,7 +92,7 @@ impl Planner<'_> {
 
     /// Returns the steps by which the plan alters a table in place.
     fn steps_of(&self, table: &MirrorTable) -> &[Step] {
-        match self.altered.get(&table.source.to_ascii_lowercase()) {
+        match self.altered.get(&table.source) {
             Some(altered) => &altered.steps,
             None => &[],
         }
@@ -104,7 +105,7 @@ impl Planner<'_> {
             return Vec::new();
         }
         // A table that has stopped is missing from the tables too, but its history must stay open.
-        let has_stopped = |name: &String| {
+        let has_stopped = |name: &Name| {
             let mut stopped = self.mapper.stopped().values();
             stopped.any(|stopped| stopped.table.as_ref() == Some(name))
         };
@@ -143,13 +144,14 @@ impl Planner<'_> {
         let mut live = self.tables.iter().filter_map(|table| table.history());
         let stopped = self.mapper.stopped().keys();
         let mut of_stopped = stopped.filter_map(|source| self.mapper.mappings().history_of(source));
-        live.any(|other| other.name == history.name) || of_stopped.any(|other| other == *history)
+        live.any(|other| other.name.is_spelled(&history.name))
+            || of_stopped.any(|other| other == *history)
     }
 }
 
 /// Returns the writes to a history that has these `columns`, after its table has been altered by
 /// `steps` and has received the changes of one commit.
-fn after_steps(steps: &[Step], columns: &[String]) -> Vec<HistoryWrite> {
+fn after_steps(steps: &[Step], columns: &[Name]) -> Vec<HistoryWrite> {
     let mut writes = vec![HistoryWrite::ChangedKeys];
     for step in steps {
         match step {
@@ -161,9 +163,7 @@ fn after_steps(steps: &[Step], columns: &[String]) -> Vec<HistoryWrite> {
                 column, default, ..
             } => {
                 // The history may still have the values of an earlier column with this name.
-                let has_column = columns
-                    .iter()
-                    .any(|name| name.eq_ignore_ascii_case(&column.name));
+                let has_column = columns.contains(&column.name);
                 if has_column || *default != Value::Null {
                     return vec![HistoryWrite::AllRows];
                 }

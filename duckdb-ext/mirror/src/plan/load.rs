@@ -137,7 +137,7 @@ impl Planner<'_> {
         let mut mapped_tables = Vec::new();
         let mut unmapped_sources = Vec::new();
         for source in self.selected_tables(at)? {
-            if let Some(failure) = failed_mappings.get(&source.name.to_ascii_lowercase()) {
+            if let Some(failure) = failed_mappings.get(&source.name) {
                 self.stop(&source.name, failure);
                 continue;
             }
@@ -169,7 +169,7 @@ impl Planner<'_> {
         // Mapped tables claim their names first.
         for mapped in mapped_tables {
             let mut unmapped = unmapped_sources.iter();
-            let is_taken = unmapped.any(|other| other.name.eq_ignore_ascii_case(&mapped.name));
+            let is_taken = unmapped.any(|other| other.name == mapped.name);
             let name = self.tables.names().claim(&mapped.name);
             if is_strict && (is_taken || name != mapped.name) {
                 return Err(name_taken(mapped));
@@ -234,8 +234,9 @@ impl Planner<'_> {
         };
 
         let tables = self.facts.source_tables(at)?;
-        let has =
-            |tables: &[SourceTable], name: &str| tables.iter().any(|table| table.name == name);
+        let has = |tables: &[SourceTable], name: &str| {
+            tables.iter().any(|table| table.name.is_spelled(name))
+        };
         let mut changes = self.facts.source_renames(from, at)?;
         let renamed_from =
             Vec::from_iter(changes.iter().filter_map(|change| change.before.clone()));

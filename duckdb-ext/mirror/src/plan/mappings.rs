@@ -4,6 +4,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::SourceTable;
+use maniac_model::sql::Name;
 
 use super::planner::Planner;
 use super::recovery::FailedMappings;
@@ -35,7 +36,7 @@ impl Planner<'_> {
         for source in self.selected_tables(version)? {
             let name = &source.name;
             let is_unchanged = self.mapper.mappings().get(name) == former.mappings().get(name);
-            if is_unchanged || failed_mappings.contains_key(&name.to_ascii_lowercase()) {
+            if is_unchanged || failed_mappings.contains_key(name) {
                 continue;
             }
             // The mapping of a lost table has moved if the user has repeated it for this one.
@@ -46,8 +47,13 @@ impl Planner<'_> {
             {
                 self.mapper.mappings_mut().set(lost, Mapping::default());
                 self.schema.push(SchemaStep::RenameInViews {
-                    from: former.mapping_of(lost).target.unwrap_or(lost.into()),
-                    to: mapping.target.unwrap_or(name.clone()),
+                    from: former
+                        .mapping_of(lost)
+                        .target
+                        .as_deref()
+                        .unwrap_or(lost)
+                        .into(),
+                    to: mapping.target.as_deref().unwrap_or(name).into(),
                 });
             }
             // Record the table's present columns, as those that the new mapping is for.
@@ -71,7 +77,7 @@ impl Planner<'_> {
         // Find the tables to load, and stop those whose unchanged mappings fail.
         let mut to_load = Vec::new();
         for source in sources {
-            let key = source.name.to_ascii_lowercase();
+            let key = Name::from(source.name.folded());
             if let Some(reason) = failed_mappings.get(&key) {
                 self.stop(&source.name, reason);
                 continue;
@@ -125,7 +131,7 @@ impl Planner<'_> {
     }
 
     /// Returns the reason why a source table must be loaded, or `None` if it stays as it is.
-    fn reason_to_load(&self, source: &str, former: &Mapper) -> Option<ReloadReason> {
+    fn reason_to_load(&self, source: &Name, former: &Mapper) -> Option<ReloadReason> {
         let has_same_mapping = self.mapper.mappings().get(source) == former.mappings().get(source);
         // A table's withheld columns return when the mirror loses its last mapping.
         let has_same_columns =

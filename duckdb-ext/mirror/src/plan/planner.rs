@@ -8,6 +8,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::SourceTable;
+use maniac_model::sql::Name;
 use maniac_sink::state::StoredOptions;
 
 use super::facts::Facts;
@@ -26,10 +27,10 @@ pub(crate) struct Planner<'a> {
     pub(super) tables: Tables,
     pub(super) mapper: Mapper,
     pub(super) schema: Vec<SchemaStep>,
-    /// The tables that do not exist after the schema steps, by their lower-case source names.
-    pub(super) loads: HashMap<String, ReloadReason>,
+    /// The tables that do not exist after the schema steps, by their source names.
+    pub(super) loads: HashMap<Name, ReloadReason>,
     /// The tables that keep their rows through a schema change, by the same names.
-    pub(super) altered: HashMap<String, AlteredTable>,
+    pub(super) altered: HashMap<Name, AlteredTable>,
 }
 
 /// A table that is altered in place.
@@ -119,7 +120,7 @@ impl<'a> Planner<'a> {
         };
         match lineage.leak(mappings, source) {
             Some(reason) => Err(Error::HeldBack {
-                table: source.name.clone(),
+                table: source.name.to_string(),
                 reason,
             }),
             None => Ok(mapped),
@@ -128,7 +129,7 @@ impl<'a> Planner<'a> {
 
     /// Adds a table whose name has been claimed, and which must be loaded.
     pub(super) fn add_load(&mut self, table: MirrorTable, reason: ReloadReason) {
-        self.loads.insert(table.source.to_ascii_lowercase(), reason);
+        self.loads.insert(table.source.clone(), reason);
         self.tables.add(table);
     }
 
@@ -139,7 +140,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Stops a table that keeps its name in the source.
-    pub(super) fn stop(&mut self, source: &str, reason: &str) {
+    pub(super) fn stop(&mut self, source: &Name, reason: &str) {
         self.mapper.stop(
             &mut self.tables,
             self.before.version,
@@ -152,27 +153,27 @@ impl<'a> Planner<'a> {
     pub(super) fn stop_failed(&mut self, failed_mappings: &FailedMappings) {
         for (source, reason) in failed_mappings {
             if self.tables.position(source).is_some() {
-                self.stop(source, reason);
+                self.stop(&source.folded().into(), reason);
             }
         }
     }
 
     /// Drops a table by its name in the mirror, and releases the name.
-    pub(super) fn drop_table(&mut self, name: &str) {
+    pub(super) fn drop_table(&mut self, name: &Name) {
         self.tables.names().release(name);
-        let table = name.to_owned();
+        let table = name.clone();
         self.schema.push(SchemaStep::Table(Step::Drop { table }));
     }
 
     /// Drops the mirror table of a source table, if that table has stopped.
-    pub(super) fn drop_stopped(&mut self, source: &str) {
+    pub(super) fn drop_stopped(&mut self, source: &Name) {
         if let Some(name) = self.mapper.take_stopped(source) {
             self.drop_table(&name);
         }
     }
 
     /// Drops the mirror table of a source table, stopped or not, if there is one.
-    pub(super) fn drop_mirror_of(&mut self, source: &str) {
+    pub(super) fn drop_mirror_of(&mut self, source: &Name) {
         self.drop_stopped(source);
         if let Some(table) = self.tables.take(source) {
             self.drop_table(&table.name);
@@ -181,16 +182,10 @@ impl<'a> Planner<'a> {
 
     /// Drops the tables, stopped or not, that are not among `sources`.
     pub(super) fn drop_all_but(&mut self, sources: &[SourceTable]) {
-        let kept: HashSet<String> = sources
-            .iter()
-            .map(|source| source.name.to_ascii_lowercase())
-            .collect();
-        let live = self
-            .tables
-            .iter()
-            .map(|table| table.source.to_ascii_lowercase());
+        let kept: HashSet<&Name> = sources.iter().map(|source| &source.name).collect();
+        let live = self.tables.iter().map(|table| table.source.clone());
         let mirrored = live.chain(self.mapper.stopped().keys().cloned());
-        let obsolete: Vec<String> = mirrored.filter(|source| !kept.contains(source)).collect();
+        let obsolete: Vec<Name> = mirrored.filter(|source| !kept.contains(source)).collect();
         for source in obsolete {
             self.drop_mirror_of(&source);
         }
@@ -210,21 +205,21 @@ pub(crate) fn renames(
     before: &Tables,
     after: &Tables,
     successors: &Successors,
-) -> Vec<(String, String)> {
+) -> Vec<(Name, Name)> {
     let mut renames = Vec::new();
     for (old, new) in successors {
         // A stopped table is not among the tables, so its name comes from its mapping.
         let target = mapper
             .mappings()
             .get(new)
-            .and_then(|mapping| mapping.target.as_ref());
-        let name = |tables: &Tables, source: &String| match tables.position(source) {
+            .and_then(|mapping| mapping.target.as_deref());
+        let name = |tables: &Tables, source: &Name| match tables.position(source) {
             Some(index) => tables[index].name.clone(),
-            None => target.unwrap_or(source).clone(),
+            None => target.unwrap_or(source).into(),
         };
         let from = name(before, old);
         let to = name(after, new);
-        if from != to {
+        if !from.is_spelled(&to) {
             renames.push((from, to));
         }
     }

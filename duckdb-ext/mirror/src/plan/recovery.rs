@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, HashSet};
 
 use maniac_model::error::Error;
 use maniac_model::source::{Commit, split_at_schema_changes};
+use maniac_model::sql::Name;
 
-/// The errors of failed mappings, by the lower-case name of the source table after the batch.
-pub(crate) type FailedMappings = BTreeMap<String, String>;
+/// The errors of failed mappings, by the name of the source table after the batch.
+pub(crate) type FailedMappings = BTreeMap<Name, String>;
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision {
@@ -25,7 +26,7 @@ pub(crate) struct Recovery {
     must_split_first: bool,
     repaired_views: u64,
     is_alter_refused: bool,
-    drifted: HashSet<String>,
+    drifted: HashSet<Name>,
     failed_mappings: FailedMappings,
 }
 
@@ -45,7 +46,7 @@ impl Recovery {
         &mut self,
         error: &Error,
         has_view_failed: bool,
-        find_drifted: impl FnOnce() -> HashSet<String>,
+        find_drifted: impl FnOnce() -> HashSet<Name>,
     ) -> Decision {
         if has_view_failed {
             self.repaired_views += 1;
@@ -53,13 +54,13 @@ impl Recovery {
         }
         let is_new_finding = match (error, error.stopped_table()) {
             // The mirror has a row that it should not have, so the next attempt reloads that table.
-            (Error::DuplicateKey { table, .. }, _) => self.drifted.insert(table.clone()),
+            (Error::DuplicateKey { table, .. }, _) => self.drifted.insert(table.into()),
             // A batch with a schema change among several commits is split before any table stops.
             _ if self.must_split_first => false,
             // The error concerns one table's mapping, so the next attempt stops that table.
             (_, Some(table)) => self
                 .failed_mappings
-                .insert(table.to_ascii_lowercase(), error.to_string())
+                .insert(table.into(), error.to_string())
                 .is_none(),
             // DuckDB refuses some statements that SQLite allows, such as dropping a column that
             // precedes an indexed one. The affected tables are reloaded instead.
@@ -84,7 +85,7 @@ impl Recovery {
     }
 
     /// Returns true if the mirror table of this source table must be reloaded.
-    pub(crate) fn has_drifted(&self, source: &str) -> bool {
+    pub(crate) fn has_drifted(&self, source: &Name) -> bool {
         self.drifted.contains(source)
     }
 
@@ -134,7 +135,7 @@ mod tests {
 
     /// Returns the decisions for the same error twice in a row.
     fn twice(recovery: &mut Recovery, error: &Error, drifted: &[&str]) -> [Decision; 2] {
-        let drifted = || drifted.iter().map(ToString::to_string).collect();
+        let drifted = || drifted.iter().map(Name::from).collect();
         [(); 2].map(|()| recovery.decide(error, false, drifted))
     }
 
@@ -163,8 +164,8 @@ mod tests {
         };
 
         assert_eq!(twice(&mut recovery, &error, &[]), [Retry, Fail]);
-        assert!(recovery.has_drifted("a"));
-        assert!(!recovery.has_drifted("b"));
+        assert!(recovery.has_drifted(&"a".into()));
+        assert!(!recovery.has_drifted(&"b".into()));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, keep_widened};
 use maniac_model::source::{Commit, SourceTable, TableChange};
+use maniac_model::sql::Name;
 
 use super::alter::{self, Alteration};
 use super::planner::{AlteredTable, Planner};
@@ -52,7 +53,7 @@ impl Planner<'_> {
         self.end_evolutions_of_renamed(&changes);
         let successors = self.move_mappings(&changes, previous, commit.version)?;
         // Keeping the former tables makes the next change copy them all, so only a rename does it.
-        let has_renames = successors.iter().any(|(old, new)| old != new);
+        let has_renames = successors.iter().any(|(old, new)| !old.is_spelled(new));
         let tables_before_renames = has_renames.then(|| self.tables.clone());
 
         // A table that one commit drops and recreates has two changes. The drop must come first.
@@ -133,7 +134,7 @@ impl Planner<'_> {
         let mut created = Vec::new();
         for change in changes {
             match (&change.before, &change.after) {
-                (Some(name), None) => dropped.push(name.to_ascii_lowercase()),
+                (Some(name), None) => dropped.push(name),
                 (None, Some(table)) => created.push(table),
                 _ => {}
             }
@@ -144,9 +145,7 @@ impl Planner<'_> {
 
         let mut renames = self.facts.source_renames(from, at)?;
         renames.retain(|rename| match (&rename.before, &rename.after) {
-            (Some(name), Some(table)) => {
-                dropped.contains(&name.to_ascii_lowercase()) && created.contains(&table)
-            }
+            (Some(name), Some(table)) => dropped.contains(&name) && created.contains(&table),
             _ => false,
         });
         Ok(renames)
@@ -157,7 +156,7 @@ impl Planner<'_> {
         let Some(SourceTable { name, .. }) = &change.after else {
             return false;
         };
-        let Some(reason) = failed_mappings.get(&name.to_ascii_lowercase()) else {
+        let Some(reason) = failed_mappings.get(name) else {
             return false;
         };
         let version = self.before.version;
@@ -179,7 +178,7 @@ impl Planner<'_> {
             let Some(SourceTable { name, .. }) = after else {
                 continue;
             };
-            let has_new_name = before.as_ref() != Some(name);
+            let has_new_name = before.as_deref() != Some(name.as_str());
             if has_new_name && self.tables.names().is_free(name) && self.exists_in_target(name) {
                 self.tables.names().keep(name);
             }
@@ -190,7 +189,7 @@ impl Planner<'_> {
     fn exists_in_target(&self, name: &str) -> bool {
         let is_removed = |step: &SchemaStep| match step {
             SchemaStep::Table(Step::Drop { table } | Step::RenameTable { from: table, .. }) => {
-                table.eq_ignore_ascii_case(name)
+                table == name
             }
             _ => false,
         };
@@ -206,8 +205,7 @@ impl Planner<'_> {
         let mut redefinitions = Vec::new();
         let mut dropped = Vec::new();
         for change in changes {
-            let before = change.before.as_deref().map(str::to_ascii_lowercase);
-            let before = before.as_deref();
+            let before = change.before.as_ref();
             let former = before.and_then(|name| self.tables.take(name));
             let earlier = before.and_then(|name| self.altered.remove(name));
             let mut load = before.and_then(|name| self.loads.remove(name));
@@ -218,14 +216,14 @@ impl Planner<'_> {
                     Some(former) => self.drop_table(&former.name),
                     None => {}
                 }
-                dropped.extend(before.map(str::to_owned));
+                dropped.extend(before);
                 continue;
             };
             if former.is_none() && before.is_some_and(|name| self.before.mapper.is_stopped(name)) {
                 load = Some(ReloadReason::Restart);
             } else if former.is_none() {
                 // A migration rebuilds a table by dropping it and creating another with its name.
-                let is_rebuilt = dropped.contains(&source.name.to_ascii_lowercase());
+                let is_rebuilt = dropped.contains(&&source.name);
                 load = Some(if is_rebuilt {
                     ReloadReason::SchemaChange
                 } else {
@@ -284,8 +282,7 @@ impl Planner<'_> {
                 self.schema
                     .extend(steps.iter().cloned().map(SchemaStep::Table));
                 altered.steps.extend(steps);
-                self.altered
-                    .insert(table.source.to_ascii_lowercase(), altered);
+                self.altered.insert(table.source.clone(), altered);
                 self.tables.add(table);
                 return;
             }
@@ -297,7 +294,7 @@ impl Planner<'_> {
     }
 
     /// Returns true if the target can apply a step to `table`, whose name there is `stored_name`.
-    fn supports(&self, stored_name: &str, table: &MirrorTable, step: &Step) -> bool {
+    fn supports(&self, stored_name: &Name, table: &MirrorTable, step: &Step) -> bool {
         if !self.facts.can_alter(stored_name) {
             return false;
         }

@@ -4,6 +4,7 @@ use maniac_base::Version;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{History, MirrorTable, Step, Tables};
 use maniac_model::source::Commit;
+use maniac_model::sql::Name;
 use maniac_sink::netting::NetTable;
 use maniac_sink::upsert::Outcome;
 
@@ -37,7 +38,7 @@ pub(crate) enum SchemaStep {
     /// Alters or drops a table, together with its rejects.
     Table(Step),
     /// Lets the materialized views find a table under its new name in the mirror.
-    RenameInViews { from: String, to: String },
+    RenameInViews { from: Name, to: Name },
     /// Drops the translations of the source's views.
     DropSourceViews,
     /// Drops the tables of all materialized views, which must then be built again.

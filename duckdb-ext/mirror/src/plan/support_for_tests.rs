@@ -12,7 +12,7 @@ use maniac_model::schema::{
 use maniac_model::source::{
     Commit, RowChange, SourceColumn, SourceTable, TableChange, TableChanges, Value,
 };
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::netting::NetTable;
 use maniac_sink::state::StoredOptions;
 use maniac_sink::{MaintenanceSettings, Target};
@@ -81,13 +81,13 @@ fn add_part(commit: &mut Commit, part: &str) {
         let [before, after] =
             [before, after].map(|side| Some(side.trim()).filter(|side| !side.is_empty()));
         commit.schema.get_or_insert_default().push(TableChange {
-            before: before.map(str::to_owned),
+            before: before.map(Name::from),
             after: after.map(table),
         });
         return;
     }
     let (kind, name) = part.split_once(' ').unwrap();
-    let name = name.to_owned();
+    let name = Name::from(name);
     match kind {
         "rows" => commit.tables.push(TableChanges {
             table: name,
@@ -164,10 +164,10 @@ impl Facts for GivenFacts {
     ) -> Result<MirrorTable> {
         let mut table = unprojected(mapping, source, former);
         let words = mapping.expressions().flat_map(|(_, text)| text.split(' '));
-        let read: BTreeSet<String> = words.map(str::to_owned).collect();
+        let read: BTreeSet<Name> = words.map(Name::from).collect();
         let reserved = self.target.reserved_names();
         map_table(mapping, &mut table, &read, &reserved).map_err(|error| Error::Mapping {
-            table: source.name.clone(),
+            table: source.name.to_string(),
             key: error.key,
             message: error.message,
         })?;
@@ -184,7 +184,7 @@ impl Facts for GivenFacts {
         Ok(table)
     }
 
-    fn columns(&self, table: &str) -> Option<Vec<String>> {
+    fn columns(&self, table: &str) -> Option<Vec<Name>> {
         let table = self.existing.iter().find(|other| other.name == table)?;
         Some(
             table
@@ -195,7 +195,7 @@ impl Facts for GivenFacts {
         )
     }
 
-    fn can_alter(&self, _: &str) -> bool {
+    fn can_alter(&self, _: &Name) -> bool {
         self.can_alter
     }
 
@@ -305,7 +305,7 @@ impl TestMirror {
 
     /// Returns the names and types of the columns that a source table has in the mirror.
     pub(super) fn columns(&self, source: &str) -> String {
-        let table = &self.state.tables[self.state.tables.position(source).unwrap()];
+        let table = &self.state.tables[self.state.tables.position(&source.into()).unwrap()];
         let columns = table.output_columns().into_iter();
         let columns: Vec<String> = columns
             .map(|(name, data_type)| format!("{name} {data_type}"))

@@ -18,7 +18,7 @@ const HISTORY: &str = "history_table = 'h'";
 const RELOADS_T: &str = "drop t, load t (schema_change)";
 
 fn widen_n(mirror: &mut TestMirror) {
-    let index = mirror.state.tables.position("t").unwrap();
+    let index = mirror.state.tables.position(&"t".into()).unwrap();
     mirror.state.tables.table(index).columns[2].widen(ColumnType::Varchar);
 }
 
@@ -165,6 +165,7 @@ fn a_mapped_table_follows_its_output_columns() {
         ("columns = ['n']", "t > t(id, n INTEGER, c=?)", ""),
         ("exclude_columns = ['a']", "t > t(id, a, n INTEGER, c)", "add t.c"),
         ("rename = { a = 'z' }", "t > t(id, a, n INTEGER, c)", "add t.c"),
+        ("", "t > t(id, A, n INTEGER)", ""),
         ("sort_by = ['n']", "t > t(id, A, n INTEGER)", "rename t.a to A"),
         ("target = 'facts'", "t > v(id, a, n INTEGER, c)", "add facts.c"),
         // A column that is now excluded must leave the files too.
@@ -270,7 +271,7 @@ fn a_rebuilt_table_that_stops_keeps_its_old_rows() {
     mirror.errors.push(mapping_error("t"));
 
     assert_eq!(mirror.apply("t > & > t(id, a)"), "t is stopped");
-    assert_eq!(mirror.state.name_of("t").as_deref(), Some("t"));
+    assert_eq!(mirror.state.name_of(&"t".into()).as_deref(), Some("t"));
 }
 
 #[test]
@@ -397,7 +398,7 @@ fn a_resync_replaces_all_tables() {
 #[test]
 fn a_repair_reloads_only_the_drifted_tables() {
     let mut mirror = TestMirror::new(HISTORY);
-    let drift = Drift::from(["t".to_owned()]);
+    let drift = Drift::from(["t".into()]);
 
     let plan = mirror.planner().repair(&drift, &FailedMappings::new());
 

@@ -13,6 +13,7 @@ use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::OnMismatch;
 use maniac_model::source::{Coalesce, Commit, Commits, Extent};
+use maniac_model::sql::Name;
 use maniac_sink::copy_cost::{
     CopyCosts, MIN_ROWS_FOR_COPY, RESIZE_PERCENT, Size, Strategy, is_large, is_worth_joining,
 };
@@ -176,7 +177,7 @@ impl BatchReader {
         let commit = commits.next(&mut |at, table, extent| {
             let strategy = self.strategy(applier, at, table, extent);
             if strategy == Strategy::InPieces {
-                in_pieces.push(table.to_string());
+                in_pieces.push(table.into());
             }
             strategy == Strategy::Follow
         })?;
@@ -268,6 +269,7 @@ impl BatchReader {
         table: &str,
         extent: Extent,
     ) -> Strategy {
+        let table = &Name::from(table);
         let costs = &applier.sink().target().capabilities().costs;
         let mirrored = applier
             .state()
@@ -284,11 +286,7 @@ impl BatchReader {
             return Strategy::Follow;
         }
 
-        let estimate = self
-            .copy_costs
-            .tables
-            .entry(table.to_ascii_lowercase())
-            .or_default();
+        let estimate = self.copy_costs.tables.entry(table.clone()).or_default();
         // Once a table is to be copied, that holds for the rest of the batch.
         estimate.copied |= mirrored.is_none()
             && extent.bytes > MAX_IGNORED_BYTES
@@ -354,7 +352,7 @@ impl BatchReader {
             let estimate = self
                 .copy_costs
                 .tables
-                .entry(changes.table.to_ascii_lowercase())
+                .entry(changes.table.clone())
                 .or_default();
             estimate.rows += changes.rows.len() as u64;
         }

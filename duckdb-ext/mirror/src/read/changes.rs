@@ -57,7 +57,7 @@ pub(crate) fn changed_tables(commits: &[Commit]) -> Vec<ChangedTable> {
             Undecoded::InPieces => ChangedRows::InPieces,
             Undecoded::NullKey => ChangedRows::NullKey,
         };
-        let source = source.to_owned();
+        let source = source.into();
         changed.push(ChangedTable { source, rows });
     }
     changed

@@ -5,6 +5,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mapping, MirrorTable};
 use maniac_model::source::{Source, SourceTable, TableChange, now_ms};
+use maniac_model::sql::Name;
 use maniac_sink::netting::NetTable;
 use maniac_sink::{Sink, Target};
 
@@ -64,12 +65,12 @@ impl Facts for MirrorFacts<'_> {
         Ok(table)
     }
 
-    fn columns(&self, table: &str) -> Option<Vec<String>> {
+    fn columns(&self, table: &str) -> Option<Vec<Name>> {
         let columns = self.sink.target().columns(self.sink.session(), table)?;
         Some(columns.into_iter().map(|(name, _)| name).collect())
     }
 
-    fn can_alter(&self, table: &str) -> bool {
+    fn can_alter(&self, table: &Name) -> bool {
         self.sink.storage(table).can_alter
     }
 

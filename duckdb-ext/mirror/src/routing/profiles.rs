@@ -13,6 +13,7 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnProfile, ColumnType, MirrorTable};
 use maniac_model::source::{RowChange, Source};
+use maniac_model::sql::Name;
 use maniac_sqlite_format::Table;
 
 /// If more pages than this have changed, the tables are scanned again.
@@ -80,7 +81,7 @@ impl TableProfile {
 #[derive(Default)]
 pub(crate) struct Profiles {
     version: Version,
-    tables: HashMap<String, TableProfile>,
+    tables: HashMap<Name, TableProfile>,
 }
 
 impl Profiles {

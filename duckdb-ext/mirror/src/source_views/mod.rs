@@ -16,7 +16,7 @@ use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, MirrorTable, Selection};
 use maniac_model::source::Commit;
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{Name, Sql, literal, sql};
 use maniac_sink::{Connection, Operation, Sink, Target, repeat_aborted, state};
 use maniac_sqlite_format::Table;
 use maniac_translate::{Outcome, PLACEHOLDER_COLUMN, Untranslatable, placeholder};
@@ -35,7 +35,7 @@ const ALIAS_COMMENT_PREFIX: &str = "table of the mirror ";
 #[derive(Clone, Debug, PartialEq)]
 pub struct SourceView {
     /// The view's name. That of an alias includes its schema.
-    pub name: String,
+    pub name: Name,
     /// The view's definition.
     pub sql: String,
     /// The reason why the view is not available in the mirror.
@@ -44,8 +44,8 @@ pub struct SourceView {
 
 #[derive(Default)]
 pub(crate) struct SourceViews {
-    /// The name and the comment of each translated view, by its lower-case name.
-    created: BTreeMap<String, (String, String)>,
+    /// The comment of each translated view, by its name.
+    created: BTreeMap<Name, String>,
     /// The lower-case schema and the name of each alias.
     aliases: BTreeSet<(String, String)>,
     statuses: Vec<SourceView>,
@@ -65,19 +65,15 @@ impl SourceViews {
         let mut views = SourceViews::default();
         for row in rows.iter() {
             let mut row = Row::from(row.clone());
-            let schema: String = row.get()?;
-            let name: String = row.get()?;
+            let schema: Name = row.get()?;
+            let name: Name = row.get()?;
             let comment: String = row.get()?;
             if comment.strip_prefix(ALIAS_COMMENT_PREFIX) == Some(target.schema.as_str()) {
-                views
-                    .aliases
-                    .insert((schema.to_ascii_lowercase(), name.clone()));
+                views.aliases.insert((schema.folded(), name.into()));
             } else if let Some(sql) = comment.strip_prefix(COMMENT_PREFIX)
-                && schema.eq_ignore_ascii_case(&target.schema)
+                && schema == target.schema
             {
-                views
-                    .created
-                    .insert(name.to_ascii_lowercase(), (name.clone(), sql.to_owned()));
+                views.created.insert(name, sql.to_owned());
             }
         }
         Ok(views)
@@ -86,7 +82,7 @@ impl SourceViews {
     /// Returns the statements that drop all translated views and aliases.
     pub(crate) fn drop_statements(&self, target: &Target) -> Vec<Sql> {
         let mut statements = Vec::new();
-        for (name, _) in self.created.values() {
+        for name in self.created.keys() {
             statements.push(drop_statement(target, name));
         }
         for (schema, name) in &self.aliases {
@@ -127,13 +123,12 @@ impl SourceViews {
                 .is_ok()
         };
         for SourceView { name, .. } in self.statuses.iter().filter(|view| view.reason.is_some()) {
-            let key = name.to_ascii_lowercase();
             // A view that can be read but lacks the placeholder's column is no longer ours.
-            if self.created.contains_key(&key)
+            if self.created.contains_key(name)
                 && !binds(PLACEHOLDER_COLUMN, name)
                 && binds("1", name)
             {
-                self.created.remove(&key);
+                self.created.remove(name);
             }
         }
     }
@@ -149,9 +144,9 @@ impl SourceViews {
         let is_untranslated = self
             .statuses
             .iter()
-            .any(|view| view.name.eq_ignore_ascii_case(name) && view.reason.is_some());
+            .any(|view| view.name == name && view.reason.is_some());
         if is_untranslated {
-            self.drop_view(sink, state, &name.to_ascii_lowercase());
+            self.drop_view(sink, state, &name.into());
         }
     }
 
@@ -161,9 +156,9 @@ impl SourceViews {
         Connection {
             session, target, ..
         }: &Connection,
-        table: &str,
+        table: &Name,
     ) -> Result<()> {
-        if let Some((name, _)) = self.created.get(&table.to_ascii_lowercase()) {
+        if let Some((name, _)) = self.created.get_key_value(table) {
             session.run(&drop_statement(target, name))?;
         }
         Ok(())
@@ -178,7 +173,7 @@ impl SourceViews {
     ) -> Result<()> {
         self.release_replaced(connection);
         self.profiles = ViewProfiles::default();
-        for (name, _) in std::mem::take(&mut self.created).into_values() {
+        for name in std::mem::take(&mut self.created).into_keys() {
             session.run(&drop_statement(target, &name))?;
         }
         Ok(())
@@ -263,10 +258,7 @@ impl SourceViews {
                 view.reason = Some("the choice of tables leaves it out".into());
                 continue;
             }
-            let is_name_taken = state
-                .tables
-                .iter()
-                .any(|table| table.name.eq_ignore_ascii_case(&view.name));
+            let is_name_taken = state.tables.iter().any(|table| table.name == view.name);
             if is_name_taken {
                 view.reason = Some("a mapped table has its name".into());
                 continue;
@@ -289,11 +281,11 @@ impl SourceViews {
                     continue;
                 }
             }
-            current.insert(view.name.to_ascii_lowercase());
+            current.insert(view.name.clone());
         }
 
         // Drop the views that were not created or confirmed above.
-        let stale: Vec<String> = self
+        let stale: Vec<Name> = self
             .created
             .keys()
             .filter(|key| !current.contains(*key))
@@ -320,11 +312,11 @@ impl SourceViews {
         let Connection {
             session, target, ..
         } = sink.connection();
-        let key = name.to_ascii_lowercase();
+
         let qualified = target.table(name);
-        let existing = self.created.get(&key);
+        let existing = self.created.get(name);
         // Binding the view shows that it still exists, and still fits its tables.
-        if existing.is_some_and(|(_, existing_comment)| *existing_comment == comment)
+        if existing.is_some_and(|existing_comment| *existing_comment == comment)
             && session.bind(&sql!("FROM {qualified} LIMIT 0")).is_ok()
         {
             return Ok(());
@@ -341,20 +333,19 @@ impl SourceViews {
             literal(&format!("{COMMENT_PREFIX}{comment}"))
         ));
         commit_ddl(sink, state.version, &format!("view {name}"), &statements)?;
-        self.created.insert(key, (name.clone(), comment));
+        // An existing entry would keep the former spelling of the name.
+        self.created.remove(name);
+        self.created.insert(name.clone(), comment);
         Ok(())
     }
 
-    /// Drops a translated view or a placeholder by its lower-case name, unless it is not ours.
-    fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, key: &str) {
-        let Some((name, _)) = self.created.remove(key) else {
+    /// Drops a translated view or a placeholder, unless it is not ours.
+    fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, name: &Name) {
+        let Some((name, _)) = self.created.remove_entry(name) else {
             return;
         };
         // If a table has taken the view's name, the view has already been dropped.
-        let is_name_taken = state
-            .tables
-            .iter()
-            .any(|table| table.name.to_ascii_lowercase() == *key);
+        let is_name_taken = state.tables.iter().any(|table| table.name == name);
         if is_name_taken {
             return;
         }
@@ -410,7 +401,7 @@ impl SourceViews {
                     self.aliases.insert(alias.clone());
                 }
                 Err(error) => refused.push(SourceView {
-                    name,
+                    name: name.into(),
                     sql: sql.into(),
                     reason: Some(error.to_string()),
                 }),
@@ -444,11 +435,11 @@ fn unmapped_mirror_of(state: &MirrorState, definition: &Table) -> Outcome<Arc<Mi
 /// Returns the lower-case schema and the name of the alias that a mapping asks for. Returns `None`
 /// if the mapping names no schema other than the mirror's own.
 fn alias_of(target: &Target, mapping: &Mapping, name: &str) -> Option<(String, String)> {
-    let schema = mapping
-        .schema
-        .as_ref()
-        .filter(|schema| !schema.eq_ignore_ascii_case(&target.schema))?;
-    Some((schema.to_ascii_lowercase(), name.to_string()))
+    let schema = Name::from(mapping.schema.as_ref()?);
+    if schema == target.schema {
+        return None;
+    }
+    Some((schema.folded(), name.to_string()))
 }
 
 /// Returns the comment of an alias as a literal.

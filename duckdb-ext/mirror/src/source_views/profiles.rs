@@ -12,7 +12,7 @@ use maniac_base::{Backoff, Version};
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnProfile, MirrorTable, Representation};
 use maniac_model::source::{Commit, Source};
-use maniac_model::sql::{Sql, ident};
+use maniac_model::sql::{Name, Sql, ident};
 use maniac_sqlite_format::{Schema, Table};
 use maniac_translate::{ColumnFacts, Outcome, Readers, Untranslatable, relation_of, translate};
 
@@ -34,7 +34,7 @@ pub(crate) struct ViewInputs<'a> {
 pub(crate) struct ViewProfiles {
     version: Version,
     /// The profiles by the source table's name and the column's index.
-    columns: HashMap<(String, usize), ColumnProfile>,
+    columns: HashMap<(Name, usize), ColumnProfile>,
     /// Is scheduled when a value has left a column that mixes formats, which may have repaired it.
     rescan: Backoff,
 }
@@ -53,7 +53,7 @@ impl ViewProfiles {
                     if inputs.rejects.has(&table.name, &column.name) {
                         return Ok(ColumnFacts::HasRejects);
                     }
-                    if !is_ambiguous || !scanned.contains(&column.source.to_ascii_lowercase()) {
+                    if !is_ambiguous || !scanned.contains(&column.source.folded()) {
                         return Ok(ColumnFacts::Declared);
                     }
                     let representation = profiles

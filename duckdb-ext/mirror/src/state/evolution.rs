@@ -3,6 +3,7 @@
 use maniac_base::Version;
 use maniac_model::schema::Mapping;
 use maniac_model::source::now_ms;
+use maniac_model::sql::Name;
 use maniac_views::{OLD, SHADOW};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ pub struct Evolution {
     /// The suffix of the name of the shadow table, which is built to replace the live one.
     pub number: u64,
     /// The table's name in the source, or the view's name.
-    pub table: String,
+    pub table: Name,
     /// Whether `table` names a materialized view.
     pub is_view: bool,
     /// The mirror started this evolution itself, to replace a large overlay with a full copy.
@@ -45,13 +46,13 @@ pub enum Stage {
 
 impl Evolution {
     /// Returns the name of the new table before the swap, and of the old table after it.
-    pub(crate) fn shadow_name(&self) -> String {
+    pub(crate) fn shadow_name(&self) -> Name {
         let prefix = if self.exchanged.is_some() {
             OLD
         } else {
             SHADOW
         };
-        format!("{prefix}{}", self.number)
+        format!("{prefix}{}", self.number).into()
     }
 
     /// Returns the record after a swap. A second swap is a rollback.

@@ -10,6 +10,7 @@ use maniac_model::config::{mappings_from_text, mappings_to_text};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Lineage, Mapping, Mappings, Selection, Tables};
 use maniac_model::source::{SourceTable, TableChange};
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, Sink, Target, state};
 use maniac_views::{OLD, SHADOW};
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::evolution::{Evolution, Stage};
 
 /// Pairs of source table names: a table, and the table that succeeds it after a schema change.
-pub(crate) type Successors = Vec<(String, String)>;
+pub(crate) type Successors = Vec<(Name, Name)>;
 
 /// The mappings of a mirror and their state. Clones share them until one changes.
 #[derive(Clone, Default)]
@@ -28,7 +29,7 @@ pub(crate) struct Mapper(Arc<StoredMapper>);
 struct StoredMapper {
     #[serde(skip)]
     mappings: Mappings,
-    stopped: BTreeMap<String, StoppedTable>,
+    stopped: BTreeMap<Name, StoppedTable>,
     #[serde(skip)]
     evolutions: Vec<Evolution>,
     lineage: Lineage,
@@ -45,10 +46,10 @@ struct StoredMapper {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HistoryGap {
     /// The name of the history table.
-    pub history: String,
+    pub history: Name,
     /// The name that its table had in the source. An earlier release did not store it.
     #[serde(default)]
-    pub table: Option<String>,
+    pub table: Option<Name>,
     /// The last version that it has before the gap.
     pub after: u64,
     /// The first version that it has after the gap, or `None` while its table is stopped.
@@ -60,7 +61,7 @@ pub(crate) struct HistoryGap {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoppedTable {
     /// The name in the mirror, if the table exists there.
-    pub table: Option<String>,
+    pub table: Option<Name>,
     /// The explanation, which names the table.
     pub reason: String,
 }
@@ -196,7 +197,7 @@ impl Mapper {
         for column in stored.lineage.withheld(&table.name) {
             if !withheld_before.contains(column) {
                 tracing::error!(
-                    table = table.name,
+                    table = table.name.as_str(),
                     column,
                     "withholding a column; maniac_status has the reason"
                 );
@@ -298,13 +299,13 @@ impl Mapper {
         moves
     }
 
-    /// Returns the stopped tables by their lower-case source names.
-    pub(crate) fn stopped(&self) -> &BTreeMap<String, StoppedTable> {
+    /// Returns the stopped tables by their source names, which are stored in lower case.
+    pub(crate) fn stopped(&self) -> &BTreeMap<Name, StoppedTable> {
         &self.0.stopped
     }
 
-    pub(crate) fn is_stopped(&self, source: &str) -> bool {
-        !self.0.stopped.is_empty() && self.0.stopped.contains_key(&source.to_ascii_lowercase())
+    pub(crate) fn is_stopped(&self, source: &Name) -> bool {
+        self.0.stopped.contains_key(source)
     }
 
     /// Stops a table of `tables`, which have the rows of `version`: it keeps them, and receives no
@@ -313,7 +314,7 @@ impl Mapper {
         &mut self,
         tables: &mut Tables,
         version: Version,
-        [before, after]: [&str; 2],
+        [before, after]: [&Name; 2],
         reason: &str,
     ) {
         let stopped_name = self.take_stopped(before);
@@ -324,13 +325,13 @@ impl Mapper {
 
     /// Records that a source table has stopped. `table` is its name in the mirror, if it exists
     /// there.
-    pub(crate) fn set_stopped(&mut self, source: &str, table: Option<String>, reason: &str) {
+    pub(crate) fn set_stopped(&mut self, source: &Name, table: Option<Name>, reason: &str) {
         tracing::error!(
-            table = source,
+            table = source.as_str(),
             "stopping a table; maniac_status has the reason"
         );
         self.edit().stopped.insert(
-            source.to_ascii_lowercase(),
+            source.folded().into(),
             StoppedTable {
                 table,
                 reason: reason.to_string(),
@@ -339,14 +340,11 @@ impl Mapper {
     }
 
     /// Removes a table from the stopped ones. Returns its name in the mirror, if it has one.
-    pub(crate) fn take_stopped(&mut self, source: &str) -> Option<String> {
+    pub(crate) fn take_stopped(&mut self, source: &Name) -> Option<Name> {
         if !self.is_stopped(source) {
             return None;
         }
-        self.edit()
-            .stopped
-            .remove(&source.to_ascii_lowercase())?
-            .table
+        self.edit().stopped.remove(source)?.table
     }
 
     /// Keeps other tables from taking the names of stopped ones, which still exist in the mirror.
@@ -378,20 +376,21 @@ impl Mapper {
             return;
         }
         for (table, _) in self.mappings().clone().iter() {
+            let table = Name::from(table);
             // The history of a lost table has an open gap, or no more rows to miss.
             let is_lost = self
                 .lineage()
                 .lost(self.mappings())
-                .any(|lost| lost.eq_ignore_ascii_case(table));
+                .any(|lost| table == lost);
             if is_lost {
                 continue;
             }
-            let Some(history) = self.mappings().history_of(table) else {
+            let Some(history) = self.mappings().history_of(&table) else {
                 continue;
             };
             self.gaps_mut().push(HistoryGap {
                 history: history.name,
-                table: Some(table.to_owned()),
+                table: Some(table),
                 after: after.0,
                 until: Some(until.0),
             });
@@ -404,13 +403,14 @@ impl Mapper {
         let Some(history) = self.mappings().history_of(source) else {
             return;
         };
-        let is_open = |gap: &HistoryGap| gap.history == history.name && gap.until.is_none();
+        let is_open =
+            |gap: &HistoryGap| gap.history.is_spelled(&history.name) && gap.until.is_none();
         if self.gaps().iter().any(is_open) {
             return;
         }
         self.gaps_mut().push(HistoryGap {
             history: history.name,
-            table: Some(source.to_owned()),
+            table: Some(source.into()),
             after: after.0,
             until: None,
         });
@@ -419,7 +419,7 @@ impl Mapper {
     /// Records that a history continues at a version, or begins there if it `is_new`.
     pub(crate) fn close_gap(&mut self, history: &str, at: Version, is_new: bool) {
         let is_affected =
-            |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
+            |gap: &HistoryGap| gap.history.is_spelled(history) && (is_new || gap.until.is_none());
         if !self.gaps().iter().any(is_affected) {
             return;
         }
@@ -464,7 +464,7 @@ impl Mapper {
         self.0
             .evolutions
             .iter()
-            .find(|evolution| evolution.table.eq_ignore_ascii_case(table))
+            .find(|evolution| evolution.table == table)
             .cloned()
     }
 
@@ -487,7 +487,7 @@ impl Mapper {
 
         Evolution {
             number,
-            table: table.to_string(),
+            table: table.into(),
             is_view: false,
             is_copy: false,
             stage: Stage::Building,
@@ -500,7 +500,7 @@ impl Mapper {
     /// Replaces the evolution of a table or view in memory. See [`Mapper::write_evolutions`].
     pub(crate) fn set_evolution(&mut self, evolution: Evolution) {
         let evolutions = &mut self.edit().evolutions;
-        evolutions.retain(|other| !other.table.eq_ignore_ascii_case(&evolution.table));
+        evolutions.retain(|other| other.table != evolution.table);
         evolutions.push(evolution);
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod reloads;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Tables;
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, state};
 use maniac_views::MaterializedViews;
 
@@ -18,9 +19,9 @@ use crate::state::reloads::Reloads;
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlteredColumn {
     /// The table's name in the source.
-    pub table: String,
+    pub table: Name,
     /// The column's name in the source.
-    pub column: String,
+    pub column: Name,
     /// Distinguishes a rowid key from an ordinary column that is also called `_rowid_`.
     pub in_key: bool,
     /// The column's successive types, if it has been widened.
@@ -57,7 +58,7 @@ impl MirrorState {
             session, target, ..
         }: &Connection,
     ) -> Result<()> {
-        let sources: Vec<String> = self
+        let sources: Vec<Name> = self
             .tables
             .iter()
             .map(|table| table.source.clone())
@@ -94,15 +95,15 @@ impl MirrorState {
     }
 
     /// Returns the name in the mirror of a source table, which may have stopped.
-    pub(crate) fn name_of(&self, table: &str) -> Option<String> {
+    pub(crate) fn name_of(&self, table: &Name) -> Option<Name> {
         if let Some(index) = self.tables.position(table) {
             return Some(self.tables[index].name.clone());
         }
-        let stopped = self.mapper.stopped().get(&table.to_ascii_lowercase())?;
+        let stopped = self.mapper.stopped().get(table)?;
         stopped.table.clone()
     }
 
-    pub(crate) fn history_names(&self) -> Vec<String> {
+    pub(crate) fn history_names(&self) -> Vec<Name> {
         self.tables
             .iter()
             .filter_map(|table| table.history())
@@ -120,9 +121,8 @@ impl MirrorState {
                     || table
                         .output_columns()
                         .iter()
-                        .any(|(name, _)| *name == column.name);
-                let keeps_names = table.source.eq_ignore_ascii_case(&table.name)
-                    && column.source.eq_ignore_ascii_case(&column.name);
+                        .any(|(name, _)| name.is_spelled(&column.name));
+                let keeps_names = table.source == table.name && column.source == column.name;
                 let is_renamed = is_visible && !keeps_names;
                 // `narrower` lists the types that the column had before it was widened.
                 let is_widened = !column.narrower.is_empty();
@@ -163,26 +163,26 @@ mod tests {
         };
 
         let mut working = committed.clone();
-        assert_eq!(working.mapper.take_stopped("sales"), None);
+        assert_eq!(working.mapper.take_stopped(&"sales".into()), None);
         assert!(working.mapper.is_unchanged_since(&committed.mapper));
 
         working.mapper.stop(
             &mut working.tables,
             Version(1),
-            ["sales", "sales"],
+            [&"sales".into(), &"sales".into()],
             "a column is missing",
         );
         working.mapper.stop(
             &mut working.tables,
             Version(1),
-            ["SALES", "Orders"],
+            [&"SALES".into(), &"Orders".into()],
             "a column is missing",
         );
 
         assert!(working.tables.is_empty());
         assert!(!working.tables.names().is_free(&table.name));
-        assert_eq!(working.name_of("sales"), None);
-        assert_eq!(working.name_of("orders"), Some("Sales".into()));
+        assert_eq!(working.name_of(&"sales".into()), None);
+        assert_eq!(working.name_of(&"orders".into()).as_deref(), Some("Sales"));
         assert!(!working.mapper.is_unchanged_since(&committed.mapper));
         assert_eq!(committed.tables.len(), 1);
         assert!(committed.mapper.stopped().is_empty());

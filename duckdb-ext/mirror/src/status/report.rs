@@ -10,6 +10,7 @@ use maniac_base::{Kind, Version};
 use maniac_model::error::Error;
 use maniac_model::schema::{Lineage, Mappings};
 use maniac_model::source::now_ms;
+use maniac_model::sql::Name;
 use maniac_sink::{MaintenanceRequest, MaintenanceStep};
 use maniac_views::MaterializedView;
 
@@ -123,7 +124,7 @@ pub struct Report {
     /// Failures of mappings' expressions.
     pub failed: u64,
     /// The tables that receive no changes, by their lower-case names in the source.
-    pub stopped: BTreeMap<String, StoppedTable>,
+    pub stopped: BTreeMap<Name, StoppedTable>,
     /// The mappings by the names of their source tables.
     pub mappings: Mappings,
     /// The record of how mapped tables were renamed and altered.
@@ -282,7 +283,7 @@ impl Report {
         let warnings = self
             .warnings
             .iter()
-            .filter(|warning| table.is_none_or(|table| warning.table == table));
+            .filter(|warning| table.is_none_or(|table| warning.table.is_spelled(table)));
         warnings
             .map(|warning| warning.message.clone())
             .reduce(|all, message| all + "; " + &message)

@@ -1,6 +1,7 @@
 //! Describes where a mirror's values mean something other than their declarations suggest.
 
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, REJECTS_TABLE};
+use maniac_model::sql::Name;
 
 use crate::applier::Applier;
 use crate::state::mapper::HistoryGap;
@@ -9,9 +10,9 @@ use crate::state::mapper::HistoryGap;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Warning {
     /// The name of the mirrored table.
-    pub table: String,
+    pub table: Name,
     /// The table that a query would read, which differs from `table` for a history.
-    pub subject: String,
+    pub subject: Name,
     /// One or two sentences that name the table.
     pub message: String,
 }
@@ -22,8 +23,7 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     let lineage = applier.state().mapper.lineage();
     for (name, former) in lineage.renamed_exclusions(&applier.options().selection) {
         warnings.push(Warning {
-            table: name.clone(),
-            subject: name.clone(),
+            table: name.into(), subject: name.into(),
             message: format!(
                 "{name} is not mirrored, because it is {former} under a new name or has its columns, and \
                  exclude_tables has {former}. To mirror it, add '{name}' to tables (after '*' for all)"
@@ -78,7 +78,7 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
         {
             // A gap without an end belongs to a table that has stopped, which the status reports
             // anyway.
-            if history == name
+            if history.is_spelled(name)
                 && let Some(until) = until
             {
                 ranges.push(format!("{after} and {until}"));
@@ -92,7 +92,7 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
             warnings.push(warning(name, message));
         }
     }
-    warnings.sort_by(|one, other| one.table.cmp(&other.table));
+    warnings.sort_by(|one, other| one.table.as_str().cmp(&other.table));
     warnings
 }
 
@@ -103,7 +103,7 @@ fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<S
         table
             .output_columns()
             .iter()
-            .any(|(name, kind)| *name == column.name && *kind == "VARCHAR")
+            .any(|(name, kind)| name.is_spelled(&column.name) && *kind == "VARCHAR")
     };
 
     let mut facts = Vec::new();

@@ -15,7 +15,7 @@ use maniac_duckdb_host::sessions::{Lease, Sessions};
 use maniac_duckdb_host::{Row, Session, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{STATE_TABLE, TENANTS_TABLE};
-use maniac_model::sql::sql;
+use maniac_model::sql::{Name, sql};
 use maniac_sink::Target;
 use parking_lot::Mutex;
 
@@ -39,7 +39,7 @@ pub struct Listing {
 /// A database or lake that could not be listed.
 pub struct ListingFailure {
     /// The name under which it is attached.
-    pub database: String,
+    pub database: Name,
     /// The reason.
     pub error: Error,
 }
@@ -95,7 +95,7 @@ impl Directory {
         let mut native = self.native.lock();
         for mut row in rows.into_iter().map(Row::from) {
             let database: String = row.get()?;
-            let schema: String = row.get()?;
+            let schema: Name = row.get()?;
             native.add(&database, &schema);
         }
         native.listed.extend(files.into_iter().map(|file| file.oid));
@@ -123,7 +123,9 @@ impl Directory {
         let mut listing = Listing::default();
         let schemas = self.native.lock().schemas.clone();
         for database in &files {
-            let of_database = schemas.iter().filter(|(name, _)| *name == database.name);
+            let of_database = schemas
+                .iter()
+                .filter(|(name, _)| database.name.is_spelled(name));
             let names = of_database.map(|(_, schema)| schema.clone());
             listing.read(&session, database, names, &skip)?;
         }
@@ -213,7 +215,7 @@ impl Directory {
             // Locate the lake's catalog. The target names no schema, because all of them are
             // listed.
             None => {
-                Target::of_database_type(session, "ducklake", lake.name.clone(), String::new())?
+                Target::of_database_type(session, "ducklake", lake.name.clone(), Name::default())?
             }
         };
         self.lakes.lock().insert(lake.oid.clone(), target.clone());
@@ -234,13 +236,13 @@ impl Directory {
 }
 
 impl NativeSchemas {
-    fn add(&mut self, database: &str, schema: &str) {
+    fn add(&mut self, database: &str, schema: &Name) {
         let is_same = |(other_database, other_schema): &(String, String)| {
-            other_database == database && other_schema.eq_ignore_ascii_case(schema)
+            other_database == database && other_schema == schema
         };
         if !self.schemas.iter().any(is_same) {
             self.schemas
-                .insert((database.to_owned(), schema.to_owned()));
+                .insert((database.to_owned(), schema.to_string()));
         }
     }
 }

@@ -4,7 +4,7 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session, table_exists};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
-use maniac_model::sql::sql;
+use maniac_model::sql::{Name, sql};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::{DATABASE_TYPES, Target};
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 #[derive(Clone, Debug)]
 pub struct Database {
     /// The name under which it is attached.
-    pub name: String,
+    pub name: Name,
     /// Distinguishes it from a database that was attached under this name before.
     pub(super) oid: String,
     /// Its type in `duckdb_databases()`.
@@ -84,7 +84,7 @@ pub struct StoredMirror {
     /// The database or lake.
     pub database: Database,
     /// The schema, which is the mirror's name.
-    pub name: String,
+    pub name: Name,
     /// The state row, or the reason why it is unreadable.
     pub state: Result<StateRow>,
 }
@@ -98,7 +98,7 @@ impl StoredMirror {
         let state = state::read(session, &database.schema(name));
         Some(StoredMirror {
             database: database.clone(),
-            name: name.to_owned(),
+            name: name.into(),
             state,
         })
     }

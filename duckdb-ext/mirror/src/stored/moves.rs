@@ -29,7 +29,7 @@ pub fn mark_moved_mirrors(session: &Lease, target: &Target, generation: u32) -> 
         if !needs_mark(&stored.database, &attachment, generation) {
             continue;
         }
-        attachment.moved_to = Some(target.catalog.clone());
+        attachment.moved_to = Some(target.catalog.to_string());
         let old = stored.database.schema(&stored.name);
         let write = || {
             session.with_lakes_paused(|session| state::write_attachment(session, &old, &attachment))
@@ -50,7 +50,7 @@ pub fn mark_moved_sets(session: &Lease, target: &Target, generation: u32) -> Res
             continue;
         };
         if needs_mark(&database, &stored.definition.attachment, generation) {
-            stored.definition.attachment.moved_to = Some(target.catalog.clone());
+            stored.definition.attachment.moved_to = Some(target.catalog.to_string());
             let old = database.schema(&stored.name);
             commit_mark(session, &old, || {
                 write_tenants(session, &old, &stored.definition)
@@ -76,7 +76,7 @@ fn commit_mark(session: &Lease, old: &Target, write: impl Fn() -> Result<()>) ->
         // `SnapshotTaken` means that another writer has committed first, in the last attempt too.
         Err(error) if error.database_cause() == Some(&DatabaseCause::SnapshotTaken) => {
             tracing::warn!(
-                lake = old.catalog,
+                lake = old.catalog.as_str(),
                 "another writer of the lake has kept the move from being recorded there: drop the old schema"
             );
             Ok(())

@@ -6,7 +6,7 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_model::config::TenantDefinition;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::TENANTS_TABLE;
-use maniac_model::sql::{literal, sql};
+use maniac_model::sql::{Name, literal, sql};
 use maniac_sink::{SchemaPin, Target, state};
 use parking_lot::Mutex;
 
@@ -17,7 +17,7 @@ pub struct StoredTenants {
     /// The database or lake.
     pub database: Database,
     /// The schema, which is the set's name.
-    pub name: String,
+    pub name: Name,
     /// The pattern and the options.
     pub definition: TenantDefinition,
 }
@@ -42,7 +42,7 @@ impl StoredTenants {
         })?;
         Ok(Some(StoredTenants {
             database: database.clone(),
-            name: name.to_owned(),
+            name: name.into(),
             definition,
         }))
     }

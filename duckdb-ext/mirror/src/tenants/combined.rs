@@ -8,7 +8,7 @@ use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::{Lease, Sessions};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Names, STATE_TABLE};
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 use maniac_sink::{SchemaPin, Target, state};
 use parking_lot::Mutex;
 
@@ -28,8 +28,8 @@ pub(crate) struct Member {
     /// Differs from its earlier value if the tenant's tables or columns may have changed.
     pub revision: (u64, u64),
     pub applied: Version,
-    /// The lower-case names of its stopped tables.
-    pub stopped_tables: Vec<String>,
+    /// The names of its stopped tables.
+    pub stopped_tables: Vec<Name>,
 }
 
 /// A member's tables, as they were read.
@@ -41,12 +41,12 @@ struct MemberTables {
 
 /// One table of one tenant.
 struct TenantTable {
-    name: String,
+    name: Name,
     /// The names and types.
-    columns: Vec<(String, String)>,
+    columns: Vec<(Name, String)>,
     /// The columns with neither a declared type nor a value. They must not turn the numbers of
     /// other tenants into texts.
-    blank: Vec<String>,
+    blank: Vec<Name>,
 }
 
 /// The views that show each table of all tenants of a set together. There is one for each table
@@ -61,8 +61,8 @@ pub struct CombinedViews {
     watched: BTreeSet<String>,
     /// The tenants whose rows a query must not expect.
     failed: BTreeSet<String>,
-    /// The query of each existing view, by its lower-case name. It is empty if it is unknown.
-    views: BTreeMap<String, String>,
+    /// The query of each existing view, by its name. It is empty if it is unknown.
+    views: BTreeMap<Name, String>,
     is_stale: bool,
 }
 
@@ -81,7 +81,7 @@ impl CombinedViews {
         })?;
         let views = names
             .into_iter()
-            .map(|name| (name.to_ascii_lowercase(), String::new()));
+            .map(|name| (Name::from(name), String::new()));
         let sessions = Arc::downgrade(sessions);
         Ok(CombinedViews {
             sessions,
@@ -191,7 +191,7 @@ impl CombinedViews {
         self.watched = watched;
 
         // Drop the obsolete views, and replace those whose queries differ.
-        let obsolete: Vec<String> = self
+        let obsolete: Vec<Name> = self
             .views
             .keys()
             .filter(|key| !queries.contains_key(*key))
@@ -204,26 +204,24 @@ impl CombinedViews {
                 Ok(())
             }));
         }
-        for (key, (name, query)) in &queries {
+        for (name, query) in &queries {
             let is_current = self
                 .views
-                .get(key)
+                .get(name)
                 .is_some_and(|existing| existing == query.as_str());
             if !is_current {
-                outcomes.push(with_duckdb(&mut || {
-                    self.replace(&session, key, name, query)
-                }));
+                outcomes.push(with_duckdb(&mut || self.replace(&session, name, query)));
             }
         }
         self.is_stale = outcomes.iter().any(Result::is_err);
         outcomes.into_iter().collect()
     }
 
-    /// Creates or replaces one view. `key` is its name in lower case.
-    fn replace(&mut self, session: &Lease, key: &str, name: &str, query: &Sql) -> Result<()> {
+    /// Creates or replaces one view.
+    fn replace(&mut self, session: &Lease, name: &Name, query: &Sql) -> Result<()> {
         let view = self.target.table(name);
         // Replace only a view of our own. If a user has one with this name, CREATE fails.
-        let replace = if self.views.contains_key(key) {
+        let replace = if self.views.contains_key(name) {
             "OR REPLACE"
         } else {
             ""
@@ -245,33 +243,25 @@ impl CombinedViews {
             )
         };
         created.map_err(with_view_name)?;
-        self.views.insert(key.to_owned(), query.as_str().to_owned());
+        self.views.insert(name.clone(), query.as_str().to_owned());
         Ok(())
     }
 
-    /// Returns the name and the query of each view, by its lower-case name.
-    fn queries(
-        &self,
-        members: &[Member],
-        watched: &mut BTreeSet<String>,
-    ) -> BTreeMap<String, (String, Sql)> {
-        let mut inputs: BTreeMap<String, Vec<(&Member, &TenantTable)>> = BTreeMap::new();
+    /// Returns the query of each view, by its name.
+    fn queries(&self, members: &[Member], watched: &mut BTreeSet<String>) -> BTreeMap<Name, Sql> {
+        let mut inputs: BTreeMap<&Name, Vec<(&Member, &TenantTable)>> = BTreeMap::new();
         for member in members {
             // The member's tables could not be read.
             let Some(cached) = self.members.get(&member.tenant) else {
                 continue;
             };
             for table in &cached.tables {
-                inputs
-                    .entry(table.name.to_ascii_lowercase())
-                    .or_default()
-                    .push((member, table));
+                inputs.entry(&table.name).or_default().push((member, table));
             }
         }
 
         let mut queries = BTreeMap::new();
-        for (key, inputs) in inputs {
-            let (_, first_table) = inputs[0];
+        for (name, inputs) in inputs {
             // A failed tenant, or one whose table has stopped, gets an input that fails each query
             // whose filter does not exclude that tenant.
             let failed = self
@@ -280,10 +270,10 @@ impl CombinedViews {
                 .map(|tenant| refusal(tenant, "maniac_attach_all attaches it again"));
             let stopped = members
                 .iter()
-                .filter(|member| member.stopped_tables.contains(&key))
+                .filter(|member| member.stopped_tables.contains(name))
                 .map(|member| refusal(&member.tenant, "how to restart its stopped table"));
             let query = self.union(&inputs, failed.chain(stopped).collect(), watched);
-            queries.insert(key, (first_table.name.clone(), query));
+            queries.insert(name.clone(), query);
         }
         queries
     }
@@ -298,11 +288,11 @@ impl CombinedViews {
         watched: &mut BTreeSet<String>,
     ) -> Sql {
         // Choose the type of each column, from how many tenants have each type.
-        let mut types = BTreeMap::<String, BTreeMap<&str, usize>>::new();
+        let mut types = BTreeMap::<&Name, BTreeMap<&str, usize>>::new();
         let mut names = Names::default();
         for (_, table) in inputs {
             for (name, data_type) in &table.columns {
-                let counts = types.entry(name.to_ascii_lowercase()).or_default();
+                let counts = types.entry(name).or_default();
                 if !table.blank.contains(name) {
                     *counts.entry(data_type).or_default() += 1;
                 }
@@ -328,7 +318,7 @@ impl CombinedViews {
             let mut casts = Vec::new();
             for (name, data_type) in &table.columns {
                 // The column is blank for all tenants, so it needs no cast.
-                let Some(common) = &types[&name.to_ascii_lowercase()] else {
+                let Some(common) = &types[name] else {
                     continue;
                 };
                 if common == data_type {
@@ -348,10 +338,7 @@ impl CombinedViews {
                     casts.iter().joined(", ")
                 );
             }
-            let has_tenant_column = table
-                .columns
-                .iter()
-                .any(|(name, _)| name.eq_ignore_ascii_case(TENANT_COLUMN));
+            let has_tenant_column = table.columns.iter().any(|(name, _)| name == TENANT_COLUMN);
             if has_tenant_column {
                 rows = sql!("(SELECT * RENAME ({TENANT_COLUMN} AS {renamed}) FROM {rows})");
             }
@@ -374,7 +361,7 @@ impl CombinedViews {
             .iter()
             .filter(|(_, common)| common.as_ref().is_some_and(|common| common != "VARCHAR"));
         let typed = typed
-            .map(|(name, _)| name.as_str())
+            .map(|(name, _)| *name)
             .filter(|name| *name != TENANT_COLUMN);
         refusing_text(
             selects.iter().joined(" UNION ALL BY NAME "),
@@ -405,7 +392,7 @@ fn refusal(tenant: &str, advice: &str) -> Sql {
 
 /// Makes a union fail if a tenant has turned one of these columns into VARCHAR, until the view has
 /// been replaced. DuckDB decides that when it binds a query. A pattern survives dropped columns.
-fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
+fn refusing_text(union: Sql, columns: &[&Name]) -> Sql {
     if columns.is_empty() {
         return union;
     }
@@ -413,7 +400,7 @@ fn refusing_text(union: Sql, columns: &[&str]) -> Sql {
     let quoted = Vec::from_iter(
         columns
             .iter()
-            .map(|name| format!(r"\Q{}\E", name.replace(r"\E", r"\E\\E\Q"))),
+            .map(|name| format!(r"\Q{}\E", name.folded().replace(r"\E", r"\E\\E\Q"))),
     );
     let pattern = format!("(?i)^(?:{})$", quoted.join("|"));
     let message = "a tenant's column is changing its type: run the query again";
@@ -480,7 +467,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<TenantTable>> {
         return Ok(Vec::new());
     }
     let tables = state::read_tables(session, target)?;
-    let mut names: BTreeSet<String> = tables.iter().map(|table| table.name.clone()).collect();
+    let mut names: BTreeSet<Name> = tables.iter().map(|table| table.name.clone()).collect();
     let mapper = Mapper::read(session, target)?.unwrap_or_default();
     names.extend(
         mapper
@@ -489,7 +476,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<TenantTable>> {
             .filter_map(|stopped| stopped.table.clone()),
     );
 
-    let describe = |name: String| {
+    let describe = |name: Name| {
         let columns = target.describe(session, &name)?;
         let mut blank = Vec::new();
         for column in tables
@@ -519,7 +506,7 @@ fn read_tables(session: &Session, target: &Target) -> Result<Vec<TenantTable>> {
     };
     // `exists` finds only tables, so a view is tested by binding a query.
     let is_readable =
-        |name: &String| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
+        |name: &Name| exists(name) || session.bind(&sql!("FROM {}", target.table(name))).is_ok();
     names
         .into_iter()
         .filter(is_readable)

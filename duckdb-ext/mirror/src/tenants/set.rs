@@ -12,6 +12,7 @@ use maniac_duckdb_host::{CatalogCache, busy};
 use maniac_model::config::TenantDefinition;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::TenantAddress;
+use maniac_model::sql::Name;
 use maniac_sink::Target;
 use parking_lot::{Condvar, Mutex};
 
@@ -78,7 +79,7 @@ pub struct Tenant {
     /// The tenant's name and source.
     pub address: TenantAddress,
     /// The name of its mirror and its schema.
-    pub mirror_name: String,
+    pub mirror_name: Name,
     /// Its mirror, or the reason why it has none.
     pub mirror: TenantMirror,
     /// Differs for each attempt to attach a tenant of the set.
@@ -282,7 +283,7 @@ impl TenantSet {
         for (name, address) in listed {
             let tenant = Tenant {
                 address,
-                mirror_name: format!("{}__{name}", self.name()),
+                mirror_name: format!("{}__{name}", self.name()).into(),
                 mirror: TenantMirror::Pending,
                 attempt: 0,
                 retry: Backoff::default(),
@@ -367,7 +368,7 @@ impl TenantSet {
         let find = || {
             self.tenants()
                 .into_iter()
-                .find(|tenant| tenant.mirror_name.eq_ignore_ascii_case(mirror_name))
+                .find(|tenant| tenant.mirror_name == mirror_name)
         };
         // Do not wait for a scan unless this set has the tenant. The scan may remove the tenant, so
         // look for it again afterwards.
@@ -413,7 +414,7 @@ impl TenantSet {
                 if !matches!(tenant.mirror, TenantMirror::Failed(..)) {
                     tracing::error!(
                         reason = error.without_values(),
-                        mirror = tenant.mirror_name,
+                        mirror = tenant.mirror_name.as_str(),
                         "cannot attach a tenant"
                     );
                 }
@@ -430,8 +431,9 @@ impl TenantSet {
     /// Fails if an attached tenant's name differs only in case, because schemas ignore case.
     fn check_name(&self, name: &str) -> Result<()> {
         let inner = self.inner.lock();
+        let schema_suffix = Name::from(name);
         let is_rival = |(other, tenant): &(&String, &Tenant)| {
-            other.eq_ignore_ascii_case(name)
+            schema_suffix == **other
                 && *other != name
                 && matches!(tenant.mirror, TenantMirror::Attached(_))
         };

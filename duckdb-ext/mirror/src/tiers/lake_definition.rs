@@ -9,6 +9,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::BACKUP_TABLE;
+use maniac_model::sql::Name;
 use maniac_sink::{Connection, Target, state};
 use maniac_views::Functions;
 
@@ -205,7 +206,7 @@ fn write_changes(
 /// Fails if the copy of a history would replace one of the lake's own tables.
 fn check_name_is_free(cx: &Context, history: &str) -> Result<()> {
     let mut tables = cx.state.tables.iter();
-    match tables.find(|table| table.name.eq_ignore_ascii_case(history)) {
+    match tables.find(|table| table.name == history) {
         None => Ok(()),
         Some(table) => Err(Error::input(format!(
             "the history {history} cannot be stored in {}, where the table {} has its name: give one of them \
@@ -221,7 +222,7 @@ pub(crate) fn table_names(
     Connection {
         session, target, ..
     }: &Connection,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Name>> {
     let Some(definition) = Definition::of_tiers(session, target)? else {
         return Ok(Vec::new());
     };

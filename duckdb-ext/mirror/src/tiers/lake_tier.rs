@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_model::error::Result;
+use maniac_model::sql::Name;
 use maniac_sink::tiered::{LakeInventory, LakeTable, StoredDefinition, TierLink};
 use maniac_sink::{CatalogFiles, Connection, Target, snapshot_at_version};
 
@@ -73,7 +74,7 @@ impl LakeTier {
 
         // Describe each table. It keeps its old ranges and its counters from the last inventory.
         let last = link.inventory();
-        let mut tables: HashMap<String, LakeTable> = HashMap::new();
+        let mut tables: HashMap<Name, LakeTable> = HashMap::new();
         for table in applier.state().tables.iter() {
             let last = last.as_ref().and_then(|last| last.table(&table.source));
             let (old, mut sums) = last
@@ -94,7 +95,7 @@ impl LakeTier {
                 old,
                 written: sums,
             };
-            tables.insert(table.source.to_ascii_lowercase(), lake);
+            tables.insert(table.source.clone(), lake);
         }
 
         // A user's call evaluates the tiering rules without the planner's cached ranges, and a

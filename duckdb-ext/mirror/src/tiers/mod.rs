@@ -10,6 +10,7 @@ pub(crate) mod planner;
 
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
+use maniac_model::sql::Name;
 use maniac_sink::downcast_mut;
 use maniac_sink::tiered::TieredSink;
 
@@ -54,7 +55,7 @@ pub(crate) fn make_tier_move(applier: &mut Applier) -> Result<()> {
 /// Returns the hot tier's tables. A table that also reads the lake comes with the names of its hot
 /// part and its delta. The hot part has the rows that stay in native tables, and the delta the
 /// changes to the rows in the lake.
-pub fn native_parts(applier: &Applier) -> Vec<(MirrorTable, Option<[String; 2]>)> {
+pub fn native_parts(applier: &Applier) -> Vec<(MirrorTable, Option<[Name; 2]>)> {
     let parts = |table: &MirrorTable| applier.hot_tier()?.native_parts(&table.name);
     applier
         .state()

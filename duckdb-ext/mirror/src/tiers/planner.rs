@@ -11,7 +11,7 @@ use maniac_model::config::{TierRules, WarmUpRule};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Tables;
 use maniac_model::source::{Source, now_ms};
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{Name, Sql, literal, sql};
 use maniac_sink::tiered::{DataFile, LakeTable, TierLink, TieringKey, time_column, time_in};
 use maniac_sink::{Connection, Ranges, Target};
 
@@ -24,7 +24,7 @@ const WARM_UP_CACHE_MS: i64 = 60 * 60 * 1000;
 #[derive(Default)]
 pub(crate) struct TierPlanner {
     /// For each table, the ranges of its active warm-up rule and the time when they were computed.
-    warm_ranges: HashMap<String, (Ranges, i64)>,
+    warm_ranges: HashMap<Name, (Ranges, i64)>,
 }
 
 impl TierPlanner {
@@ -35,7 +35,7 @@ impl TierPlanner {
         connection: &Connection,
         source: &dyn Source,
         link: &TierLink,
-        tables: &mut HashMap<String, LakeTable>,
+        tables: &mut HashMap<Name, LakeTable>,
     ) -> Result<()> {
         let mut outcome = Ok(());
         for lake in tables.values_mut() {
@@ -190,7 +190,7 @@ pub(crate) fn check_rules(
     target: &Target,
     tables: &Tables,
 ) -> Result<()> {
-    let names = Vec::from_iter(tables.iter().map(|table| table.name.as_str()));
+    let names = Vec::from_iter(tables.iter().map(|table| &table.name));
     check_table_names(rules, &names)?;
     for table in tables.iter() {
         let name = &table.name;
@@ -214,7 +214,7 @@ pub(crate) fn check_rules(
 ///
 /// # Errors
 /// Returns an input error that names the option and the table.
-pub fn check_table_names(rules: &TierRules, tables: &[&str]) -> Result<()> {
+pub fn check_table_names(rules: &TierRules, tables: &[&Name]) -> Result<()> {
     let aged = rules
         .age_column
         .0
@@ -222,20 +222,20 @@ pub fn check_table_names(rules: &TierRules, tables: &[&str]) -> Result<()> {
         .map(|(table, _)| ("age_column", table));
     let kept = rules.warm_up.0.iter().map(|(table, _)| ("keep_hot", table));
     for (option, table) in aged.chain(kept) {
-        if !tables.iter().any(|name| name.eq_ignore_ascii_case(table)) {
+        if !tables.iter().any(|name| *name == table) {
             return Err(Error::input(format!(
                 "{option}: the mirror has no table {table}, only {}. The mirror remembers this \
                  option, so give another value, or {option} := NULL",
-                tables.join(", ")
+                Name::join(tables.iter().copied(), ", ")
             )));
         }
     }
     Ok(())
 }
 
-fn warm_up_rule<'r>(rules: &'r TierRules, table: &str) -> Option<&'r WarmUpRule> {
+fn warm_up_rule<'r>(rules: &'r TierRules, table: &Name) -> Option<&'r WarmUpRule> {
     let mut rules = rules.warm_up.0.iter();
-    let (_, rule) = rules.find(|(name, _)| name.eq_ignore_ascii_case(table))?;
+    let (_, rule) = rules.find(|(name, _)| name == table)?;
     Some(rule)
 }
 

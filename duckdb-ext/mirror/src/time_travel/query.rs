@@ -10,7 +10,7 @@ use maniac_duckdb_host::sessions::Sessions;
 use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;
-use maniac_model::sql::sql;
+use maniac_model::sql::{Name, sql};
 use maniac_views::MaterializedView;
 use maniac_views::references::{Reference, references, replace};
 
@@ -127,7 +127,7 @@ impl PastQuery {
             for reference in &references {
                 let is_referenced = |view: &&MaterializedView| {
                     self.name_of(reference)
-                        .is_some_and(|name| view.name.eq_ignore_ascii_case(name))
+                        .is_some_and(|name| view.name == *name)
                 };
                 let Some(view) = views.iter().find(is_referenced) else {
                     continue;
@@ -146,14 +146,14 @@ impl PastQuery {
     }
 
     /// Returns the referenced name, unless it is qualified by a schema that is not the mirror's.
-    fn name_of<'r>(&self, reference: &'r Reference) -> Option<&'r str> {
+    fn name_of<'r>(&self, reference: &'r Reference) -> Option<&'r Name> {
         let target = &self.mirror.target;
-        let may_be = |named: &str, ours: &str| named.is_empty() || named.eq_ignore_ascii_case(ours);
+        let may_be = |named: &Name, ours: &Name| named.is_empty() || named == ours;
         let is_ours = may_be(&reference.catalog, &target.catalog)
             && may_be(&reference.schema, &target.schema);
         // `lake.orders` is short for `lake.main.orders`.
         let is_short = reference.catalog.is_empty()
-            && target.schema == "main"
+            && target.schema.is_spelled("main")
             && may_be(&reference.schema, &target.catalog);
         // A mapping can also expose its table in another schema.
         let is_alias = |(source, mapping): (&str, &Mapping)| {
@@ -161,10 +161,8 @@ impl PastQuery {
             let is_in_schema = mapping
                 .schema
                 .as_ref()
-                .is_some_and(|schema| schema.eq_ignore_ascii_case(&reference.schema));
-            is_in_schema
-                && may_be(&reference.catalog, &target.catalog)
-                && name.eq_ignore_ascii_case(&reference.table)
+                .is_some_and(|schema| *schema == reference.schema);
+            is_in_schema && may_be(&reference.catalog, &target.catalog) && reference.table == name
         };
         (is_ours || is_short || self.mirror.report().mappings.iter().any(is_alias))
             .then_some(&reference.table)

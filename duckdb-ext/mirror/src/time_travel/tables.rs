@@ -10,7 +10,7 @@ use maniac_model::schema::{
     History, Mapping, MirrorTable, Names, OnMismatch, Tables, keep_widened,
 };
 use maniac_model::source::Source;
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 use maniac_sink::{Target, state};
 use parking_lot::Mutex;
 
@@ -26,8 +26,8 @@ pub(crate) struct PastTables {
     pub at: Version,
     on_mismatch: OnMismatch,
     tables: Tables,
-    /// The lower-case names of the mirror's current tables and views.
-    present: HashSet<String>,
+    /// The names of the mirror's current tables and views.
+    present: HashSet<Name>,
     /// The mirror's histories, each with its current table.
     histories: Vec<(History, Arc<MirrorTable>)>,
     applied: Version,
@@ -93,10 +93,7 @@ impl PastTables {
             };
             // If both names existed then, they were two tables, and the mapping belongs to the
             // other one.
-            if chosen
-                .iter()
-                .any(|other| other.name.eq_ignore_ascii_case(name))
-            {
+            if chosen.iter().any(|other| other.name == name) {
                 continue;
             }
             if let Some(mapping) = report.mappings.get(name).cloned() {
@@ -166,11 +163,7 @@ impl PastTables {
             .mappings
             .iter()
             .map(|(source, mapping)| mapping.target.as_deref().unwrap_or(source));
-        let present = present
-            .map(String::as_str)
-            .chain(mapped)
-            .map(str::to_ascii_lowercase)
-            .collect();
+        let present = present.cloned().chain(mapped.map(Name::from)).collect();
         let with_history = |table: &Arc<MirrorTable>| {
             Some((
                 report.mappings.get(&table.source)?.history().ok()??,
@@ -193,17 +186,14 @@ impl PastTables {
     }
 
     /// Returns true if the mirror currently has a table or view with this name.
-    pub(crate) fn is_present(&self, name: &str) -> bool {
-        self.present.contains(&name.to_ascii_lowercase())
+    pub(crate) fn is_present(&self, name: &Name) -> bool {
+        self.present.contains(name)
     }
 
     /// Finds a table by its name in the mirror, or else by a source name that no history has.
     pub(crate) fn table(&self, name: &str) -> Option<Arc<PastTable>> {
-        let named = |of: fn(&MirrorTable) -> &str| {
-            self.tables
-                .iter()
-                .find(|table| of(table).eq_ignore_ascii_case(name))
-        };
+        let named =
+            |of: fn(&MirrorTable) -> &Name| self.tables.iter().find(|table| of(table) == name);
         let table = match named(|table| &table.name) {
             Some(table) => table,
             None if self.history_named(name).is_some() => return None,
@@ -223,7 +213,7 @@ impl PastTables {
     fn history_named(&self, name: &str) -> Option<&(History, Arc<MirrorTable>)> {
         self.histories
             .iter()
-            .find(|(history, _)| history.name.eq_ignore_ascii_case(name))
+            .find(|(history, _)| history.name == name)
     }
 
     /// Returns a FROM clause for the history with this name, if there is one.

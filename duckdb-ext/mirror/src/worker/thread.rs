@@ -40,8 +40,8 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(10);
 fn span(mirror: &Mirror) -> tracing::Span {
     tracing::error_span!(
         "mirror",
-        mirror = mirror.name,
-        database = mirror.target.catalog
+        mirror = mirror.name.as_str(),
+        database = mirror.target.catalog.as_str()
     )
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::mapping::{Mapping, MappingError};
-use crate::sql::{Joined, Sql, ident, sql};
+use crate::sql::{Joined, Name, Sql, ident, sql};
 
 /// How a mapped table is stored. Its terms refer to the output columns by position.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -34,7 +34,7 @@ impl Layout {
     ///
     /// # Errors
     /// Fails if a term is malformed, or names a column that is not among `names`.
-    pub fn of(mapping: &Mapping, names: &[&str]) -> Result<Layout, MappingError> {
+    pub fn of(mapping: &Mapping, names: &[&Name]) -> Result<Layout, MappingError> {
         let mut layout = Layout::default();
         for text in &mapping.partition_by {
             let term = partition(text.trim(), names)
@@ -67,7 +67,7 @@ impl Layout {
     /// # Errors
     /// Fails if a time transform is applied to a column of another type, which DuckLake would
     /// report only when it writes a file. Also fails if DuckDB cannot index an indexed column.
-    pub fn check_types(&self, outputs: &[(&str, Sql)]) -> Result<(), MappingError> {
+    pub fn check_types(&self, outputs: &[(&Name, Sql)]) -> Result<(), MappingError> {
         for Term { before, column, .. } in &self.partitions {
             let (name, data_type) = &outputs[*column];
             let is_time = ["DATE", "TIMESTAMP"]
@@ -109,8 +109,8 @@ impl Term {
 ///
 /// # Errors
 /// Fails if a term is neither a column nor a transform that suits its column.
-pub fn partition_keys(terms: &[String], columns: &[(&str, Sql)]) -> Result<Sql, MappingError> {
-    let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
+pub fn partition_keys(terms: &[String], columns: &[(&Name, Sql)]) -> Result<Sql, MappingError> {
+    let names: Vec<&Name> = columns.iter().map(|(name, _)| *name).collect();
     let layout = Layout::of(
         &Mapping {
             partition_by: terms.to_vec(),
@@ -132,7 +132,7 @@ pub(crate) fn listed(terms: &[Term], name: impl Fn(usize) -> Sql) -> Sql {
 
 /// Parses a partition key: a column, a time transform such as `year(day)`, or `bucket(16, id)`.
 /// `names` are the output columns.
-fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
+fn partition(text: &str, names: &[&Name]) -> Result<Term, String> {
     if let Some(column) = position(text, names) {
         return Ok(Term {
             before: Sql::default(),
@@ -173,7 +173,7 @@ fn partition(text: &str, names: &[&str]) -> Result<Term, String> {
 }
 
 /// Parses a sort key: a column with an optional `ASC` or `DESC`.
-fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
+fn ordered(text: &str, names: &[&Name]) -> Result<Term, String> {
     let (column, after) = match text.rsplit_once(' ') {
         Some((column, order)) if order.eq_ignore_ascii_case("desc") => (column.trim(), " DESC"),
         Some((column, order)) if order.eq_ignore_ascii_case("asc") => (column.trim(), " ASC"),
@@ -189,7 +189,7 @@ fn ordered(text: &str, names: &[&str]) -> Result<Term, String> {
 
 /// Returns the position of an indexed column. An index has one column, because DuckDB's lookups use
 /// no other kind.
-fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
+fn indexed(text: &str, names: &[&Name]) -> Result<usize, String> {
     position(text, names).ok_or_else(|| {
         if text.contains([',', '(']) {
             format!("{text} is not one column: index the most selective column, or a computed one")
@@ -199,14 +199,15 @@ fn indexed(text: &str, names: &[&str]) -> Result<usize, String> {
     })
 }
 
-fn position(name: &str, names: &[&str]) -> Option<usize> {
-    names
-        .iter()
-        .position(|other| other.eq_ignore_ascii_case(name))
+fn position(name: &str, names: &[&Name]) -> Option<usize> {
+    names.iter().position(|other| *other == name)
 }
 
-fn unknown(name: &str, names: &[&str]) -> String {
-    format!("the table has no column {name}, only {}", names.join(", "))
+fn unknown(name: &str, names: &[&Name]) -> String {
+    format!(
+        "the table has no column {name}, only {}",
+        Name::join(names.iter().copied(), ", ")
+    )
 }
 
 #[cfg(test)]
@@ -216,8 +217,9 @@ mod tests {
     #[test]
     fn terms_are_read_or_refused() {
         let shown = [("id", "BIGINT"), ("a day", "DATE"), ("label", "VARCHAR")];
-        let names = shown.map(|(name, _)| name);
-        let shown = shown.map(|(name, of)| (name, Sql::new(of)));
+        let shown = shown.map(|(name, of)| (Name::from(name), Sql::new(of)));
+        let shown = shown.each_ref().map(|(name, of)| (name, of.clone()));
+        let names = shown.each_ref().map(|(name, _)| *name);
         let named = |position: usize| ident(names[position]);
         let layout = |partition: &str, sort: &str| {
             let lists = [partition, sort].map(|text| text.split(';').map(str::to_string).collect());

@@ -15,6 +15,7 @@ use super::mapping::{Mapping, Mappings};
 use super::selection::Selection;
 use crate::error::{Error, Result};
 use crate::source::{SourceTable, TableChange};
+use crate::sql::Name;
 
 /// What a mirror with mappings remembers about the source's tables. All names are in lower case.
 ///
@@ -100,7 +101,7 @@ impl Lineage {
     }
 
     fn record(&mut self, mappings: &Mappings, table: &SourceTable, withholding: Withholding) {
-        let name = lower(&table.name);
+        let name = table.name.folded();
         match self.appended_columns(mappings, table) {
             0 => self.appended.remove(&name),
             count => self.appended.insert(name.clone(), count),
@@ -149,7 +150,7 @@ impl Lineage {
 
     /// Counts a table's last columns that it has gained while its mapping had computed columns.
     fn appended_columns(&self, mappings: &Mappings, table: &SourceTable) -> usize {
-        let name = lower(&table.name);
+        let name = table.name.folded();
         let has_computed = mappings
             .get(&name)
             .is_some_and(|mapping| !mapping.computed.is_empty());
@@ -183,7 +184,7 @@ impl Lineage {
 
     /// Decides which columns of a table are withheld, because of its own past or of their names.
     fn withholding(&self, mappings: &Mappings, table: &SourceTable) -> Withholding {
-        let name = lower(&table.name);
+        let name = table.name.folded();
         let mapping = mappings.get(&name);
         let mut withholding = self.own_withholding(mapping, table);
         let former: &[String] = match self.tables.get(&name) {
@@ -212,17 +213,12 @@ impl Lineage {
     /// Decides which columns of a table are withheld because it has lost a concealed column, whose
     /// values a migration may have copied.
     fn own_withholding(&self, mapping: Option<&Mapping>, table: &SourceTable) -> Withholding {
-        let name = lower(&table.name);
+        let name = table.name.folded();
         let Some(former) = self.tables.get(&name) else {
             return Withholding::default();
         };
         let recorded = self.withholdings.get(&name).cloned().unwrap_or_default();
-        let is_gone = |name: &String| {
-            !table
-                .columns
-                .iter()
-                .any(|column| lower(&column.name) == *name)
-        };
+        let is_gone = |name: &String| !table.columns.iter().any(|column| column.name == *name);
         let dropped: Vec<String> = (recorded.dropped.iter().chain(former))
             .filter(|column| is_gone(column) && !shows(mapping, column))
             .cloned()
@@ -299,10 +295,7 @@ impl Lineage {
     /// list its present one.
     fn excluded_name(&self, selection: &Selection, table: &str) -> Option<&String> {
         let former = self.renamed_exclusions.get(&lower(table))?;
-        let is_listed = selection
-            .tables
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(table));
+        let is_listed = selection.includes_by_name(table);
         (selection.excludes_by_name(former) && !is_listed).then_some(former)
     }
 
@@ -326,7 +319,7 @@ impl Lineage {
             let (original, columns) = (columns_of(old), columns_of(new));
             let is_changed = changes
                 .iter()
-                .any(|change| change.before.as_ref() == Some(&old.name));
+                .any(|change| change.before.as_deref() == Some(old.name.as_str()));
             if is_changed {
                 resembles(&original, &columns) && resembles(&columns, &original)
             } else {
@@ -339,7 +332,7 @@ impl Lineage {
         let inherited_exclusion = |new: &SourceTable| {
             let candidates = earlier
                 .iter()
-                .filter(|old| old.name.eq_ignore_ascii_case(&new.name) || is_successor(old, new));
+                .filter(|old| old.name == new.name || is_successor(old, new));
             let exclusions: Option<Vec<String>> =
                 candidates.map(|old| exclusion_of(&old.name)).collect();
             exclusions?.into_iter().next()
@@ -348,7 +341,7 @@ impl Lineage {
         let mut exclusions = self.renamed_exclusions.clone();
         // All names are released first, because tables may exchange them.
         for before in changes.iter().filter_map(|change| change.before.as_ref()) {
-            exclusions.remove(&lower(before));
+            exclusions.remove(&before.folded());
         }
         for TableChange { before, after } in changes {
             let Some(after) = after else { continue };
@@ -356,8 +349,8 @@ impl Lineage {
                 Some(before) => exclusion_of(before),
                 None => inherited_exclusion(after),
             };
-            if let Some(former) = former.filter(|former| *former != lower(&after.name)) {
-                exclusions.insert(lower(&after.name), former);
+            if let Some(former) = former.filter(|former| *former != after.name) {
+                exclusions.insert(after.name.folded(), former);
             }
         }
         (exclusions != self.renamed_exclusions).then(|| Lineage {
@@ -395,12 +388,12 @@ impl Lineage {
     }
 
     /// Returns the recorded columns that a table's mapping leaves out.
-    pub fn omitted_columns(&self, table: &str, mapping: &Mapping) -> Vec<String> {
+    pub fn omitted_columns(&self, table: &str, mapping: &Mapping) -> Vec<Name> {
         let chosen = mapping.chosen();
         let columns = self.tables.get(&lower(table)).into_iter().flatten();
         columns
             .filter(|column| !chosen.has(column))
-            .cloned()
+            .map(Name::from)
             .collect()
     }
 
@@ -462,16 +455,16 @@ impl Lineage {
     pub fn changes_to(&self, tables: &[SourceTable], selection: &Selection) -> Vec<TableChange> {
         let mut changes = Vec::new();
         for name in self.tables.keys() {
-            let is_gone = tables.iter().all(|table| lower(&table.name) != *name);
+            let is_gone = tables.iter().all(|table| table.name != *name);
             if is_gone && !self.lost.contains(name) {
                 changes.push(TableChange {
-                    before: Some(name.clone()),
+                    before: Some(name.into()),
                     after: None,
                 });
             }
         }
         for table in tables {
-            if self.selects(selection, table) && !self.tables.contains_key(&lower(&table.name)) {
+            if self.selects(selection, table) && !self.tables.contains_key(&table.name.folded()) {
                 changes.push(TableChange {
                     before: None,
                     after: Some(table.clone()),
@@ -489,7 +482,7 @@ impl Lineage {
         mappings: &mut Mappings,
         changes: &[TableChange],
         proved: &[TableChange],
-    ) -> Vec<(String, String)> {
+    ) -> Vec<(Name, Name)> {
         self.rename(mappings, proved);
 
         // Forget the dropped tables that have no mapping, and follow plain renames.
@@ -497,7 +490,7 @@ impl Lineage {
             changes
                 .iter()
                 .filter_map(|change| change.after.as_ref())
-                .any(|table| table.name.eq_ignore_ascii_case(name))
+                .any(|table| table.name == name)
         };
         let dropped = changes
             .iter()
@@ -517,13 +510,14 @@ impl Lineage {
         // name. That one is held back, and gets the mapping if the renamed table is then dropped.
         for TableChange { before, after } in changes {
             let Some(table) = after else { continue };
-            let is_new = before.as_ref() != Some(&table.name);
+            let is_new = before.as_deref() != Some(table.name.as_str());
             if is_new
                 && mappings.get(&table.name).is_none()
                 && let Some(renamed) = self.current_name(&table.name)
                 && mappings.get(renamed).is_some()
             {
-                self.suspects.insert(lower(&table.name), renamed.to_owned());
+                self.suspects
+                    .insert(table.name.folded(), renamed.to_owned());
             }
         }
         self.suspects.retain(|name, _| !dropped.contains(name));
@@ -536,7 +530,7 @@ impl Lineage {
                 mappings.set(&name, mapping);
                 // The mapping has moved without a rename in the source, so that is no former name.
                 self.renamed.remove(&renamed);
-                moves.push((renamed, name));
+                moves.push((renamed.into(), name.into()));
             }
         }
 
@@ -557,7 +551,7 @@ impl Lineage {
                         .all(|rename| rename.after.as_ref() != Some(table))
                 });
             self.suspects
-                .extend(created.map(|table| (lower(&table.name), lost.join(" or "))));
+                .extend(created.map(|table| (table.name.folded(), lost.join(" or "))));
         }
         moves
     }
@@ -566,8 +560,8 @@ impl Lineage {
     fn rename(&mut self, mappings: &mut Mappings, changes: &[TableChange]) {
         let pairs = changes.iter().filter_map(|change| {
             Some((
-                lower(change.before.as_ref()?),
-                lower(&change.after.as_ref()?.name),
+                change.before.as_ref()?.folded(),
+                change.after.as_ref()?.name.folded(),
             ))
         });
         self.rename_records(mappings, pairs.collect());
@@ -625,7 +619,7 @@ impl Lineage {
     /// Returns why a table must be held back, if it might reveal a column that a mapping conceals.
     /// `None` means that the table may be mirrored.
     pub fn leak(&self, mappings: &Mappings, table: &SourceTable) -> Option<String> {
-        let name = lower(&table.name);
+        let name = table.name.folded();
         let table_mapping = mappings.get(&name);
         let former_columns: &[String] = match self.tables.get(&name) {
             Some(columns) => columns,
@@ -710,7 +704,7 @@ impl Lineage {
                 let is_in_key = table
                     .key
                     .iter()
-                    .any(|key| lower(&table.columns[*key].name) == *hidden);
+                    .any(|key| table.columns[*key].name == *hidden);
                 if is_in_key {
                     return Some(format!(
                         "its column {hidden}, which a mapping conceals, has become part of the key, and a mirror \
@@ -748,7 +742,11 @@ impl Lineage {
         // In a table without a record, the key may be a copy of a concealed column, and a key
         // cannot be withheld.
         if !self.tables.contains_key(&name) {
-            for key in table.key.iter().map(|key| lower(&table.columns[*key].name)) {
+            for key in table
+                .key
+                .iter()
+                .map(|key| table.columns[*key].name.folded())
+            {
                 if let Some(other) = self.concealing_table(mappings, &name, &key) {
                     return Some(reason(&key, &key, other));
                 }
@@ -803,7 +801,7 @@ fn columns_of(table: &SourceTable) -> Vec<String> {
         .iter()
         .enumerate()
         .filter(|(index, _)| !table.key.contains(index));
-    columns.map(|(_, column)| lower(&column.name)).collect()
+    columns.map(|(_, column)| column.name.folded()).collect()
 }
 
 /// Returns the lower-case declared types of a table's non-key columns.
@@ -830,9 +828,7 @@ pub fn masks(mapping: &Mapping, column: &str) -> bool {
 /// Returns true if a mapping lists or renames a column by its exact name.
 fn is_named(mapping: Option<&Mapping>, column: &str) -> bool {
     mapping.is_some_and(|mapping| {
-        let mut listed = mapping.columns.iter();
-        listed.any(|listed| listed.eq_ignore_ascii_case(column))
-            || mapping.rename.get(column).is_some()
+        mapping.chosen().includes_by_name(column) || mapping.rename.get(column).is_some()
     })
 }
 

@@ -12,11 +12,11 @@ use super::mapping::{Mapping, MappingError};
 use super::names::Names;
 use super::projection::{OutputColumn, Projection};
 use super::{ColumnType, MirrorColumn, MirrorTable};
-use crate::sql::{Sql, ident};
+use crate::sql::{Name, Sql, ident};
 
 /// An output column whose name is not final yet.
 struct ProvisionalColumn {
-    name: String,
+    name: Name,
     /// The mapping option that gave the column its name.
     named_by: Option<String>,
     /// The index of the source column, or `None` for a computed column.
@@ -25,7 +25,7 @@ struct ProvisionalColumn {
 }
 
 /// Sets the table's projection from a mapping, without binding its types. `read` lists the
-/// lower-case names that its expressions use.
+/// names that its expressions use.
 ///
 /// # Errors
 /// Fails if the mapping names a missing column, computes a key column, or produces a duplicate or
@@ -33,12 +33,12 @@ struct ProvisionalColumn {
 pub fn map_table(
     mapping: &Mapping,
     table: &mut MirrorTable,
-    read: &BTreeSet<String>,
+    read: &BTreeSet<Name>,
     reserved: &Names,
 ) -> Result<(), MappingError> {
     // `claim` makes each name unique and not empty, as DuckDB requires.
     let mut names = Names::default();
-    let inputs: Vec<String> = table
+    let inputs: Vec<Name> = table
         .columns
         .iter()
         .map(|column| names.claim(&column.source))
@@ -52,11 +52,11 @@ pub fn map_table(
     for (index, input) in inputs.iter().enumerate() {
         let output = columns.iter().find(|column| column.index == Some(index));
         if output.is_some() {
-            needed.insert(input.to_ascii_lowercase());
+            needed.insert(input.clone());
         }
         let column = &mut table.columns[index];
         column.name = output.map_or(input, |output| &output.name).clone();
-        if !needed.contains(&input.to_ascii_lowercase()) {
+        if !needed.contains(input) {
             // An unused column is VARCHAR, so that no value causes a type mismatch.
             column.column_type = ColumnType::Varchar;
             column.narrower = Vec::new();
@@ -72,7 +72,7 @@ pub fn map_table(
     });
     let outputs: Vec<OutputColumn> = outputs.collect();
     let condition = mapping.condition.as_ref().map(Sql::unchecked);
-    let names: Vec<&str> = outputs.iter().map(|column| column.name.as_str()).collect();
+    let names: Vec<&Name> = outputs.iter().map(|column| &column.name).collect();
     let layout = Layout::of(mapping, &names)?;
     table.projection = Some(Arc::new(Projection {
         inputs,
@@ -96,17 +96,17 @@ impl MirrorTable {
         // positions in the key.
         let needed = |table: &MirrorTable,
                       projection: &Projection|
-         -> BTreeSet<(String, String, Option<usize>)> {
+         -> BTreeSet<(Name, String, Option<usize>)> {
             let columns = table.columns.iter().enumerate().zip(&projection.inputs);
             let columns = columns.map(|((index, column), input)| {
                 let key = table.key.iter().position(|key| *key == index);
-                (input.to_ascii_lowercase(), column.column_type.label(), key)
+                (input.clone(), column.column_type.label(), key)
             });
             columns
                 .filter(|(input, ..)| projection.needed.contains(input))
                 .collect()
         };
-        self.name.eq_ignore_ascii_case(&other.name)
+        self.name == other.name
             && self.key_is_rowid == other.key_is_rowid
             && one.outputs == two.outputs
             && one.condition == two.condition
@@ -120,7 +120,9 @@ fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError>
     // A table without a primary key has the hidden rowid as its key.
     if mapping.soft_deletes.is_some()
         && table.key_is_rowid
-        && table.key_columns().all(|key| key.source == ROWID_COLUMN)
+        && table
+            .key_columns()
+            .all(|key| key.source.is_spelled(ROWID_COLUMN))
     {
         let message = "the table has no primary key, so VACUUM may renumber its rows: declare one, or use history";
         return Err(MappingError::new("soft_delete_table", message));
@@ -142,12 +144,15 @@ fn check_key(mapping: &Mapping, table: &MirrorTable) -> Result<(), MappingError>
 
 /// Checks that all names other than patterns exist. Otherwise a renamed column would escape its
 /// exclusion.
-fn check_names(mapping: &Mapping, table: &str, inputs: &[String]) -> Result<(), MappingError> {
+fn check_names(mapping: &Mapping, table: &str, inputs: &[Name]) -> Result<(), MappingError> {
     let check = |key: &str, name: &str| {
-        if inputs.iter().any(|input| input.eq_ignore_ascii_case(name)) {
+        if inputs.iter().any(|input| input == name) {
             return Ok(());
         }
-        let message = format!("{table} has no column {name}, only {}", inputs.join(", "));
+        let message = format!(
+            "{table} has no column {name}, only {}",
+            Name::join(inputs, ", ")
+        );
         Err(MappingError::new(key, message))
     };
     for (key, names) in [
@@ -171,17 +176,14 @@ fn check_names(mapping: &Mapping, table: &str, inputs: &[String]) -> Result<(), 
 fn columns(
     mapping: &Mapping,
     table: &MirrorTable,
-    inputs: &[String],
+    inputs: &[Name],
 ) -> Result<Vec<ProvisionalColumn>, MappingError> {
     let chosen = mapping.chosen();
     let mut columns = Vec::new();
     for (index, input) in inputs.iter().enumerate() {
         let renamed = mapping.rename.get(input);
         let named_by = renamed.map(|_| format!("rename.{input}"));
-        let is_excluded = mapping
-            .exclude
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(input));
+        let is_excluded = mapping.exclude.iter().any(|name| name == input);
         if table.in_key(index) && is_excluded {
             let message = format!(
                 "{input} is part of the key, which a mirror always shows: exclude the table instead"
@@ -189,7 +191,7 @@ fn columns(
             return Err(MappingError::new("exclude_columns", message));
         }
         if table.in_key(index) || chosen.has(input) {
-            let name = renamed.unwrap_or(input).to_string();
+            let name = Name::from(renamed.unwrap_or(input));
             columns.push(ProvisionalColumn {
                 name,
                 named_by,
@@ -213,7 +215,7 @@ fn columns(
     for (name, expression) in &mapping.computed.0 {
         let named_by = Some(format!("computed.{name}"));
         let column = ProvisionalColumn {
-            name: name.clone(),
+            name: name.into(),
             named_by,
             index: None,
             expression: Sql::unchecked(expression),
@@ -222,7 +224,7 @@ fn columns(
         // that clash.
         let same = columns
             .iter()
-            .position(|other| other.name.eq_ignore_ascii_case(name) && other.named_by.is_none());
+            .position(|other| other.name == *name && other.named_by.is_none());
         match same {
             Some(at) if columns[at].index.is_some_and(|index| table.in_key(index)) => {
                 let message = format!(
@@ -253,7 +255,7 @@ fn name_columns(
     for column in columns.iter().filter(|column| column.named_by.is_some()) {
         let uses = columns
             .iter()
-            .filter(|other| other.name.eq_ignore_ascii_case(&column.name))
+            .filter(|other| other.name == column.name)
             .count();
         if uses > 1 || names.claim(&column.name) != column.name {
             let key = column.named_by.clone().unwrap_or_default();

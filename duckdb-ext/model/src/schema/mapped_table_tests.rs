@@ -4,7 +4,7 @@ use crate::source::{SourceColumn, SourceTable};
 
 fn orders() -> MirrorTable {
     let column = |(name, declared): (&str, &str)| SourceColumn {
-        name: name.to_string(),
+        name: name.into(),
         declared: declared.to_string(),
         default: None,
     };
@@ -41,7 +41,7 @@ fn names(names: &[&str]) -> Vec<String> {
 /// The names of the mapped table's columns, or the key that is to blame.
 fn shown(mapping: &Mapping, read: &[&str], in_lake: bool) -> Result<Vec<String>, String> {
     let mut table = orders();
-    let read = read.iter().map(ToString::to_string).collect();
+    let read = read.iter().map(Name::from).collect();
     let applied = map_table(mapping, &mut table, &read, &Names::of_columns(in_lake));
     applied.map_err(|error| error.key)?;
     Ok(table
@@ -49,7 +49,7 @@ fn shown(mapping: &Mapping, read: &[&str], in_lake: bool) -> Result<Vec<String>,
         .unwrap()
         .outputs
         .iter()
-        .map(|column| column.name.clone())
+        .map(|column| column.name.to_string())
         .collect())
 }
 
@@ -177,7 +177,7 @@ fn only_needed_columns_have_types_of_their_own() {
     map_table(
         &mapping,
         &mut table,
-        &["created".to_string()].into(),
+        &[Name::from("created")].into(),
         &Names::default(),
     )
     .unwrap();
@@ -189,7 +189,7 @@ fn only_needed_columns_have_types_of_their_own() {
     map_table(
         &mapping,
         &mut table,
-        &["created".to_string()].into(),
+        &[Name::from("created")].into(),
         &Names::default(),
     )
     .unwrap();

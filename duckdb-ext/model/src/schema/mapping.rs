@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::selection::Selection;
 use crate::source::TableChange;
+use crate::sql::Name;
 
 /// A transformation of one table: selected, renamed and computed columns, and a row filter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -96,11 +97,11 @@ impl Mapping {
                 Err(MappingError::new("soft_delete_table", message))
             }
             (Some(name), None) => Ok(Some(History {
-                name,
+                name: name.into(),
                 has_versions: true,
             })),
             (None, name) => Ok(name.map(|name| History {
-                name,
+                name: name.into(),
                 has_versions: false,
             })),
         }
@@ -126,12 +127,20 @@ impl Mapping {
 /// A *history table* keeps every version of each row. A *soft-delete table* keeps the last version
 /// of deleted rows beside the current ones. The code that treats both alike calls either a history
 /// table.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct History {
     /// The name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// True for a history table, and false for a soft-delete table.
     pub has_versions: bool,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for History {
+    fn eq(&self, other: &History) -> bool {
+        let History { name, has_versions } = self;
+        name.is_spelled(&other.name) && *has_versions == other.has_versions
+    }
 }
 
 impl History {
@@ -199,7 +208,7 @@ impl Mappings {
     pub fn with_history(&self, history: &str) -> Option<(&str, &Mapping)> {
         self.iter().find(|(table, _)| {
             let own = self.history_of(table);
-            own.is_some_and(|own| own.name.eq_ignore_ascii_case(history))
+            own.is_some_and(|own| own.name == history)
         })
     }
 
@@ -249,7 +258,7 @@ impl Mappings {
         let mut renames: Vec<(&str, &str)> = Vec::new();
         for change in changes {
             if let (Some(before), Some(after)) = (&change.before, &change.after)
-                && *before != after.name
+                && !before.is_spelled(&after.name)
                 && self.get(before).is_some()
             {
                 renames.push((before, &after.name));
@@ -357,7 +366,7 @@ mod tests {
         mappings.set("a", mapping("x"));
         mappings.set("b", mapping("y"));
         let table = |name: &str| SourceTable {
-            name: name.to_string(),
+            name: name.into(),
             columns: Vec::new(),
             key: Vec::new(),
             key_is_rowid: true,
@@ -380,6 +389,10 @@ mod tests {
             mappings.renamed(&[change("a", "a"), change("c", "d")]),
             None
         );
+
+        // A mapping takes the new spelling of its table's name.
+        let respelled = mappings.renamed(&[change("a", "A")]).unwrap();
+        assert_eq!(respelled.iter().next(), Some(("A", &mapping("x"))));
 
         // Setting the default mapping removes the table's entry.
         mappings.set("A", Mapping::default());

@@ -7,7 +7,7 @@ use maniac_base::JsonObject;
 use super::mapping::History;
 use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection};
 use crate::source::{BorrowedValue, SourceTable};
-use crate::sql::{Joined, Sql, ident, sql};
+use crate::sql::{Joined, Name, Sql, ident, sql};
 
 /// Holds the source, the applied version and the owner.
 pub const STATE_TABLE: &str = "_maniac_state";
@@ -37,12 +37,12 @@ pub const TIERS_TABLE: &str = "_maniac_tiers";
 pub const TENANTS_TABLE: &str = "_maniac_tenants";
 
 /// A source column and its representation in the mirror.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct MirrorColumn {
     /// The name in the source.
-    pub source: String,
+    pub source: Name,
     /// The name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// The declared type in SQLite.
     pub declared: String,
     /// The current type in the mirror.
@@ -51,6 +51,26 @@ pub struct MirrorColumn {
     pub narrower: Vec<ColumnType>,
     /// Whether a number has been read as a time since the table was loaded.
     pub has_numeric_times: bool,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for MirrorColumn {
+    fn eq(&self, other: &MirrorColumn) -> bool {
+        let MirrorColumn {
+            source,
+            name,
+            declared,
+            column_type,
+            narrower,
+            has_numeric_times,
+        } = self;
+        source.is_spelled(&other.source)
+            && name.is_spelled(&other.name)
+            && *declared == other.declared
+            && *column_type == other.column_type
+            && *narrower == other.narrower
+            && *has_numeric_times == other.has_numeric_times
+    }
 }
 
 impl MirrorColumn {
@@ -98,12 +118,12 @@ impl MirrorColumn {
 const ARROW: &str = " -> ";
 
 /// A source table and its representation in the mirror.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct MirrorTable {
     /// The name in the source.
-    pub source: String,
+    pub source: Name,
     /// The name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// The source columns. Without a projection, they are also the output columns.
     pub columns: Vec<MirrorColumn>,
     /// The indexes of the key columns.
@@ -112,6 +132,26 @@ pub struct MirrorTable {
     pub key_is_rowid: bool,
     /// The resolved mapping, if the table has one.
     pub projection: Option<Arc<Projection>>,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for MirrorTable {
+    fn eq(&self, other: &MirrorTable) -> bool {
+        let MirrorTable {
+            source,
+            name,
+            columns,
+            key,
+            key_is_rowid,
+            projection,
+        } = self;
+        source.is_spelled(&other.source)
+            && name.is_spelled(&other.name)
+            && *columns == other.columns
+            && *key == other.key
+            && *key_is_rowid == other.key_is_rowid
+            && *projection == other.projection
+    }
 }
 
 impl MirrorTable {
@@ -141,27 +181,24 @@ impl MirrorTable {
     }
 
     /// Returns the names and types of the output columns.
-    pub fn output_columns(&self) -> Vec<(&str, Sql)> {
+    pub fn output_columns(&self) -> Vec<(&Name, Sql)> {
         match &self.projection {
             None => self
                 .columns
                 .iter()
-                .map(|column| (column.name.as_str(), sql!("{}", column.column_type)))
+                .map(|column| (&column.name, sql!("{}", column.column_type)))
                 .collect(),
             Some(projection) => projection
                 .outputs
                 .iter()
-                .map(|column| (column.name.as_str(), column.data_type.clone()))
+                .map(|column| (&column.name, column.data_type.clone()))
                 .collect(),
         }
     }
 
     /// Returns the index of the first key column among the output columns.
     pub fn output_key_index(&self) -> usize {
-        let key = self
-            .key
-            .first()
-            .map(|index| self.columns[*index].name.as_str());
+        let key = self.key.first().map(|index| &self.columns[*index].name);
         self.output_columns()
             .iter()
             .position(|(name, _)| Some(*name) == key)
@@ -227,13 +264,13 @@ impl MirrorTable {
         let columns = self.columns.iter();
         match &self.projection {
             None => columns
-                .map(|column| (column.name.clone(), column.column_type))
+                .map(|column| (column.name.to_string(), column.column_type))
                 .collect(),
             Some(projection) => {
                 let columns = projection
                     .inputs
                     .iter()
-                    .cloned()
+                    .map(Name::to_string)
                     .zip(columns.map(|column| column.column_type));
                 columns
                     .chain([(KEY_COLUMN.to_string(), ColumnType::Json)])
@@ -260,7 +297,7 @@ impl MirrorTable {
         let name = &self.columns[index].source;
         self.projection
             .as_ref()
-            .is_some_and(|projection| projection.read.contains(&name.to_ascii_lowercase()))
+            .is_some_and(|projection| projection.read.contains(name))
     }
 
     /// Formats the values of the key columns as a JSON object.
@@ -327,12 +364,12 @@ mod tests {
 
     fn table(name: &str, columns: &[&str]) -> SourceTable {
         let column = |name: &&str| SourceColumn {
-            name: name.to_string(),
+            name: name.into(),
             declared: String::new(),
             default: None,
         };
         SourceTable {
-            name: name.to_string(),
+            name: name.into(),
             columns: columns.iter().map(column).collect(),
             key: vec![0],
             key_is_rowid: true,
@@ -346,7 +383,7 @@ mod tests {
 
         let table = MirrorTable::of_source(&source, &mut metadata_names(), &Names::default());
 
-        assert_eq!(table.name, "_maniac_state_2");
+        assert_eq!(table.name.as_str(), "_maniac_state_2");
     }
 
     #[test]
@@ -357,9 +394,23 @@ mod tests {
         let tables =
             sources.map(|source| MirrorTable::of_source(&source, &mut names, &Names::default()));
 
-        assert_eq!(tables[0].name, "É");
-        assert_eq!(tables[1].name, "é");
-        assert_eq!(tables[0].columns[2].name, "ä");
+        assert_eq!(tables[0].name.as_str(), "É");
+        assert_eq!(tables[1].name.as_str(), "é");
+        assert_eq!(tables[0].columns[2].name.as_str(), "ä");
+    }
+
+    #[test]
+    fn definitions_differ_if_the_case_of_a_name_does() {
+        let mirrored = |source: &SourceTable| {
+            MirrorTable::of_source(source, &mut Names::default(), &Names::default())
+        };
+        let original = table("t", &["id"]);
+
+        for other in [table("T", &["id"]), table("t", &["ID"])] {
+            assert_ne!(original, other);
+            assert_ne!(mirrored(&original), mirrored(&other));
+        }
+        assert_eq!(mirrored(&original), mirrored(&original));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use super::layout::{Layout, listed};
 use super::mapping::History;
-use crate::sql::{Joined, Sql, ident, literal, sql};
+use crate::sql::{Joined, Name, Sql, ident, literal, sql};
 
 /// The extra column of a source scan that holds the row's key as JSON.
 pub const KEY_COLUMN: &str = "_maniac_key";
@@ -25,15 +25,15 @@ pub const KEY_COLUMN: &str = "_maniac_key";
 #[derive(Clone, Debug, PartialEq)]
 pub struct Projection {
     /// The names by which expressions refer to the source columns, in source order.
-    pub inputs: Vec<String>,
+    pub inputs: Vec<Name>,
     /// The output columns.
     pub outputs: Vec<OutputColumn>,
     /// The row filter.
     pub condition: Option<Sql>,
-    /// The inputs that are output or read by an expression, in lower case.
-    pub needed: BTreeSet<String>,
-    /// The names that its expressions read, in lower case.
-    pub read: BTreeSet<String>,
+    /// The inputs that are output or read by an expression.
+    pub needed: BTreeSet<Name>,
+    /// The names that its expressions read.
+    pub read: BTreeSet<Name>,
     /// The partitioning, sort order and indexes.
     pub layout: Layout,
     /// The history table or soft-delete table.
@@ -41,16 +41,32 @@ pub struct Projection {
 }
 
 /// A column of the mapped table.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct OutputColumn {
     /// The name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// The expression over the projection's inputs.
     pub expression: Sql,
     /// False if the column is an unchanged source column.
     pub is_computed: bool,
     /// DuckDB's name for the type. It is empty until the expression has been bound.
     pub data_type: Sql,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for OutputColumn {
+    fn eq(&self, other: &OutputColumn) -> bool {
+        let OutputColumn {
+            name,
+            expression,
+            is_computed,
+            data_type,
+        } = self;
+        name.is_spelled(&other.name)
+            && *expression == other.expression
+            && *is_computed == other.is_computed
+            && *data_type == other.data_type
+    }
 }
 
 impl Projection {

@@ -1,5 +1,7 @@
 //! Selects tables or columns by name patterns.
 
+use crate::sql::Name;
+
 /// Patterns of table names, `*` for any characters and `?` for one; letters match without case, as
 /// in SQLite. No pattern in `tables` means all tables.
 #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
@@ -20,19 +22,17 @@ impl Selection {
     /// Returns true if a table is selected. No pattern selects a virtual table, because a search
     /// table often copies text that the mirror conceals elsewhere.
     pub fn has_table(&self, table: &str, is_virtual: bool) -> bool {
-        let is_named = || {
-            self.tables
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(table))
-        };
-        self.has(table) && (!is_virtual || is_named())
+        self.has(table) && (!is_virtual || self.includes_by_name(table))
+    }
+
+    /// Returns true if `tables` has this very name, and not only a pattern that matches it.
+    pub(super) fn includes_by_name(&self, table: &str) -> bool {
+        lists(&self.tables, table)
     }
 
     /// Returns true if `exclude` has this very name, and not only a pattern that matches it.
     pub fn excludes_by_name(&self, table: &str) -> bool {
-        self.exclude
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(table))
+        lists(&self.exclude, table)
     }
 
     /// Returns true if there are no patterns.
@@ -49,6 +49,11 @@ impl Selection {
     pub fn from_text(text: &str) -> Option<Selection> {
         serde_json::from_str(text).ok()
     }
+}
+
+fn lists(patterns: &[String], name: &str) -> bool {
+    let name = Name::from(name);
+    patterns.iter().any(|pattern| *pattern == name)
 }
 
 /// Matches a name against a glob pattern. It backtracks only to the last `*`, so it takes at most

@@ -4,29 +4,30 @@ use std::collections::HashSet;
 
 use super::{MirrorColumn, MirrorTable, Names, Tables};
 use crate::source::{SourceTable, Value};
+use crate::sql::Name;
 
 /// One DDL statement. Names are those in the mirror.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the variants are named after their statements")]
 pub enum Step {
     Drop {
-        table: String,
+        table: Name,
     },
     RenameTable {
-        from: String,
-        to: String,
+        from: Name,
+        to: Name,
     },
     RenameColumn {
-        table: String,
-        from: String,
-        to: String,
+        table: Name,
+        from: Name,
+        to: Name,
     },
     DropColumn {
-        table: String,
-        column: String,
+        table: Name,
+        column: Name,
     },
     AddColumn {
-        table: String,
+        table: Name,
         column: MirrorColumn,
         default: Value,
     },
@@ -34,7 +35,7 @@ pub enum Step {
 
 impl Step {
     /// Returns the name of the affected table before the step.
-    pub fn table(&self) -> &str {
+    pub fn table(&self) -> &Name {
         let (Step::Drop { table }
         | Step::RenameTable { from: table, .. }
         | Step::RenameColumn { table, .. }
@@ -44,7 +45,7 @@ impl Step {
     }
 
     /// Returns the same step for another table.
-    pub fn of_table(&self, other: String) -> Step {
+    pub fn of_table(&self, other: Name) -> Step {
         let mut step = self.clone();
         let (Step::Drop { table }
         | Step::RenameTable { from: table, .. }
@@ -56,7 +57,7 @@ impl Step {
     }
 
     /// Returns the table if the step changes or removes existing columns. Adding a column does not.
-    pub fn changed(&self) -> Option<&str> {
+    pub fn changed(&self) -> Option<&Name> {
         match self {
             Step::AddColumn { .. } => None,
             _ => Some(self.table()),
@@ -66,7 +67,7 @@ impl Step {
 
 /// Redefines the tables whose columns differ from the source's, and returns their source names.
 /// That happens if another client has changed the stored column metadata, or after an upgrade.
-pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<String> {
+pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<Name> {
     let mut renewed = HashSet::new();
     for source in sources {
         // A source table that the mirror does not have is skipped.
@@ -77,11 +78,11 @@ pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> 
         let stored = table
             .columns
             .iter()
-            .map(|column| (&column.source, &column.declared));
+            .map(|column| (column.source.as_str(), &column.declared));
         if source
             .columns
             .iter()
-            .map(|column| (&column.name, &column.declared))
+            .map(|column| (column.name.as_str(), &column.declared))
             .eq(stored)
         {
             continue;
@@ -103,7 +104,7 @@ pub fn keep_widened(before: &MirrorTable, copy: &mut MirrorTable) {
         let former = before
             .columns
             .iter()
-            .find(|old| old.source == column.source && old.declared == column.declared);
+            .find(|old| old.source.is_spelled(&column.source) && old.declared == column.declared);
         if let Some(former) = former {
             column.column_type = former.column_type;
             column.has_numeric_times = former.has_numeric_times;

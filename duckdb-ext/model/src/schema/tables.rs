@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::mirror_table::metadata_names;
 use super::{MirrorTable, Names};
+use crate::sql::Name;
 
 /// A copy-on-write set of tables. They are unordered, and a removal may change the indexes of
 /// others.
@@ -18,8 +19,8 @@ pub struct Tables(Arc<TableSet>);
 #[derive(Clone, Debug)]
 struct TableSet {
     list: Vec<Arc<MirrorTable>>,
-    /// Indexes into `list`, keyed by the lower-case source name.
-    indexes: HashMap<String, usize>,
+    /// Indexes into `list`, keyed by the source name.
+    indexes: HashMap<Name, usize>,
     names: Names,
 }
 
@@ -55,15 +56,15 @@ impl Deref for Tables {
 
 impl Tables {
     /// Returns the index of the table with this source name.
-    pub fn position(&self, source: &str) -> Option<usize> {
-        self.0.indexes.get(&source.to_ascii_lowercase()).copied()
+    pub fn position(&self, source: &Name) -> Option<usize> {
+        self.0.indexes.get(source).copied()
     }
 
     /// Adds a table, or replaces the one with the same source name. Its name must have been
     /// claimed.
     pub fn add(&mut self, table: MirrorTable) {
         let inner = Arc::make_mut(&mut self.0);
-        let key = table.source.to_ascii_lowercase();
+        let key = table.source.clone();
         // A history table is in the same schema, so no other table may take its name.
         if let Some(history) = table.history() {
             inner.names.keep(&history.name);
@@ -78,16 +79,14 @@ impl Tables {
     }
 
     /// Removes a table. Its name remains claimed.
-    pub fn take(&mut self, source: &str) -> Option<Arc<MirrorTable>> {
+    pub fn take(&mut self, source: &Name) -> Option<Arc<MirrorTable>> {
         let position = self.position(source)?;
         let inner = Arc::make_mut(&mut self.0);
-        inner.indexes.remove(&source.to_ascii_lowercase());
+        inner.indexes.remove(source);
         let table = inner.list.swap_remove(position);
         // `swap_remove` has moved the last table into the gap, so update its index.
         if let Some(moved) = inner.list.get(position) {
-            inner
-                .indexes
-                .insert(moved.source.to_ascii_lowercase(), position);
+            inner.indexes.insert(moved.source.clone(), position);
         }
         Some(table)
     }

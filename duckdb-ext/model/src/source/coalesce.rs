@@ -10,6 +10,7 @@
 use std::collections::HashSet;
 
 use super::{Commit, TableChange};
+use crate::sql::Name;
 
 /// The tables that the commits of a growing batch have changed.
 #[derive(Default)]
@@ -17,11 +18,11 @@ pub struct Coalesce {
     /// Whether the target can rename a table in the transaction that has altered it.
     renames_altered: bool,
     /// Tables that the batch creates, by their latest names.
-    created: HashSet<String>,
+    created: HashSet<Name>,
     /// Existing tables whose rows the batch changes.
-    written: HashSet<String>,
+    written: HashSet<Name>,
     /// Existing tables that the batch renames or alters.
-    altered: HashSet<String>,
+    altered: HashSet<Name>,
 }
 
 impl Coalesce {
@@ -39,8 +40,7 @@ impl Coalesce {
         let fits = |change: &TableChange| match (&change.before, &change.after) {
             // The commit alters or renames an existing table.
             (Some(before), Some(after)) => {
-                let is_rename_after_alter =
-                    !before.eq_ignore_ascii_case(&after.name) && self.altered.contains(before);
+                let is_rename_after_alter = *before != after.name && self.altered.contains(before);
                 (self.renames_altered || !is_rename_after_alter) && !self.written.contains(before)
             }
             // Creating or dropping a table never ends a batch.
@@ -99,13 +99,13 @@ mod tests {
     /// Builds a commit: `a>b` renames or alters, `>b` creates, `a>` drops, and `a` changes rows.
     fn commit(what: &str) -> Commit {
         let table = |name: &str| SourceTable {
-            name: name.to_string(),
+            name: name.into(),
             columns: Vec::new(),
             key: Vec::new(),
             key_is_rowid: true,
             is_virtual: false,
         };
-        let some = |name: &str| (!name.is_empty()).then(|| name.to_string());
+        let some = |name: &str| (!name.is_empty()).then(|| Name::from(name));
         let change = |(before, after): (&str, &str)| TableChange {
             before: some(before),
             after: some(after).as_deref().map(table),
@@ -116,7 +116,7 @@ mod tests {
             .map(change)
             .collect();
         let rows = |name: &str| TableChanges {
-            table: name.to_string(),
+            table: name.into(),
             key: Vec::new(),
             rows: Vec::new(),
         };

@@ -14,6 +14,7 @@ pub use maniac_diff::Extent;
 use maniac_sqlite_format::Schema;
 
 use crate::error::Result;
+use crate::sql::Name;
 
 /// A value that owns its bytes.
 pub type Value = maniac_base::Value<'static>;
@@ -25,27 +26,39 @@ pub type BorrowedValue<'a> = maniac_base::Value<'a>;
 pub type RowsView<'a> = maniac_sqlite_format::BlockRows<'a>;
 
 /// The values of a key with their column names. Empty names mean that the values are in key order.
-pub type Key = [(String, Value)];
+pub type Key = [(Name, Value)];
 
 /// A row with the columns of its `SourceTable`.
 pub type Row = Vec<Value>;
 
 /// A column of a source table.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct SourceColumn {
     /// The column's name.
-    pub name: String,
+    pub name: Name,
     /// The declared type, which may be empty. A generated column's ends in `GENERATED ALWAYS`.
     pub declared: String,
     /// The value in rows that predate the column. `None` if it must be read from the source.
     pub default: Option<Value>,
 }
 
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for SourceColumn {
+    fn eq(&self, other: &SourceColumn) -> bool {
+        let SourceColumn {
+            name,
+            declared,
+            default,
+        } = self;
+        name.is_spelled(&other.name) && *declared == other.declared && *default == other.default
+    }
+}
+
 /// A source table. If it declares no primary key, its first column is the key `_rowid_`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct SourceTable {
     /// The table's name.
-    pub name: String,
+    pub name: Name,
     /// The stored columns. Virtual generated columns are omitted.
     pub columns: Vec<SourceColumn>,
     /// The indexes of the key columns.
@@ -54,6 +67,24 @@ pub struct SourceTable {
     pub key_is_rowid: bool,
     /// Whether this is a virtual table, whose rows are read from its shadow tables.
     pub is_virtual: bool,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for SourceTable {
+    fn eq(&self, other: &SourceTable) -> bool {
+        let SourceTable {
+            name,
+            columns,
+            key,
+            key_is_rowid,
+            is_virtual,
+        } = self;
+        name.is_spelled(&other.name)
+            && *columns == other.columns
+            && *key == other.key
+            && *key_is_rowid == other.key_is_rowid
+            && *is_virtual == other.is_virtual
+    }
 }
 
 /// A change of one row.
@@ -129,7 +160,7 @@ impl RowChange {
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableChanges {
     /// The table's name after the commit.
-    pub table: String,
+    pub table: Name,
     /// The indexes of the key columns.
     pub key: Vec<usize>,
     /// The changed rows.
@@ -140,7 +171,7 @@ pub struct TableChanges {
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableChange {
     /// The old name. `None` for a new table, even if it replaces one with the same name.
-    pub before: Option<String>,
+    pub before: Option<Name>,
     /// The new definition. `None` for a dropped table.
     pub after: Option<SourceTable>,
 }
@@ -174,11 +205,11 @@ pub struct Commit {
     /// The decoded row changes.
     pub tables: Vec<TableChanges>,
     /// Tables with changes to rows whose key contains NULL, which a mirror cannot look up.
-    pub unkeyed: Vec<String>,
+    pub unkeyed: Vec<Name>,
     /// Tables whose changes were not decoded.
-    pub left_out: Vec<String>,
+    pub left_out: Vec<Name>,
     /// Those of `left_out` whose changes are to be read in pieces, instead of reloading the table.
-    pub in_pieces: Vec<String>,
+    pub in_pieces: Vec<Name>,
 }
 
 impl Commit {
@@ -194,17 +225,17 @@ impl Commit {
     }
 
     /// Returns the changed tables whose changes are not in `tables`.
-    pub fn unfollowed(&self) -> impl Iterator<Item = &String> {
+    pub fn unfollowed(&self) -> impl Iterator<Item = &Name> {
         self.unkeyed.iter().chain(&self.left_out)
     }
 
     /// Returns true if the table's changes were left out in favour of a reload.
-    pub fn reloads(&self, table: &String) -> bool {
+    pub fn reloads(&self, table: &Name) -> bool {
         self.left_out.contains(table) && !self.in_pieces.contains(table)
     }
 
     /// Returns the names of all tables whose rows have changed, decoded or not.
-    pub fn changed_tables(&self) -> impl Iterator<Item = &String> {
+    pub fn changed_tables(&self) -> impl Iterator<Item = &Name> {
         self.tables
             .iter()
             .map(|changes| &changes.table)
@@ -220,11 +251,11 @@ impl Commit {
     }
 
     /// Discards a table's row changes, if it has any, and adds the table to `left_out`.
-    pub fn leave_out(&mut self, table: &str) {
+    pub fn leave_out(&mut self, table: &Name) {
         let before = self.tables.len();
-        self.tables.retain(|changes| changes.table != table);
+        self.tables.retain(|changes| changes.table != *table);
         if self.tables.len() < before {
-            self.left_out.push(table.to_string());
+            self.left_out.push(table.clone());
         }
     }
 

@@ -90,7 +90,7 @@ pub(crate) fn order(rules: &TierRules, table: &MirrorTable) -> Vec<usize> {
     let visible = table.output_columns();
     let key = table
         .key_columns()
-        .filter_map(|column| visible.iter().position(|(name, _)| *name == column.name));
+        .filter_map(|column| visible.iter().position(|(name, _)| **name == column.name));
     time.into_iter().chain(key).collect()
 }
 

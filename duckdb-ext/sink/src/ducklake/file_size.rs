@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
-use maniac_model::sql::{literal, sql};
+use maniac_model::sql::{Name, literal, sql};
 
 use super::metadata::MetadataWriter;
 use crate::Connection;
@@ -22,7 +22,7 @@ const FORMER_DEFAULT_BYTES: u64 = 256_000_000;
 #[derive(Default)]
 pub(crate) struct FileSizes {
     setting: Option<u64>,
-    tables: HashMap<String, u64>,
+    tables: HashMap<Name, u64>,
     schema: Option<u64>,
     lake: Option<u64>,
 }
@@ -56,7 +56,7 @@ impl FileSizes {
     }
 
     /// Returns the size at which DuckLake ends a new file of a table.
-    pub(crate) fn of(&self, table: &str) -> u64 {
+    pub(crate) fn of(&self, table: &Name) -> u64 {
         let of_table = self.tables.get(table).copied();
         let first_set = self.setting.or(of_table).or(self.schema).or(self.lake);
         first_set.unwrap_or(DEFAULT_BYTES).max(1)

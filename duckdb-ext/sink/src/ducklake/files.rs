@@ -9,14 +9,14 @@ use crate::tiered::DataFile;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorTable, Pairs, Tables};
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 
 /// The data files of a mirror's tables.
 pub struct CatalogFiles {
     /// The current files of all tables in the mirror's schema, by their names there.
-    pub files: HashMap<String, Vec<DataFile>>,
+    pub files: HashMap<Name, Vec<DataFile>>,
     /// The bytes in data and delete files with ids of at least `from_id`, by mirror table name.
-    pub written: HashMap<String, u64>,
+    pub written: HashMap<Name, u64>,
     /// The `from_id` for the next call: one more than the largest file id.
     pub next_id: i64,
 }
@@ -47,7 +47,7 @@ impl CatalogFiles {
         let mut written = HashMap::new();
         let mut next_id = 0;
         for mut row in rows.into_iter().map(Row::from) {
-            let table: String = row.optional()?.unwrap_or_default();
+            let table: Name = row.optional()?.unwrap_or_default();
             // The sum is NULL if the table has no file from `from_id` on.
             if let Some(bytes) = row.optional()? {
                 written.insert(table, bytes);
@@ -77,7 +77,7 @@ pub(crate) fn current_files(
     target: &Target,
     tables: &Tables,
     age_column: &Pairs,
-) -> Result<HashMap<String, Vec<DataFile>>> {
+) -> Result<HashMap<Name, Vec<DataFile>>> {
     let catalog = target.metadata();
     let ours = own_tables(target);
 
@@ -116,9 +116,9 @@ pub(crate) fn current_files(
             stats("k"),
             stats("a"),
         ))?;
-    let mut files: HashMap<String, Vec<DataFile>> = HashMap::new();
+    let mut files: HashMap<Name, Vec<DataFile>> = HashMap::new();
     for mut row in rows.into_iter().map(Row::from) {
-        let table: String = row.optional()?.unwrap_or_default();
+        let table: Name = row.optional()?.unwrap_or_default();
         let has_time_column = age_column.get(&table).is_some();
         let file = read_data_file(&mut row, has_time_column)?;
         files.entry(table).or_default().push(file);

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 
 use super::connection::LakeConnection;
 use super::files::own_tables;
@@ -36,7 +36,7 @@ pub(super) fn has_order(layout: &[Sql]) -> bool {
 }
 
 /// Returns the names of the mirror's committed tables that have partitions.
-pub(super) fn partitioned_tables(connection: &Connection) -> Result<HashSet<String>> {
+pub(super) fn partitioned_tables(connection: &Connection) -> Result<HashSet<Name>> {
     let catalog = connection.target.metadata();
     let keys = sql!(
         "{catalog}.ducklake_partition_column JOIN {catalog}.ducklake_partition_info USING (partition_id, table_id)"
@@ -45,18 +45,23 @@ pub(super) fn partitioned_tables(connection: &Connection) -> Result<HashSet<Stri
 }
 
 /// Returns the names of the mirror's committed tables that have a sort order.
-fn sorted_tables(connection: &Connection) -> Result<HashSet<String>> {
+fn sorted_tables(connection: &Connection) -> Result<HashSet<Name>> {
     let keys = sql!("{}.ducklake_sort_info", connection.target.metadata());
     tables_with(connection, &keys)
 }
 
 /// Returns the names of the mirror's tables that have a current row in a relation of the catalog.
-fn tables_with(connection: &Connection, relation: &Sql) -> Result<HashSet<String>> {
+fn tables_with(connection: &Connection, relation: &Sql) -> Result<HashSet<Name>> {
     let names = connection.session.query(&sql!(
         "SELECT table_name FROM {} SEMI JOIN (SELECT table_id FROM {relation} WHERE end_snapshot IS NULL) USING (table_id)",
         own_tables(&connection.target)
     ))?;
-    Ok(names.into_iter().flatten().flatten().collect())
+    Ok(names
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(Name::from)
+        .collect())
 }
 
 /// Sets the layout of each table that lacks its partitions or its order. Earlier releases lost them

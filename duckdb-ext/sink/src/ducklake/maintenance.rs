@@ -28,7 +28,7 @@ use crate::{
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, Pairs, REJECTS_TABLE, Tables};
 use maniac_model::source::now_ms;
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 
 /// The most snapshots to expire in one statement, which lists them.
 const EXPIRED_TOGETHER: usize = 50_000;
@@ -99,7 +99,7 @@ pub(crate) fn run(
     }: &mut MaintenanceState,
     request: &MaintenanceRequest,
     settings: MaintenanceSettings,
-    (tables, views): (&Tables, &[String]),
+    (tables, views): (&Tables, &[Name]),
     version: Version,
 ) -> Result<Vec<StepReport>> {
     // `deleting_batches` counts the batches that have deleted rows since the last rewrite.
@@ -111,7 +111,7 @@ pub(crate) fn run(
     state::check_owner(&lake.connection)?;
     let auxiliary_tables = OWN_TABLES
         .iter()
-        .map(|table| table.to_string())
+        .map(|table| table.into())
         .chain(views.iter().cloned())
         .collect();
 
@@ -139,7 +139,7 @@ pub(crate) fn run(
                 count,
                 unit,
             } = report;
-            tracing::info!(%step, name, count, unit, "maintenance step finished");
+            tracing::info!(%step, name = name.as_str(), count, unit, "maintenance step finished");
         }
     }
     outcome?;
@@ -158,7 +158,7 @@ struct MaintenanceRun<'r> {
     settings: MaintenanceSettings,
     tables: &'r Tables,
     /// The metadata tables and auxiliary tables, such as those of materialized views.
-    auxiliary_tables: Vec<String>,
+    auxiliary_tables: Vec<Name>,
     version: Version,
     reports: Vec<StepReport>,
     /// True once another writer has kept a compaction from committing.
@@ -286,7 +286,7 @@ impl MaintenanceRun<'_> {
     }
 
     /// Returns the current data files with their key and time bounds, by table name.
-    fn current_files(&self) -> Result<HashMap<String, Vec<DataFile>>> {
+    fn current_files(&self) -> Result<HashMap<Name, Vec<DataFile>>> {
         let Connection {
             session, target, ..
         } = &self.lake.connection;
@@ -408,7 +408,7 @@ impl MaintenanceRun<'_> {
         }
         self.reports.push(StepReport {
             step,
-            name: table.to_string(),
+            name: table.into(),
             count,
             unit: "files",
         });

@@ -6,7 +6,7 @@
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Joined, Sql, literals, sql};
+use maniac_model::sql::{Joined, Name, Sql, literals, sql};
 
 use super::compaction::{Compaction, keys_of};
 use super::connection::LakeConnection;
@@ -148,9 +148,7 @@ impl CompactedTable<'_> {
         let is_in = sql!("parse_filename(filename) IN ({})", literals(names));
 
         let columns = self.columns(connection);
-        let shadows_filename = columns
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case("filename"));
+        let shadows_filename = columns.iter().any(|name| name == "filename");
         if !shadows_filename {
             return is_in;
         }
@@ -166,7 +164,7 @@ impl CompactedTable<'_> {
         sql!("{relation} AS renamed({aliases})")
     }
 
-    fn columns(&self, connection: &Connection) -> Vec<String> {
+    fn columns(&self, connection: &Connection) -> Vec<Name> {
         let columns = connection.target.columns(&connection.session, self.name);
         columns
             .into_iter()

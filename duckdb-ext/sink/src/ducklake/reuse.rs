@@ -6,7 +6,7 @@
 //! is therefore widened in place, which DuckLake calls a promotion.
 
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 
 use super::layout::has_order;
 use super::upgrade::inlined_tables;
@@ -73,7 +73,7 @@ pub fn is_reusable(connection: &Connection, table: &str) -> Result<bool> {
 /// Fails if DuckDB rejects a statement. The caller must then roll back.
 pub fn clear_table(
     connection: &Connection,
-    table: &str,
+    table: &Name,
     columns: &[ColumnDefinition],
     layout: &[Sql],
 ) -> Result<()> {
@@ -107,7 +107,7 @@ pub fn clear_table(
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement. The caller must then roll back.
-pub fn replace_rows(connection: &Connection, table: &str, query: &Sql) -> Result<()> {
+pub fn replace_rows(connection: &Connection, table: &Name, query: &Sql) -> Result<()> {
     let session = &connection.session;
     let name = connection.target.table(table);
     if !is_reusable(connection, table)? {

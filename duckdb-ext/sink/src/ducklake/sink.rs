@@ -31,7 +31,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, Tables};
 use maniac_model::source::Value;
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 
 /// Deletes the rows with some keys, and returns their number.
 type DeleteKeys<'f> = &'f mut dyn FnMut(&Connection, &[&[Value]]) -> Result<u64>;
@@ -48,11 +48,11 @@ pub struct DuckLakeSink {
     shared_before: SharedTables,
     last_check: Option<Instant>,
     /// The tables into which the last transaction wrote a text that may have broken its commit.
-    with_placeholders: HashSet<String>,
+    with_placeholders: HashSet<Name>,
     /// The tables that the current transaction drops, unless it creates them again.
-    retired: Vec<String>,
+    retired: Vec<Name>,
     /// The reused tables whose partitions the current transaction removes when it commits.
-    losing_partitions: Vec<String>,
+    losing_partitions: Vec<Name>,
     /// The rowids that the pieces of a table's changes have deleted so far. One statement deletes
     /// them all, because DuckLake rewrites a file's whole list of deletions for each, and its feed
     /// repeats deletions if two statements empty a file
@@ -106,7 +106,8 @@ impl DuckLakeSink {
     /// Empties the retired table that has this one's name. Returns false if there is none, or if it
     /// cannot become this table.
     fn try_reuse(&mut self, table: &MirrorTable, layout: &[Sql]) -> Result<bool> {
-        if !self.retired.contains(&table.name) {
+        // A reused table would keep its spelling.
+        if !self.retired.iter().any(|name| name.is_spelled(&table.name)) {
             return Ok(false);
         }
         let connection = &self.lake.connection;
@@ -143,7 +144,7 @@ impl DuckLakeSink {
     }
 
     /// Drops a retired table that has this name in any case of its letters.
-    fn release_name(&mut self, name: &str) -> Result<()> {
+    fn release_name(&mut self, name: &Name) -> Result<()> {
         if self.is_retired(name) {
             self.drop_table(name, OldRows::Valid)?;
         }
@@ -226,14 +227,13 @@ impl DuckLakeSink {
         self.shared.alter(&self.lake.connection, step)
     }
 
-    fn drop_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
-        self.retired
-            .retain(|name| !name.eq_ignore_ascii_case(table));
+    fn drop_table(&mut self, table: &Name, rows: OldRows) -> Result<()> {
+        self.retired.retain(|name| name != table);
         self.losing_partitions.retain(|name| name != table);
         self.shared.drop_table(&self.lake.connection, table, rows)
     }
 
-    fn retire_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
+    fn retire_table(&mut self, table: &Name, rows: OldRows) -> Result<()> {
         let connection = &self.lake.connection;
         // Deletions that earlier pieces have postponed are void once the table's rows are replaced.
         self.postponed_deletions.clear();
@@ -243,14 +243,12 @@ impl DuckLakeSink {
         }
         // The forks must stop reading the table, whose rows are about to be replaced.
         self.shared.forks.detach(connection, table, rows)?;
-        self.retired.push(table.to_string());
+        self.retired.push(table.clone());
         Ok(())
     }
 
-    fn is_retired(&self, table: &str) -> bool {
-        self.retired
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(table))
+    fn is_retired(&self, table: &Name) -> bool {
+        self.retired.contains(table)
     }
 
     fn drop_retired(&mut self) -> Result<()> {
@@ -262,9 +260,9 @@ impl DuckLakeSink {
 
     /// Copies the rows instead of renaming the table, so that the change feeds of both names
     /// continue.
-    fn move_rows(&mut self, table: &MirrorTable, to: &str) -> Result<()> {
+    fn move_rows(&mut self, table: &MirrorTable, to: &Name) -> Result<()> {
         let copy = MirrorTable {
-            name: to.to_string(),
+            name: to.clone(),
             ..table.clone()
         };
         self.create_or_reuse(&copy)?;
@@ -448,7 +446,7 @@ impl DuckLakeSink {
         &mut self,
         request: &MaintenanceRequest,
         settings: MaintenanceSettings,
-        (tables, others): (&Tables, &[String]),
+        (tables, others): (&Tables, &[Name]),
         version: Version,
     ) -> Result<Vec<StepReport>> {
         // An overlay is a view, which has no files. Its deltas are maintained in its place.
@@ -479,7 +477,7 @@ impl Sink for DuckLakeSink {
         &mut self.lake.connection.session
     }
 
-    fn storage(&self, table: &str) -> Storage {
+    fn storage(&self, table: &Name) -> Storage {
         Storage {
             is_retired: self.is_retired(table),
             ..self.shared.storage(table)

@@ -1,5 +1,7 @@
 //! The identity of a fork, and the names of its tables.
 
+use maniac_model::sql::Name;
+
 /// A frozen version of a mirror table, which the mirror of another branch reads.
 ///
 /// The *base* mirror owns the forked table, and the *reader* is the mirror of the other branch. The
@@ -33,7 +35,7 @@ impl Fork {
 
     /// Returns the name of the delta, in the reader's schema, with the branch's own changes. The
     /// fork is in use while this table exists.
-    pub(crate) fn own(&self) -> String {
-        format!("_maniac_own_{}_{}", self.number, self.schema)
+    pub(crate) fn own(&self) -> Name {
+        format!("_maniac_own_{}_{}", self.number, self.schema).into()
     }
 }

@@ -19,7 +19,7 @@ use maniac_duckdb_host::{Row, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, FORKS_TABLE, MirrorTable};
 use maniac_model::source::Value;
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 
 /// The forks that other mirrors hold of this mirror's tables.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ struct ForkEntry {
     /// The schema of the mirror that reads it.
     reader: String,
     /// The base table, or `None` once the fork has been materialized.
-    table: Option<String>,
+    table: Option<Name>,
     /// The maximum of the first key column at the fork, or `i64::MAX` if it is not an integer.
     bound: i64,
 }
@@ -59,7 +59,7 @@ impl Forks {
         ))?;
         for mut row in rows.into_iter().map(Row::from) {
             let fork = Fork {
-                schema: target.schema.clone(),
+                schema: target.schema.to_string(),
                 number: row.get()?,
                 // Only the reader needs the row count, which it stores itself.
                 rows: 0,
@@ -120,7 +120,7 @@ impl Forks {
         let unused = sql!("SELECT greatest(max(number) + 1, epoch_us(now()))::VARCHAR FROM {list}");
         let unused = session.parsed_value(&unused)?.unwrap_or_default();
         let fork = Fork {
-            schema: target.schema.clone(),
+            schema: target.schema.to_string(),
             number: unused,
             rows,
         };
@@ -156,14 +156,14 @@ impl Forks {
     }
 
     /// Returns true if a fork still depends on this table.
-    pub(crate) fn has(&self, table: &str) -> bool {
+    pub(crate) fn has(&self, table: &Name) -> bool {
         self.list
             .iter()
-            .any(|entry| entry.table.as_deref() == Some(table))
+            .any(|entry| entry.table.as_ref() == Some(table))
     }
 
     /// Returns the names of the tables that store the forks' rows.
-    pub(crate) fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<Name> {
         let materialized = self
             .list
             .iter()
@@ -173,6 +173,7 @@ impl Forks {
             .iter()
             .map(|entry| entry.fork.kept())
             .chain(materialized)
+            .map(Name::from)
             .collect()
     }
 
@@ -232,12 +233,12 @@ impl Forks {
     pub(crate) fn detach(
         &mut self,
         connection: &Connection,
-        table: &str,
+        table: &Name,
         rows: OldRows,
     ) -> Result<()> {
         let mut remaining = Vec::new();
         for mut entry in std::mem::take(&mut self.list) {
-            if entry.table.as_deref() == Some(table) {
+            if entry.table.as_ref() == Some(table) {
                 // A fork that cannot be preserved is removed, and its reader then reloads the
                 // table.
                 if rows == OldRows::Invalid || !entry.materialize(connection)? {

@@ -19,7 +19,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::{Row, Session, columns};
 use maniac_model::error::Result;
 use maniac_model::schema::{FORKS_TABLE, MirrorTable, OVERLAYS_TABLE};
-use maniac_model::sql::{Sql, literal, sql};
+use maniac_model::sql::{Name, Sql, literal, sql};
 
 /// The number of differing rows that never triggers a full copy, however small the table is.
 const TOLERATED_ROWS: u64 = 100_000;
@@ -39,9 +39,9 @@ pub(crate) enum OverlayCheck {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlays {
     /// The fork under each overlay, by mirror table name.
-    forks: HashMap<String, Fork>,
+    forks: HashMap<Name, Fork>,
     /// Whether all keys of an overlay are plain (see `plain_keys`), once that has been checked.
-    has_plain_keys: HashMap<String, bool>,
+    has_plain_keys: HashMap<Name, bool>,
 }
 
 impl Overlays {
@@ -76,12 +76,12 @@ impl Overlays {
     }
 
     /// Returns the fork under a table, if the table is an overlay.
-    pub(crate) fn fork(&self, table: &str) -> Option<&Fork> {
+    pub(crate) fn fork(&self, table: &Name) -> Option<&Fork> {
         self.forks.get(table)
     }
 
     /// Returns the names of the overlays' deltas.
-    pub(crate) fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<Name> {
         self.forks.values().map(Fork::own).collect()
     }
 
@@ -94,7 +94,7 @@ impl Overlays {
         &self,
         connection: &Connection,
         check: OverlayCheck,
-    ) -> Result<HashSet<&str>> {
+    ) -> Result<HashSet<&Name>> {
         let mut numbers_by_schema: HashMap<&str, HashSet<i64>> = HashMap::new();
         for fork in self.forks.values() {
             if !numbers_by_schema.contains_key(fork.schema.as_str()) {
@@ -107,7 +107,7 @@ impl Overlays {
             let exists = numbers_by_schema[fork.schema.as_str()].contains(&fork.number);
             if !exists || (check == OverlayCheck::ViewIsReadable && !is_readable(connection, table))
             {
-                lost.insert(table.as_str());
+                lost.insert(table);
             }
         }
         Ok(lost)
@@ -155,7 +155,7 @@ impl Overlays {
             locators,
             ..
         }: &Connection,
-        table: &str,
+        table: &Name,
     ) -> Result<bool> {
         let Some(fork) = self.forks.remove(table) else {
             return Ok(false);

@@ -13,7 +13,7 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables};
-use maniac_model::sql::sql;
+use maniac_model::sql::{Name, sql};
 
 /// Creates forks and overlays inside the transaction of a sink.
 pub struct Sharing<'s> {
@@ -56,12 +56,12 @@ impl SharedTables {
         Ok(())
     }
 
-    pub(crate) fn is_overlay(&self, table: &str) -> bool {
+    pub(crate) fn is_overlay(&self, table: &Name) -> bool {
         self.overlays.fork(table).is_some()
     }
 
     /// An overlay is a view, which cannot be altered.
-    pub(crate) fn storage(&self, table: &str) -> Storage {
+    pub(crate) fn storage(&self, table: &Name) -> Storage {
         let is_overlay = self.is_overlay(table);
         Storage {
             can_alter: !is_overlay,
@@ -71,12 +71,12 @@ impl SharedTables {
     }
 
     /// Returns true if the table is an overlay, or if a fork depends on it.
-    pub(crate) fn has(&self, table: &str) -> bool {
+    pub(crate) fn has(&self, table: &Name) -> bool {
         self.is_overlay(table) || self.forks.has(table)
     }
 
     /// Returns the names of the auxiliary tables of all forks and overlays.
-    pub(crate) fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<Name> {
         [self.forks.tables(), self.overlays.tables()].concat()
     }
 
@@ -95,11 +95,11 @@ impl SharedTables {
         connection: &Connection,
         tables: &Tables,
         check: overlays::OverlayCheck,
-    ) -> Result<HashSet<String>> {
+    ) -> Result<HashSet<Name>> {
         let lost = self.overlays.lost(connection, check)?;
         Ok(tables
             .iter()
-            .filter(|table| lost.contains(table.name.as_str()))
+            .filter(|table| lost.contains(&table.name))
             .map(|table| table.source.clone())
             .collect())
     }
@@ -108,7 +108,7 @@ impl SharedTables {
     pub(crate) fn advise(
         &self,
         connection: &Connection,
-        table: &str,
+        table: &Name,
     ) -> Result<Option<ReloadReason>> {
         let Some(fork) = self.overlays.fork(table) else {
             return Ok(None);
@@ -142,7 +142,7 @@ impl SharedTables {
     pub(crate) fn drop_table(
         &mut self,
         connection: &Connection,
-        table: &str,
+        table: &Name,
         rows: OldRows,
     ) -> Result<()> {
         connection.locators.forget(table);

@@ -21,7 +21,7 @@ use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::{Identity, Value};
-use maniac_model::sql::{Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 
 use super::keys::{ROW_FILTER, encode_keys, encoded, encoded_key};
 use super::lake_index::{KeyHash, LakeIndex, RowidSet};
@@ -39,7 +39,7 @@ pub(crate) const EXPECTED_NUMBER: &str = "_maniac_number";
 pub(crate) struct LakeLocator {
     /// The mirrored branch, which the labels of the mirror's own snapshots name.
     branch: Identity,
-    tables: RefCell<HashMap<String, IndexedTable>>,
+    tables: RefCell<HashMap<Name, IndexedTable>>,
     /// The snapshot up to which no other client has touched any of `tables`.
     validated_until: Cell<i64>,
 }
@@ -69,13 +69,13 @@ pub(crate) struct HistoryScope {
     /// The condition on alias `t` for the rows that a later batch may change.
     pub may_change: Sql,
     /// The names and types of all columns that do not record versions or times.
-    pub values: Vec<(String, Sql)>,
+    pub values: Vec<(Name, Sql)>,
 }
 
 impl HistoryScope {
     /// Returns an expression that encodes all values of a row. `name_of` gives a column's name in
     /// the statement.
-    fn encoded_values(&self, name_of: fn(&str) -> Sql) -> Sql {
+    fn encoded_values(&self, name_of: fn(&Name) -> Sql) -> Sql {
         let names = self.values.iter().map(|(name, _)| name_of(name));
         encoded(names.map(|name| sql!("t.{name}")))
     }
@@ -118,7 +118,7 @@ impl LakeLocator {
         }
     }
 
-    pub(crate) fn forget(&self, table: &str) {
+    pub(crate) fn forget(&self, table: &Name) {
         self.tables.borrow_mut().remove(table);
     }
 
@@ -212,7 +212,7 @@ impl LakeLocator {
             scope: Some(scope),
         };
         let key_hashes = lookup.hashes_of(expected, &encoded_key(history))?;
-        let value_hashes = lookup.hashes_of(expected, &scope.encoded_values(ident))?;
+        let value_hashes = lookup.hashes_of(expected, &scope.encoded_values(|name| ident(name)))?;
 
         self.with_index(&lookup, |indexed, current| {
             let mut unconfirmed = lookup.index_new_rows(indexed, current)?;
@@ -264,7 +264,7 @@ impl LakeLocator {
         &self,
         session: &Session,
         target: &Target,
-        table: &str,
+        table: &Name,
         rowids: Vec<i64>,
     ) -> Result<u64> {
         let mut partitions = None;
@@ -520,8 +520,8 @@ impl Lookup<'_> {
 }
 
 /// Returns the name under which a scan reads a column.
-fn alias(column: &str) -> Sql {
-    if column.eq_ignore_ascii_case(SNAPSHOT_COLUMN) {
+fn alias(column: &Name) -> Sql {
+    if column == SNAPSHOT_COLUMN {
         Sql::new("_maniac_own_snapshot_id")
     } else {
         ident(column)

@@ -34,7 +34,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{ColumnType, MirrorTable};
 use maniac_model::source::{Identity, Value};
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 
 use crate::{KeyFilter, Target};
 use index::RowIndex;
@@ -60,7 +60,7 @@ enum RowAccess {
 ///
 /// An index must be discarded if its table is replaced, or if deleted rows return.
 pub struct Locators {
-    indexes: RefCell<HashMap<String, RowIndex>>,
+    indexes: RefCell<HashMap<Name, RowIndex>>,
     /// Is set until the mirror has applied the commits that were waiting when it was attached.
     backlog: RefCell<Option<InitialBacklog>>,
     pub(crate) lake: LakeLocator,
@@ -70,7 +70,7 @@ pub struct Locators {
 struct InitialBacklog {
     last: Version,
     /// The tables in which changed rows have been looked up.
-    searched: HashSet<String>,
+    searched: HashSet<Name>,
 }
 
 impl Locators {
@@ -126,11 +126,11 @@ impl Locators {
         table
             .output_columns()
             .iter()
-            .any(|(name, _)| name.eq_ignore_ascii_case("rowid"))
+            .any(|(name, _)| *name == "rowid")
     }
 
     /// Discards the index of a table.
-    pub fn forget(&self, table: &str) {
+    pub fn forget(&self, table: &Name) {
         self.indexes.borrow_mut().remove(table);
         self.lake.forget(table);
     }
@@ -267,7 +267,7 @@ impl Locators {
                 return Ok(());
             }
             tracing::debug!(
-                table = table.name,
+                table = table.name.as_str(),
                 from = index.end(),
                 "rows were renumbered; indexing them again"
             );

@@ -76,7 +76,7 @@ impl Partitions {
         for position in projection.layout.range_partitioned() {
             let output = &projection.outputs[position];
             let has_bounds = BOUNDED_TYPES.contains(&output.data_type.as_str());
-            if !has_bounds || output.name.eq_ignore_ascii_case(SNAPSHOT_COLUMN) {
+            if !has_bounds || output.name == SNAPSHOT_COLUMN {
                 continue;
             }
             columns.push(PartitionColumn {

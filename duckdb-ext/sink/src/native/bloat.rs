@@ -12,7 +12,7 @@ use crate::netting::NetTable;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::source::Value;
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 
 /// The bytes of dead rows that never trigger a rebuild, however small the table is.
 const TOLERATED_DEAD_BYTES: u64 = 4 << 20;
@@ -28,7 +28,7 @@ const SAMPLE_ROWS: u64 = 20_000;
 /// A *dead* row is a deleted one that still takes space, and a table with too many is *bloated*.
 #[derive(Debug, Default)]
 pub(crate) struct Bloat {
-    tables: HashMap<String, Usage>,
+    tables: HashMap<Name, Usage>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -106,7 +106,7 @@ impl Bloat {
     }
 
     /// Counts rows of a table whose long texts are overwritten.
-    pub(crate) fn overwrite(&mut self, table: &str, rows: u64) {
+    pub(crate) fn overwrite(&mut self, table: &Name, rows: u64) {
         if let Some(usage) = self.tables.get_mut(table) {
             usage.overwritten += rows;
         }
@@ -124,12 +124,12 @@ impl Bloat {
     }
 
     /// Returns the estimated live rows, or 0 if no update or deletion has caused a count yet.
-    pub(crate) fn rows(&self, table: &str) -> u64 {
+    pub(crate) fn rows(&self, table: &Name) -> u64 {
         self.tables.get(table).map_or(0, |usage| usage.live)
     }
 
     /// Discards the counts of a table that was recreated.
-    pub(crate) fn forget(&mut self, table: &str) {
+    pub(crate) fn forget(&mut self, table: &Name) {
         self.tables.remove(table);
     }
 }
@@ -146,9 +146,7 @@ fn measure(connection: &Connection, table: &MirrorTable, estimate: Usage) -> Res
 
     // A user column named `rowid` shadows DuckDB's pseudocolumn, so such a table keeps its
     // estimate of dead rows.
-    let is_rowid_shadowed = columns
-        .iter()
-        .any(|(column, _)| column.eq_ignore_ascii_case("rowid"));
+    let is_rowid_shadowed = columns.iter().any(|(column, _)| *column == "rowid");
     if !is_rowid_shadowed {
         let rowid_end = number(connection, &sql!("max(rowid) + 1 FROM {name}"))?;
         if let Some(rowid_end) = rowid_end {

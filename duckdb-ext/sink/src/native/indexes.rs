@@ -4,7 +4,7 @@
 use crate::{Connection, Wal};
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
-use maniac_model::sql::{ident, literals, sql};
+use maniac_model::sql::{Name, ident, literals, sql};
 
 const PREFIX: &str = "_maniac_secondary_";
 
@@ -56,7 +56,7 @@ pub fn remove(connection: &Connection, table: &MirrorTable) -> Result<()> {
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
-pub fn drop_untrusted(connection: &Connection, view_tables: &[String]) -> Result<Vec<String>> {
+pub fn drop_untrusted(connection: &Connection, view_tables: &[Name]) -> Result<Vec<String>> {
     let Connection {
         session, target, ..
     } = connection;

@@ -18,7 +18,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::{MirrorColumn, MirrorTable, Tables};
 use maniac_model::source::{RowChange, Value};
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 
 /// Tables with up to this many rows are indexed during their load, which takes milliseconds.
 const EAGER_KEY_ROWS: u64 = 100_000;
@@ -45,7 +45,7 @@ const DESCRIBE_KEY: usize = 3;
 pub(crate) struct PrimaryKeys {
     eager_key_rows: u64,
     /// The tables that could have a key but have none, by mirror name.
-    unindexed: HashMap<String, Unindexed>,
+    unindexed: HashMap<Name, Unindexed>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -101,7 +101,7 @@ impl PrimaryKeys {
                 Ok(Some(rows)) => rows,
                 // A dropped table is ignored here, and detected when it is next written.
                 Err(error) => {
-                    tracing::debug!(table = table.name, kind = ?error.kind(), "could not check for a primary key");
+                    tracing::debug!(table = table.name.as_str(), kind = ?error.kind(), "could not check for a primary key");
                     continue;
                 }
             };
@@ -142,12 +142,12 @@ impl PrimaryKeys {
     }
 
     /// Records that a table was renamed, or dropped if `to` is `None`.
-    pub(crate) fn renamed(&mut self, from: &str, to: Option<&str>) {
+    pub(crate) fn renamed(&mut self, from: &Name, to: Option<&Name>) {
         let unindexed = self.unindexed.remove(from);
         if let Some(unindexed) = unindexed
             && let Some(to) = to
         {
-            self.unindexed.insert(to.to_string(), unindexed);
+            self.unindexed.insert(to.clone(), unindexed);
         }
     }
 
@@ -178,8 +178,7 @@ impl PrimaryKeys {
                 continue;
             };
             let changes = batch.commits.iter().flat_map(|commit| &commit.tables);
-            let of_table =
-                changes.filter(|changes| changes.table.eq_ignore_ascii_case(&table.source));
+            let of_table = changes.filter(|changes| changes.table == table.source);
             let updates_and_deletes = of_table
                 .flat_map(|changes| &changes.rows)
                 .filter(|row| !matches!(row, RowChange::Insert(_)));
@@ -215,14 +214,14 @@ impl PrimaryKeys {
             };
             match session.run_cancellable(&statement, is_cancelled) {
                 Ok(_) => {
-                    tracing::info!(table = table.name, "primary key added");
+                    tracing::info!(table = table.name.as_str(), "primary key added");
                     self.unindexed.remove(&table.name);
                 }
                 // The build was cancelled, so the remaining keys wait for the next idle time.
                 Err(error) if error.is_interrupt() => return,
                 Err(_) => {
                     tracing::debug!(
-                        table = table.name,
+                        table = table.name.as_str(),
                         "could not add the primary key; will retry"
                     );
                     // Halving the count postpones the next attempt until more scans have been

@@ -18,7 +18,7 @@ use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables};
 use maniac_model::source::TableScan;
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 
 /// The sink for a DuckDB database.
 pub(crate) struct NativeSink {
@@ -59,7 +59,7 @@ impl NativeSink {
     }
 
     /// Returns true if the table has forks or is an overlay.
-    pub(crate) fn is_shared(&self, table: &str) -> bool {
+    pub(crate) fn is_shared(&self, table: &Name) -> bool {
         self.state.shared.has(table)
     }
 
@@ -69,7 +69,11 @@ impl NativeSink {
         let Some(rows) = self.bloat.recount(&self.connection, table)? else {
             return Ok(());
         };
-        tracing::info!(table = table.name, rows, "rebuilding a bloated table");
+        tracing::info!(
+            table = table.name.as_str(),
+            rows,
+            "rebuilding a bloated table"
+        );
         self.rewrite(table, None)?;
         // The copy has no primary key or indexes yet.
         self.finish_load(table, rows)
@@ -99,7 +103,7 @@ impl NativeSink {
         self.state.shared.alter(&self.connection, step)
     }
 
-    pub(crate) fn drop_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
+    pub(crate) fn drop_table(&mut self, table: &Name, rows: OldRows) -> Result<()> {
         self.state.keys.renamed(table, None);
         self.triggers.suspend(&self.connection, table)?;
         self.state.shared.drop_table(&self.connection, table, rows)
@@ -181,7 +185,7 @@ impl Sink for NativeSink {
         &mut self.connection.session
     }
 
-    fn storage(&self, table: &str) -> Storage {
+    fn storage(&self, table: &Name) -> Storage {
         self.state.shared.storage(table)
     }
 
@@ -228,7 +232,7 @@ impl Sink for NativeSink {
             Operation::Alter(step) => self.alter(step),
             Operation::Move(table, to) => self.alter(&Step::RenameTable {
                 from: table.name.clone(),
-                to: to.to_string(),
+                to: to.clone(),
             }),
             Operation::Drop(table, rows) | Operation::Retire(table, rows) => {
                 self.drop_table(table, rows)

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use maniac_base::Version;
+use maniac_model::sql::Name;
 
 use super::key::TieringKey;
 use super::temperature::Slicing;
@@ -27,7 +28,7 @@ pub struct LakeInventory {
     /// The applied version at that snapshot.
     pub version: Version,
     /// The tables, by lowercase source name.
-    pub tables: HashMap<String, LakeTable>,
+    pub tables: HashMap<Name, LakeTable>,
 }
 
 /// One table in the lake tier.
@@ -109,8 +110,8 @@ impl DataFile {
 
 impl LakeInventory {
     /// Finds a table by its source name, ignoring case.
-    pub fn table(&self, source: &str) -> Option<&LakeTable> {
-        self.tables.get(&source.to_ascii_lowercase())
+    pub fn table(&self, source: &Name) -> Option<&LakeTable> {
+        self.tables.get(source)
     }
 }
 

@@ -87,14 +87,12 @@ pub(crate) fn time_position(column: &Sql, data_type: &str) -> Sql {
 /// before it was widened.
 pub fn time_column(table: &MirrorTable, column: &str) -> Option<usize> {
     let visible = table.output_columns();
-    let index = visible
-        .iter()
-        .position(|(name, _)| name.eq_ignore_ascii_case(column))?;
+    let index = visible.iter().position(|(name, _)| *name == column)?;
     let (name, data_type) = &visible[index];
     let was_time = table
         .columns
         .iter()
-        .filter(|column| column.name == *name)
+        .filter(|column| column.name == **name)
         .flat_map(|column| &column.narrower)
         .any(|earlier_type| is_time(&earlier_type.to_string()));
     (was_time || is_time(data_type)).then_some(index)

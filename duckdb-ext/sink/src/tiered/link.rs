@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use maniac_base::Version;
+use maniac_model::sql::Name;
 use parking_lot::Mutex;
 
 use super::inventory::LakeInventory;
@@ -247,7 +248,7 @@ pub struct ReadCounter {
     /// The link that holds the statistics.
     pub link: Weak<TierLink>,
     /// The table's lowercase source name.
-    pub table: String,
+    pub table: Name,
     /// The names of the view's columns.
     pub columns: Vec<String>,
     /// True if the table has a single slice, so that reads are counted per query without a filter.

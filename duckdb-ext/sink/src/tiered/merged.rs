@@ -29,7 +29,7 @@ use maniac_duckdb_host::Row;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, STATE_TABLE, Step, TIERS_TABLE, typed_literal};
 use maniac_model::source::Value;
-use maniac_model::sql::{AsSql, Joined, Sql, ident, literal, sql};
+use maniac_model::sql::{AsSql, Joined, Name, Sql, ident, literal, sql};
 
 /// The name of the table function `_maniac_probe(handle, columns)`, which returns no rows and
 /// counts the columns that a query reads.
@@ -76,7 +76,7 @@ impl MergedTable {
         Connection {
             session, target, ..
         }: &Connection,
-    ) -> Result<BTreeMap<String, MergedTable>> {
+    ) -> Result<BTreeMap<Name, MergedTable>> {
         // The list is created with the first merged table.
         if target.columns(session, TIERS_TABLE).is_none() {
             return Ok(BTreeMap::new());
@@ -105,7 +105,7 @@ impl MergedTable {
     ) -> Result<MergedTable> {
         let key: Vec<String> = table
             .key_columns()
-            .map(|column| column.name.clone())
+            .map(|column| column.name.to_string())
             .collect();
         let merged = MergedTable {
             number,
@@ -143,18 +143,18 @@ impl MergedTable {
         self.number
     }
 
-    pub(crate) fn hot(&self) -> String {
-        format!("_maniac_hot_{}", self.number)
+    pub(crate) fn hot(&self) -> Name {
+        format!("_maniac_hot_{}", self.number).into()
     }
 
-    pub(crate) fn delta(&self) -> String {
-        format!("_maniac_delta_{}", self.number)
+    pub(crate) fn delta(&self) -> Name {
+        format!("_maniac_delta_{}", self.number).into()
     }
 
     pub(crate) fn column_names(&self) -> Vec<String> {
         self.columns
             .iter()
-            .map(|column| column.name.clone())
+            .map(|column| column.name.to_string())
             .collect()
     }
 
@@ -181,12 +181,12 @@ impl MergedTable {
             .into_iter()
             .zip(lake.table.output_columns());
         let columns = columns.map(|((name, data_type), (name_in_lake, _))| Column {
-            name: name.into(),
+            name: name.to_string(),
             data_type,
             in_lake: ident(name_in_lake),
         });
         self.columns = columns.collect();
-        self.lake_table = lake.table.name.clone();
+        self.lake_table = lake.table.name.to_string();
         self.snapshot = inventory.snapshot;
         self.version = inventory.version.0;
 
@@ -294,8 +294,8 @@ impl MergedTable {
                 let columns = self.columns.iter_mut().map(|column| &mut column.name);
                 let marked_key = self.marked.iter_mut().flat_map(|marked| &mut marked.key);
                 for name in columns.chain([&mut self.key]).chain(marked_key) {
-                    if name == from {
-                        name.clone_from(to);
+                    if *name == *from {
+                        *name = to.to_string();
                     }
                 }
             }
@@ -307,7 +307,7 @@ impl MergedTable {
             } => {
                 let value =
                     typed_literal(default, column.column_type).unwrap_or_else(|| "NULL".into());
-                let name = column.name.clone();
+                let name = column.name.to_string();
                 let data_type = sql!("{}", column.column_type);
                 // The pinned snapshot lacks the column, so its rows show the default.
                 self.columns.push(Column {

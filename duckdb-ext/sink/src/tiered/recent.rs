@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use maniac_base::Version;
+use maniac_model::sql::Name;
 
 use maniac_model::schema::Tables;
 
@@ -20,7 +21,7 @@ const MAX_KEYS: usize = 4_000_000;
 /// The changed keys, by mirror table name.
 #[derive(Default)]
 pub(crate) struct RecentChanges {
-    tables: HashMap<String, ChangedKeys>,
+    tables: HashMap<Name, ChangedKeys>,
     /// False if some table may be untracked, which the next `watch` corrects.
     knows_all: bool,
     /// Versions that were coalesced with a later one. The keys changed after them are unknown,
@@ -53,13 +54,13 @@ impl RecentChanges {
     }
 
     /// Stops tracking a table, for example because it was altered or reloaded.
-    pub(crate) fn forget(&mut self, table: &str) {
+    pub(crate) fn forget(&mut self, table: &Name) {
         self.tables.remove(table);
         self.knows_all = false;
     }
 
     /// Records the keys of a batch that ends with `version`. Does nothing for an untracked table.
-    pub(crate) fn add(&mut self, table: &str, version: Version, keys: impl Iterator<Item = i64>) {
+    pub(crate) fn add(&mut self, table: &Name, version: Version, keys: impl Iterator<Item = i64>) {
         let Some(changed) = self.tables.get_mut(table) else {
             return;
         };
@@ -92,7 +93,7 @@ impl RecentChanges {
     }
 
     /// Returns the keys that may have changed after `version`, or `None` if they are unknown.
-    pub(crate) fn changed_after(&self, table: &str, version: Version) -> Option<Vec<i64>> {
+    pub(crate) fn changed_after(&self, table: &Name, version: Version) -> Option<Vec<i64>> {
         if self
             .skipped
             .iter()
@@ -124,14 +125,14 @@ mod tests {
     fn changes_after_a_coalesced_version_are_unknown() {
         let mut recent = RecentChanges::default();
         recent.tables.insert(
-            "t".to_string(),
+            "t".into(),
             ChangedKeys {
                 since: Version(1),
                 keys: Vec::new(),
             },
         );
         recent.skip(Version(2)..Version(5));
-        recent.add("t", Version(5), [7].into_iter());
+        recent.add(&"t".into(), Version(5), [7].into_iter());
         for (version, keys) in [
             (1, Some(vec![7])),
             (2, None),
@@ -140,7 +141,7 @@ mod tests {
         ] {
             recent.forget_up_to(Version(version));
             assert_eq!(
-                recent.changed_after("t", Version(version)),
+                recent.changed_after(&"t".into(), Version(version)),
                 keys,
                 "{version}"
             );

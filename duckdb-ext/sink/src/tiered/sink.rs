@@ -25,7 +25,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{MirrorTable, Step, Tables, fit};
 use maniac_model::source::{Commit, Row, RowChange, Source, now_ms};
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 
 /// Says whether a table needs another step of moving rows.
 #[derive(Clone, Copy, PartialEq)]
@@ -51,8 +51,8 @@ pub struct TieredSink {
     native: NativeSink,
     link: Arc<TierLink>,
     /// The merged tables by mirror name. `before` is the value to restore on rollback.
-    merged: Arc<BTreeMap<String, MergedTable>>,
-    before: Arc<BTreeMap<String, MergedTable>>,
+    merged: Arc<BTreeMap<Name, MergedTable>>,
+    before: Arc<BTreeMap<Name, MergedTable>>,
     /// The number of the lake's losses when the pinned snapshots were last found usable.
     checked_at: Option<u64>,
     recent: RecentChanges,
@@ -60,12 +60,12 @@ pub struct TieredSink {
     at: Version,
     /// The inventory being applied. `due` has the source names of the tables that may need a move.
     inventory: Option<Arc<LakeInventory>>,
-    due: VecDeque<String>,
+    due: VecDeque<Name>,
     /// The merged tables whose hot tables may have many dead rows.
-    bloated: HashSet<String>,
+    bloated: HashSet<Name>,
     /// The tables whose keys may collide in the mirror's column types (see `marks`). They stay hot
     /// until they are reloaded.
-    unmarkable: HashSet<String>,
+    unmarkable: HashSet<Name>,
     load_source: LoadSource,
     /// The read counters, by merged table number.
     reads: HashMap<i64, Handle>,
@@ -74,7 +74,7 @@ pub struct TieredSink {
 impl TieredSink {
     pub(crate) fn new(
         native: NativeSink,
-        merged: BTreeMap<String, MergedTable>,
+        merged: BTreeMap<Name, MergedTable>,
         link: Arc<TierLink>,
     ) -> TieredSink {
         let sink = TieredSink {
@@ -119,13 +119,18 @@ impl TieredSink {
 
     /// Stores a merged table and creates its view. Reads are counted only if `source` is given.
     /// That is the table's name in the source.
-    fn create_view(&mut self, name: &str, source: Option<&str>, merged: MergedTable) -> Result<()> {
+    fn create_view(
+        &mut self,
+        name: &Name,
+        source: Option<&Name>,
+        merged: MergedTable,
+    ) -> Result<()> {
         let connection = self.native.connection();
         let read_counter = match source {
             Some(source) if self.link.tracker.is_some() => {
                 let counter = ReadCounter {
                     link: Arc::downgrade(&self.link),
-                    table: source.to_ascii_lowercase(),
+                    table: source.clone(),
                     columns: merged.column_names(),
                     is_whole: merged.tiering_key() == Some(TieringKey::Whole),
                 };
@@ -139,13 +144,13 @@ impl TieredSink {
         if let Some(handle) = read_counter {
             self.reads.insert(merged.number(), handle);
         }
-        Arc::make_mut(&mut self.merged).insert(name.to_string(), merged);
+        Arc::make_mut(&mut self.merged).insert(name.clone(), merged);
         Ok(())
     }
 
     /// Drops a merged table's view and delta. Returns the name of the remaining hot table. Returns
     /// `None` if the table is not merged.
-    fn unmerge(&mut self, name: &str) -> Result<Option<String>> {
+    fn unmerge(&mut self, name: &Name) -> Result<Option<Name>> {
         let Some(merged) = Arc::make_mut(&mut self.merged).remove(name) else {
             return Ok(None);
         };
@@ -283,12 +288,18 @@ impl TieredSink {
         let to_evict = desired_ranges.without(&merged.ranges);
         let to_fetch = merged.ranges.without(&desired_ranges);
         if !to_evict.is_empty() {
-            tracing::debug!(table = table.name, "evicting a slice from the hot tier");
+            tracing::debug!(
+                table = table.name.as_str(),
+                "evicting a slice from the hot tier"
+            );
             let slice = first_slice(to_evict, inventory.table(&table.source), &merged);
             merged.evict(connection, table, &slice, &changed)?;
             self.bloated.insert(table.name.clone());
         } else if !to_fetch.is_empty() {
-            tracing::debug!(table = table.name, "fetching a slice from the lake");
+            tracing::debug!(
+                table = table.name.as_str(),
+                "fetching a slice from the lake"
+            );
             let slice = first_slice(to_fetch, inventory.table(&table.source), &merged);
             merged.fetch(connection, &self.link.lake, &slice)?;
         } else if !stays_merged {
@@ -338,12 +349,9 @@ impl TieredSink {
         {
             let positions = changes.filter_map(|change| tiering_key.position_of(table, change));
             // The `true` counts these accesses as changes, as opposed to reads.
-            tracker.lock().count_rows(
-                &table.source.to_ascii_lowercase(),
-                positions,
-                true,
-                now_ms(),
-            );
+            tracker
+                .lock()
+                .count_rows(&table.source, positions, true, now_ms());
         }
     }
 
@@ -370,12 +378,9 @@ impl TieredSink {
         for (table, column) in changed {
             if let Some(column) = tables[table].columns.get(column) {
                 // The `true` counts the access as a change, and not as a read.
-                tracker.lock().count_column(
-                    &tables[table].source.to_ascii_lowercase(),
-                    &column.name,
-                    true,
-                    now_ms(),
-                );
+                tracker
+                    .lock()
+                    .count_column(&tables[table].source, &column.name, true, now_ms());
             }
         }
     }
@@ -403,11 +408,10 @@ impl TieredSink {
         }
     }
 
-    fn drop_table(&mut self, table: &str, rows: OldRows) -> Result<()> {
+    fn drop_table(&mut self, table: &Name, rows: OldRows) -> Result<()> {
         self.recent.forget(table);
         let hot = self.unmerge(table)?;
-        self.native
-            .drop_table(hot.as_deref().unwrap_or(table), rows)
+        self.native.drop_table(hot.as_ref().unwrap_or(table), rows)
     }
 
     fn upsert(&mut self, table: &MirrorTable, changes: &NetTable) -> Result<Outcome> {
@@ -512,7 +516,7 @@ impl Sink for TieredSink {
         self.native.session_mut()
     }
 
-    fn storage(&self, table: &str) -> Storage {
+    fn storage(&self, table: &Name) -> Storage {
         Storage {
             is_composite: self.merged.contains_key(table),
             ..Storage::TABLE
@@ -580,7 +584,7 @@ impl Sink for TieredSink {
                     .is_err()
             {
                 tracing::warn!(
-                    table = table.name,
+                    table = table.name.as_str(),
                     "the lake snapshot of a tiered table is unusable"
                 );
                 drift.insert(table.source.clone());
@@ -606,7 +610,7 @@ impl Sink for TieredSink {
             Operation::Alter(step) => self.alter(step),
             Operation::Move(table, to) => self.alter(&Step::RenameTable {
                 from: table.name.clone(),
-                to: to.to_string(),
+                to: to.clone(),
             }),
             Operation::Drop(table, rows) | Operation::Retire(table, rows) => {
                 self.drop_table(table, rows)
@@ -863,7 +867,7 @@ impl TieredSink {
     }
 
     /// Returns the names of a merged table's hot table and delta table, or `None` for other tables.
-    pub fn native_parts(&self, table: &str) -> Option<[String; 2]> {
+    pub fn native_parts(&self, table: &Name) -> Option<[Name; 2]> {
         self.merged
             .get(table)
             .map(|merged| [merged.hot(), merged.delta()])

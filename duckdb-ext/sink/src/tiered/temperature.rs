@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use super::key::{NULL_TIME, TieringKey};
 use crate::ranges::Ranges;
 use maniac_model::config::TemperaturePolicy;
+use maniac_model::sql::Name;
 
 /// A slice is promoted when two consecutive evaluations find it above this temperature.
 const PROMOTE_ABOVE: f64 = 0.6;
@@ -179,7 +180,7 @@ struct TableHeat {
 /// The access statistics of a slice or a column.
 pub struct AccessStats {
     /// The table's lowercase source name.
-    pub table: String,
+    pub table: Name,
     /// The column's name, or `None` for a slice.
     pub column: Option<String>,
     /// The slice's tiering key and inclusive bounds, or `None` for a column.
@@ -200,7 +201,7 @@ pub struct AccessStats {
 #[derive(Debug)]
 pub struct AccessTracker {
     policy: TemperaturePolicy,
-    tables: BTreeMap<String, TableHeat>,
+    tables: BTreeMap<Name, TableHeat>,
 }
 
 impl AccessTracker {
@@ -212,7 +213,7 @@ impl AccessTracker {
     }
 
     /// Sets the tables to track. Accesses to other tables are ignored.
-    pub fn set_tables(&mut self, tables: impl Iterator<Item = (String, Slicing)>) {
+    pub fn set_tables(&mut self, tables: impl Iterator<Item = (Name, Slicing)>) {
         let mut previous = std::mem::take(&mut self.tables);
         for (name, slicing) in tables {
             // Keep the counters if the key density has changed only slightly.
@@ -242,7 +243,7 @@ impl AccessTracker {
     /// Counts a read or a change of each slice that contains one of the positions.
     pub fn count_rows(
         &mut self,
-        table: &str,
+        table: &Name,
         positions: impl Iterator<Item = i64>,
         is_change: bool,
         now_ms: i64,
@@ -263,7 +264,13 @@ impl AccessTracker {
         }
     }
 
-    pub(crate) fn count_column(&mut self, table: &str, column: &str, is_change: bool, now_ms: i64) {
+    pub(crate) fn count_column(
+        &mut self,
+        table: &Name,
+        column: &str,
+        is_change: bool,
+        now_ms: i64,
+    ) {
         if let Some(table) = self.tables.get_mut(table) {
             let heat = table.columns.entry(column.to_string()).or_default();
             heat.count(is_change).add(&self.policy, now_ms);
@@ -271,7 +278,7 @@ impl AccessTracker {
     }
 
     /// Chooses the hot slices among those for which `is_old` returns true.
-    pub fn evaluate(&mut self, is_old: impl Fn(&str, (i64, i64)) -> bool, now_ms: i64) {
+    pub fn evaluate(&mut self, is_old: impl Fn(&Name, (i64, i64)) -> bool, now_ms: i64) {
         let policy = self.policy;
         let mut candidates: Vec<(HotTierClaim, u64, &mut Heat)> = Vec::new();
         for (name, table) in &mut self.tables {
@@ -299,7 +306,7 @@ impl AccessTracker {
     }
 
     /// Returns the ranges that the last evaluation chose as hot.
-    pub fn hot(&self, table: &str) -> Ranges {
+    pub fn hot(&self, table: &Name) -> Ranges {
         let Some(table) = self.tables.get(table) else {
             return Ranges::default();
         };

@@ -19,17 +19,17 @@ fn tracker(capacity: u64) -> AccessTracker {
         rows: 1 << 17,
         bytes: f64::from(1 << 21),
     };
-    tracker.set_tables([("t".to_string(), slices)].into_iter());
+    tracker.set_tables([("t".into(), slices)].into_iter());
     tracker
 }
 
 fn read(tracker: &mut AccessTracker, slice: i64, now_ms: i64) {
-    tracker.count_rows("t", [slice << BITS].into_iter(), false, now_ms);
+    tracker.count_rows(&"t".into(), [slice << BITS].into_iter(), false, now_ms);
 }
 
 fn is_hot_after_evaluation(tracker: &mut AccessTracker, slice: i64, now_ms: i64) -> bool {
     tracker.evaluate(|_, _| true, now_ms);
-    tracker.hot("t").contains(slice << BITS)
+    tracker.hot(&"t".into()).contains(slice << BITS)
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn simulate(trace: Trace, by_temperature: i64) -> (f64, usize) {
             |_, (first, _)| first >> BITS <= last_old,
             (minute + 1) * MINUTE,
         );
-        let before = std::mem::replace(&mut hot, tracker.hot("t"));
+        let before = std::mem::replace(&mut hot, tracker.hot(&"t".into()));
         fetched += (0..=last_old)
             .filter(|slice| hot.contains(slice << BITS) && !before.contains(slice << BITS))
             .count();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use maniac_model::error::Result;
 use maniac_model::source::{Commit, Extent, Row, RowChange, TableChange, TableChanges, Value};
+use maniac_model::sql::Name;
 use maniac_sqlite_format::{Database, FormatError, Schema, Table, TableKind};
 use maniac_store::Snapshot;
 
@@ -68,7 +69,7 @@ fn owner_of_rows(table: &Table) -> Option<&str> {
 pub(crate) struct VirtualTables {
     pub schema: Arc<Schema>,
     tables: Vec<Arc<VirtualTable>>,
-    shadows: HashMap<String, Arc<Table>>,
+    shadows: HashMap<Name, Arc<Table>>,
 }
 
 impl VirtualTables {
@@ -96,7 +97,7 @@ impl VirtualTables {
         }
     }
 
-    pub(crate) fn shadow(&self, name: &str) -> Option<&Table> {
+    pub(crate) fn shadow(&self, name: &Name) -> Option<&Table> {
         self.shadows.get(name).map(Arc::as_ref)
     }
 
@@ -146,10 +147,10 @@ impl VirtualTables {
         // Add each virtual table's rows, or list it as left out if they cannot be determined.
         for table in &self.tables {
             let name = &table.source.name;
-            let stores_table = |shadow: &String| {
+            let stores_table = |shadow: &Name| {
                 self.shadow(shadow)
                     .and_then(owner_of_rows)
-                    .is_some_and(|of| of.eq_ignore_ascii_case(name))
+                    .is_some_and(|of| name == of)
             };
             let rows = match old.same(table) {
                 // The changes of one of its shadow tables were not decoded.

@@ -198,7 +198,7 @@ impl DefinitionBuilder<'_> {
         let (key, coordinates) = indexed
             .split_first()
             .ok_or_else(|| format!("it has no columns: {COPY_IT}"))?;
-        self.columns[0].0.name.clone_from(&key.name);
+        self.columns[0].0.name = key.name.as_str().into();
         let count = coordinates.len();
         let is_integer = self.call.module == "rtree_i32";
         for (index, column) in coordinates.iter().enumerate() {

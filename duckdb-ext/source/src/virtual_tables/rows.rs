@@ -67,7 +67,7 @@ impl RowReader {
     ) -> Result<Value> {
         let definition = self.table.clone();
         let corrupt = || FormatError::Schema {
-            table: definition.source.name.clone(),
+            table: definition.source.name.to_string(),
             reason: format!(
                 "its shadow tables lack a value of column {}",
                 definition.source.columns[column].name

@@ -41,7 +41,7 @@ pub(crate) fn fork_of(
         if base_identity.branch_id == identity.branch_id {
             return refuse(format!("it mirrors branch {} itself", base_identity.branch));
         }
-        if !base.target.catalog.eq_ignore_ascii_case(&target.catalog) {
+        if base.target.catalog != target.catalog {
             let catalog = &base.target.catalog;
             let parameter = base.target.capabilities().option;
             return refuse(format!(

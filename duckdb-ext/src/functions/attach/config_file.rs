@@ -68,10 +68,7 @@ impl ConfigFile {
         self.schema = source.tables(source.head()?)?;
         let tables = &self.schema;
         for (name, mapping) in self.config.tables.iter() {
-            let Some(table) = tables
-                .iter()
-                .find(|table| table.name.eq_ignore_ascii_case(name))
-            else {
+            let Some(table) = tables.iter().find(|table| table.name == name) else {
                 let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
                 // The source explains why it cannot supply a table that exists, such as a view or
                 // an internal table.
@@ -121,9 +118,9 @@ impl ConfigFile {
     pub(crate) fn make_views(&self, instance: &Arc<Instance>, mirror: &Mirror) -> Result<()> {
         let existing_views = mirror.report().materialized_views;
         for (name, config @ ViewConfig { query, .. }) in &self.config.views.0 {
-            let has_stopped = existing_views.iter().any(|view| {
-                view.name.eq_ignore_ascii_case(name) && view.sql == *query && !view.is_live
-            });
+            let has_stopped = existing_views
+                .iter()
+                .any(|view| view.name == *name && view.sql == *query && !view.is_live);
             match make_view(instance, mirror, name, config) {
                 Err(Error::Input(_)) if has_stopped => {}
                 Err(Error::Input(message)) => {

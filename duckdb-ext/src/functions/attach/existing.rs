@@ -7,6 +7,7 @@ use maniac_mirror::Mirror;
 use maniac_mirror::stored::{Database, StoredMirror};
 use maniac_model::config::{Attachment, Options};
 use maniac_model::error::{Error, Result};
+use maniac_model::sql::Name;
 
 use super::call::Call;
 
@@ -15,9 +16,9 @@ pub(crate) struct Existing {
     /// Its source and options. They name the databases in which it was found.
     pub attachment: Attachment,
     /// The databases and lakes whose tables would stop changing if the call chose others.
-    homes: Vec<String>,
+    homes: Vec<Name>,
     /// One of those that is attached read-only.
-    read_only_home: Option<String>,
+    read_only_home: Option<Name>,
     /// True if the attachment was read from a lake, which others may have written.
     pub is_from_lake: bool,
     /// The highest number of moves among all schemas with its name.
@@ -27,7 +28,7 @@ pub(crate) struct Existing {
 /// One schema that has the name.
 pub(crate) struct Candidate {
     pub database: Database,
-    pub name: String,
+    pub name: Name,
     /// `None` if the stored options are unreadable.
     pub attachment: Option<Attachment>,
 }
@@ -71,7 +72,7 @@ impl Candidate {
         named
             .into_iter()
             .flatten()
-            .any(|name| name.eq_ignore_ascii_case(&self.database.name))
+            .any(|name| *name == self.database.name)
     }
 }
 
@@ -87,7 +88,7 @@ impl Existing {
         let homes = [&section.database, &section.lake]
             .into_iter()
             .flatten()
-            .cloned()
+            .map(Name::from)
             .collect();
         Existing {
             homes,
@@ -130,7 +131,7 @@ impl Existing {
                     format!(
                         "each of {} has its own mirror named {name}: choose one with lake := '...' or \
                          database := '...', and drop the schema of the other",
-                        all.join(" and ")
+                        Name::join(&all, " and ")
                     ),
                 ));
             }
@@ -198,11 +199,10 @@ impl Existing {
             [&options.mirror.database, &options.mirror.lake]
                 .into_iter()
                 .flatten()
-                .cloned(),
+                .map(Name::from),
         );
-        let is_kept = |home: &&String| chosen.iter().any(|name| name.eq_ignore_ascii_case(home));
         // If the options keep all homes, the call is no move.
-        let Some(abandoned) = self.homes.iter().find(|home| !is_kept(home)) else {
+        let Some(abandoned) = self.homes.iter().find(|home| !chosen.contains(home)) else {
             return Ok(self.last_generation);
         };
         if call.may_move() {
@@ -215,7 +215,7 @@ impl Existing {
                  lake, database and tiered out. To move it, detach it if it runs, and add \
                  move := true, after which the tables of {abandoned}.{name} stop changing. For a second \
                  mirror, choose another name with schema := '...'",
-                chosen.join(" and ")
+                Name::join(&chosen, " and ")
             ),
         ))
     }
@@ -248,11 +248,11 @@ fn locate(options: &mut Options, candidates: &[Candidate]) {
     options
         .mirror
         .schema
-        .get_or_insert_with(|| candidates[0].name.clone());
+        .get_or_insert_with(|| candidates[0].name.to_string());
     // Without a native tier to resume, a new one goes to the default database.
     options.mirror.database = None;
     for candidate in candidates {
-        let name = Some(candidate.database.name.clone());
+        let name = Some(candidate.database.name.to_string());
         if candidate.database.is_lake() {
             options.mirror.lake = name;
         } else {

@@ -67,7 +67,7 @@ impl LakeTier {
         let is_outdated =
             source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
         if !is_outdated {
-            let names = Vec::from_iter(tables.iter().map(|loaded| loaded.table.as_str()));
+            let names = Vec::from_iter(tables.iter().map(|loaded| &loaded.table));
             check_table_names(&link.rules, &names)?;
         }
 
@@ -102,7 +102,7 @@ impl Drop for LakeTier {
             if let Some(mut pipeline) = self.pipeline.take()
                 && let Err(error) = pipeline.detach()
             {
-                tracing::warn!(mirror = self.mirror.name, kind = ?error.kind(), "cannot detach the lake tier");
+                tracing::warn!(mirror = self.mirror.name.as_str(), kind = ?error.kind(), "cannot detach the lake tier");
             }
             self.mirror.mark_detached();
         }

@@ -139,7 +139,7 @@ fn resync(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         .map_err(|error| Error::with_kind(error.kind(), format!("{error}, with resync := true")))?;
 
     let mut arguments = Arguments::default();
-    arguments.options.mirror.schema = Some(mirror.name.clone());
+    arguments.options.mirror.schema = Some(mirror.name.to_string());
     arguments.call.resync = Some(true);
     // A reload reads the source's newest version, so there is nothing to wait for.
     arguments.call.wait = Some(false);

@@ -13,6 +13,7 @@ use maniac_mirror::stored::{find_mirrors, has_tenant_set};
 use maniac_model::config::{Attachment, Interval, Options, Scope, TierRules};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::OnMismatch;
+use maniac_model::sql::Name;
 use maniac_sink::tiered::TierLink;
 use maniac_sink::{MaintenanceSettings, Target};
 use maniac_store::Store;
@@ -122,11 +123,11 @@ impl MirrorFinder<'_> {
     /// Returns the source to open, and the existing mirror that the call resumes, if there is one.
     fn source_and_mirror(&self) -> Result<(String, Option<Existing>)> {
         let first = &self.call.first;
-        let schema = self.given.mirror.schema.as_ref();
+        let schema = self.given.mirror.schema.as_ref().map(Name::from);
         // The first argument may be a mirror's name, unless it has a slash or `schema` gives
         // another name.
         let may_be_name =
-            !first.contains('/') && schema.is_none_or(|schema| schema.eq_ignore_ascii_case(first));
+            !first.contains('/') && schema.as_ref().is_none_or(|schema| schema == first);
         if may_be_name && let Some(existing) = self.by_name(first)? {
             return Ok((source_of_named(first, &existing)?, Some(existing)));
         }
@@ -138,7 +139,7 @@ impl MirrorFinder<'_> {
         }
 
         let existing = match schema {
-            Some(name) => self.by_name(name)?,
+            Some(name) => self.by_name(&name)?,
             None => self.by_source()?,
         };
         // If the call names the store of a plain file that the mirror follows, open that file
@@ -390,9 +391,9 @@ fn resolve_target(
         let target = find_database(options)?;
         options.mirror.database = None;
         if target.as_lake().is_some() {
-            options.mirror.lake = Some(target.catalog.clone());
+            options.mirror.lake = Some(target.catalog.to_string());
         } else {
-            options.mirror.database = Some(target.catalog.clone());
+            options.mirror.database = Some(target.catalog.to_string());
         }
         database = Some(target);
     }
@@ -407,7 +408,7 @@ fn resolve_target(
     }
 
     let lake = Target::find(session, options.mirror.lake.as_deref(), None, &schema)?;
-    options.mirror.lake = Some(lake.catalog.clone());
+    options.mirror.lake = Some(lake.catalog.to_string());
     if !options.is_tiered() {
         return Ok((lake, None));
     }
@@ -421,7 +422,7 @@ fn resolve_target(
         return Err(Error::input(message));
     }
     let hot = hot.as_hot_tier();
-    options.mirror.database = Some(hot.catalog.clone());
+    options.mirror.database = Some(hot.catalog.to_string());
     let rules =
         TierRules::new(options, lake.batch_interval()).map_err(|error| call.refusal(&error))?;
     let link = TierLink::new(rules, lake, hot.clone());

@@ -53,7 +53,7 @@ impl SharedResources {
         let mut named = [&configured.mirror.lake, &configured.mirror.database]
             .into_iter()
             .flatten();
-        match named.find(|name| !name.eq_ignore_ascii_case(catalog)) {
+        match named.find(|name| **name != *catalog) {
             None => Ok(()),
             Some(other) => Err(Error::input(format!(
                 "the configuration names the database {other}, and the tenants are in {catalog}: give lake := or \

@@ -8,6 +8,7 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_mirror::stored::{StoredTenants, write_tenants};
 use maniac_model::config::{Attachment, Config, Document, Options, TenantDefinition};
 use maniac_model::error::{Error, Result};
+use maniac_model::sql::Name;
 use maniac_sink::Target;
 
 use super::call::Call;
@@ -77,8 +78,8 @@ impl KnownSets {
 
     /// Returns the running set with this name, or else the stored one.
     pub(crate) fn by_name(&self, name: &str, given: &Options) -> Result<Option<ExistingSet>> {
-        let has_name =
-            |definition: &&TenantDefinition| name_of(definition).eq_ignore_ascii_case(name);
+        let name = Name::from(name);
+        let has_name = |definition: &&TenantDefinition| name == name_of(definition);
         if let Some(definition) = self.running.iter().find(has_name) {
             let existing = Existing::of_attachment(definition.attachment.clone());
             return Ok(Some(ExistingSet {
@@ -87,11 +88,7 @@ impl KnownSets {
             }));
         }
 
-        let named = Vec::from_iter(
-            self.stored
-                .iter()
-                .filter(|set| set.name.eq_ignore_ascii_case(name)),
-        );
+        let named = Vec::from_iter(self.stored.iter().filter(|set| set.name == name));
         let candidates = named.iter().map(|set| Candidate {
             database: set.database.clone(),
             name: set.name.clone(),
@@ -103,7 +100,9 @@ impl KnownSets {
         // Several databases may have the name. Take the configuration from the one that was chosen.
         let section = &existing.attachment.options.mirror;
         let home = section.database.as_ref().or(section.lake.as_ref());
-        let chosen = named.iter().find(|set| Some(&set.database.name) == home);
+        let chosen = named
+            .iter()
+            .find(|set| home.is_some_and(|home| set.database.name.is_spelled(home)));
         let config = chosen.and_then(|set| set.definition.config.clone());
         Ok(Some(ExistingSet { existing, config }))
     }

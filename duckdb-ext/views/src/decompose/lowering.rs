@@ -152,7 +152,7 @@ impl Lowering<'_> {
                     argument.rewrite(&mut expanding(definitions));
                 }
                 let relation = Relation {
-                    name,
+                    name: name.into(),
                     columns,
                     from: None,
                     size: Size::Table,

@@ -2,15 +2,15 @@
 
 use super::query::{Expr, Operator};
 use crate::parse::select::PLACEHOLDER;
-use maniac_model::sql::{ident, sql};
+use maniac_model::sql::{Name, ident, sql};
 
 /// Expressions with their names.
-pub(crate) type Named = Vec<(String, Expr)>;
+pub(crate) type Named = Vec<(Name, Expr)>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Namespace {
     /// The columns of each FROM item, by its alias.
-    pub tables: Vec<(String, Named)>,
+    pub tables: Vec<(Name, Named)>,
     /// The columns of `*`, in which USING has merged its pairs.
     pub columns: Named,
     /// The aliases of the select list, the last one first.
@@ -18,23 +18,23 @@ pub(crate) struct Namespace {
 }
 
 /// Returns the first entry with this name, ignoring case.
-pub(crate) fn lookup<'n, T>(entries: &'n [(String, T)], name: &str) -> Option<&'n T> {
+pub(crate) fn lookup<'n, T>(entries: &'n [(Name, T)], name: &str) -> Option<&'n T> {
     entries
         .iter()
-        .find(|(entry_name, _)| entry_name.eq_ignore_ascii_case(name))
+        .find(|(entry_name, _)| entry_name == name)
         .map(|(_, value)| value)
 }
 
 impl Namespace {
     /// Describes the relation `id`, whose columns have these names.
-    pub(crate) fn of_table(alias: &str, id: usize, names: Vec<String>) -> Namespace {
+    pub(crate) fn of_table(alias: &str, id: usize, names: Vec<Name>) -> Namespace {
         let columns: Named = names
             .into_iter()
             .enumerate()
             .map(|(index, name)| (name, Expr::column(id, index)))
             .collect();
         Namespace {
-            tables: vec![(alias.to_string(), columns.clone())],
+            tables: vec![(alias.into(), columns.clone())],
             columns,
             aliases: Named::new(),
         }
@@ -83,7 +83,7 @@ impl Namespace {
                 continue;
             }
             for (alias, columns) in &self.tables {
-                if alias.eq_ignore_ascii_case(table)
+                if alias == table
                     && let Some(value) = lookup(columns, column)
                 {
                     return Some((value, fields));

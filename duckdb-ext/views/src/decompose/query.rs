@@ -5,7 +5,7 @@ use crate::parse::select::Duplicates;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 /// The expressions that replace some columns.
 pub(crate) type Definitions = BTreeMap<ColumnId, Expr>;
@@ -38,7 +38,7 @@ pub(crate) enum Input {
     Nothing,
     Table {
         id: usize,
-        name: String,
+        name: Name,
     },
     /// A query that reads no table, such as VALUES.
     Constant {
@@ -50,7 +50,7 @@ pub(crate) enum Input {
         id: usize,
         name: String,
         arguments: Vec<Expr>,
-        columns: Vec<String>,
+        columns: Vec<Name>,
     },
     Subquery {
         id: usize,

@@ -16,7 +16,7 @@ use crate::parse::walk::Tree;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Cost, RUNS_ON_READ, Shape, StepPlan, substitute_tables};
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 
 /// Each step costs a few statements in every batch that reaches it.
 const MAX_STEPS: usize = 200;
@@ -108,7 +108,7 @@ impl<'p> Steps<'p> {
                 is_final: false,
                 ..error
             })?;
-            let name = format!("{}{}", self.prefix, index + 1);
+            let name = Name::from(format!("{}{}", self.prefix, index + 1));
             self.relations.push(plan.as_relation(&name, size));
             self.list.push(HiddenStep {
                 name,

@@ -6,7 +6,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::VIEWS_TABLE;
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 use maniac_sink::{Sink, Target, state};
 
 /// A row of the table of definitions.
@@ -34,8 +34,8 @@ pub(crate) struct StoredView {
 /// A hidden step. If a view is planned with other steps than the stored ones, it is rebuilt.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct StoredStep {
-    pub name: String,
-    pub table: String,
+    pub name: Name,
+    pub table: Name,
     pub query: Sql,
 }
 

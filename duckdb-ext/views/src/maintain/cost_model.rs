@@ -7,7 +7,7 @@ use super::table::{MIN_ROWS, count};
 use crate::plan::delta::{TableDelta, WEIGHT};
 use crate::plan::step_plan::{JoinedRows, StepPlan};
 use maniac_model::error::Result;
-use maniac_model::sql::sql;
+use maniac_model::sql::{Name, sql};
 use maniac_sink::Connection;
 
 /// A relation is counted again after this many estimates.
@@ -32,7 +32,7 @@ struct RowCount {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CostModel {
     /// The row counts by the name of the relation.
-    sizes: BTreeMap<String, RowCount>,
+    sizes: BTreeMap<Name, RowCount>,
     #[cfg(debug_assertions)]
     decisions: u64,
     is_in_memory: Option<bool>,
@@ -133,8 +133,8 @@ impl CostModel {
     }
 
     /// Returns the cached number of rows of a relation, and counts them again when that is due.
-    fn rows(&mut self, connection: &Connection, name: &str) -> Result<u64> {
-        let size = self.sizes.entry(name.to_string()).or_default();
+    fn rows(&mut self, connection: &Connection, name: &Name) -> Result<u64> {
+        let size = self.sizes.entry(name.clone()).or_default();
         if size.uses.is_multiple_of(USES_PER_COUNT) {
             size.rows = count(&connection.session, &connection.target.table(name))?;
         }

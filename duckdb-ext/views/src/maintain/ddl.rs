@@ -17,14 +17,14 @@ use maniac_base::Version;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::{Connection, Sink, Target};
 
 /// The status of a materialized view, as shown to users.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MaterializedView {
     /// The name in the mirror's schema.
-    pub name: String,
+    pub name: Name,
     /// The query as the user wrote it.
     pub sql: String,
     /// The maintenance class, or `None` if the query has no plan.
@@ -54,7 +54,7 @@ pub struct MaterializedView {
     /// How often a step was recomputed instead.
     pub recomputations: u64,
     /// The floating-point columns that may hold sums, whose last digits can differ from DuckDB's.
-    pub approximate_columns: Vec<String>,
+    pub approximate_columns: Vec<Name>,
 }
 
 impl MaterializedView {
@@ -73,7 +73,7 @@ impl MaterializedView {
     /// Returns the query for the three numbers of [`Self::compare`], as texts in one row.
     pub fn comparison(&self, target: &Target) -> Sql {
         // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
-        let approximate = |name: &String| {
+        let approximate = |name: &Name| {
             sql!(
                 "TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}",
                 ident(name),

@@ -10,6 +10,7 @@ use super::renames::Renames;
 use super::view::is_shadow_or_old;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
+use maniac_model::sql::Name;
 use maniac_sink::Target;
 
 /// The queries of a mirror's views and the table renames that they depend on.
@@ -60,7 +61,7 @@ impl ViewDefinitions {
 ///
 /// # Errors
 /// Fails if the table of definitions cannot be read.
-pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<String>> {
+pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<Name>> {
     // A refresh interval of 0 marks a plain view, and a view without a backing table is not built
     // yet.
     let views = catalog::read(session, target)?.into_iter().filter(|view| {
@@ -69,5 +70,5 @@ pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<Strin
             && !view.backing_table.is_empty()
             && view.refresh != Some(0)
     });
-    Ok(views.map(|view| view.name).collect())
+    Ok(views.map(|view| view.name.into()).collect())
 }

@@ -30,7 +30,7 @@ pub(crate) fn history_of(connection: &Connection, table: &MirrorTable) -> Option
     for key_column in table.key_columns() {
         let position = columns
             .iter()
-            .position(|column| column.name.eq_ignore_ascii_case(&key_column.name))?;
+            .position(|column| column.name == key_column.name)?;
         columns[position].column_type = key_column.column_type;
         key.push(position);
     }

@@ -17,7 +17,7 @@ use crate::plan::step_plan::substitute_tables;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::{Connection, Sink, Target, repairs};
 
 /// The materialized views of one mirror.
@@ -31,7 +31,7 @@ pub struct MaterializedViews {
     pub(super) list: Vec<View>,
     pub(super) resolver: Resolver,
     /// The view whose statement is running. It stays set if the statement fails.
-    pub(super) running: Option<String>,
+    pub(super) running: Option<Name>,
     pub(super) costs: CostModel,
     /// True if `finish` must plan again even though no table was altered.
     pub(super) needs_replan: bool,
@@ -171,10 +171,10 @@ impl MaterializedViews {
     }
 
     /// Returns the names of the backing tables and of the table of definitions.
-    pub fn tables(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.list.iter().flat_map(View::tables).collect();
+    pub fn tables(&self) -> Vec<Name> {
+        let mut names: Vec<Name> = self.list.iter().flat_map(View::tables).collect();
         if !self.list.is_empty() {
-            names.push(VIEWS_TABLE.to_string());
+            names.push(VIEWS_TABLE.into());
         }
         names
     }
@@ -208,7 +208,7 @@ impl MaterializedViews {
         // A step that is still being backfilled is left alone.
         for step in steps.filter(|step| step.backfill.is_none()) {
             if let Err(error) = step.reclaim(sink) {
-                tracing::warn!(step = step.name, kind = ?error.kind(), "could not compact a materialized view");
+                tracing::warn!(step = step.name.as_str(), kind = ?error.kind(), "could not compact a materialized view");
             }
             step.index
                 .add_if_due(sink.connection(), &step.plan, &step.name);
@@ -254,7 +254,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the rename cannot be stored.
-    pub fn table_renamed(&mut self, sink: &mut dyn Sink, from: &str, to: &str) -> Result<()> {
+    pub fn table_renamed(&mut self, sink: &mut dyn Sink, from: &Name, to: &str) -> Result<()> {
         if self.add_rename(from, to) {
             self.resolver.renames.write(sink)?;
         }
@@ -262,7 +262,7 @@ impl MaterializedViews {
     }
 
     /// Records a table rename in memory only. Returns true if it affects a view.
-    pub fn add_rename(&mut self, from: &str, to: &str) -> bool {
+    pub fn add_rename(&mut self, from: &Name, to: &str) -> bool {
         // A view without a plan has no list of inputs, so its text is searched.
         let mentions = |view: &View| {
             view.reads(from)
@@ -314,7 +314,7 @@ impl MaterializedViews {
             match self.list[index].state.clone() {
                 ViewState::Live => self.update(sink, index)?,
                 ViewState::NeedsRebuild => {
-                    tracing::debug!(view = name, "rebuilding a materialized view");
+                    tracing::debug!(view = name.as_str(), "rebuilding a materialized view");
                     // A view over stale views is only as new as the oldest of them.
                     let version = self.input_version(&self.list[index]).unwrap_or(version);
                     self.list[index].rebuild(sink, version)?;
@@ -327,7 +327,7 @@ impl MaterializedViews {
                 }
                 ViewState::Failed(reason) => {
                     tracing::error!(
-                        view = name,
+                        view = name.as_str(),
                         "stopping a materialized view; maniac_views() has the reason"
                     );
                     self.stop_view(sink, index, reason)?;
@@ -428,9 +428,7 @@ impl MaterializedViews {
 
     /// Returns true if the statement that failed belongs to this view.
     pub fn has_failed(&self, name: &str) -> bool {
-        self.running
-            .as_ref()
-            .is_some_and(|running| running.eq_ignore_ascii_case(name))
+        self.running.as_ref().is_some_and(|running| running == name)
     }
 
     /// Restores the state from before a failed transaction. Returns true if a view caused the
@@ -456,7 +454,7 @@ impl MaterializedViews {
         if matches!(state, ViewState::Failed(_)) {
             return false;
         }
-        tracing::warn!(view = name, kind = ?error.kind(), "maintenance of a materialized view failed");
+        tracing::warn!(view = name.as_str(), kind = ?error.kind(), "maintenance of a materialized view failed");
         let Some(view) = self.list.iter_mut().find(|view| view.name == name) else {
             // The failed transaction had created the view.
             return false;
@@ -493,7 +491,7 @@ impl MaterializedViews {
 
     /// Plans the views without creating them. Returns the name of each that cannot be maintained in
     /// the connection's target, with the reason.
-    pub fn unplannable(&self, connection: &Connection, tables: &Tables) -> Vec<(String, String)> {
+    pub fn unplannable(&self, connection: &Connection, tables: &Tables) -> Vec<(Name, String)> {
         let mut views = self.list.clone();
         self.resolver.replan(&mut views, connection, tables);
         let mut failures = Vec::new();

@@ -15,7 +15,7 @@ use maniac_base::Version;
 use maniac_duckdb_host::BackgroundStatement;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Tables, VIEWS_TABLE};
-use maniac_model::sql::{Joined, Sql, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 use maniac_sink::{Connection, Sink};
 
 /// The refresh interval of a deferred view that has none, and the delay after a transient error.
@@ -33,7 +33,7 @@ pub struct Refreshes(Vec<Refresh>);
 
 /// One run of a view's query.
 pub struct Refresh {
-    view: String,
+    view: Name,
     started: Instant,
     version: Version,
     /// The table that receives the result.
@@ -93,7 +93,7 @@ impl Refreshes {
                     self.0.push(refresh);
                 }
                 Err(error) => {
-                    tracing::warn!(view = view.name, kind = ?error.kind(), "could not start the refresh of a view");
+                    tracing::warn!(view = view.name.as_str(), kind = ?error.kind(), "could not start the refresh of a view");
                     view.freshness.next = Instant::now() + DEFAULT_INTERVAL;
                     view.overdue = None;
                     view.refresh_error = Some(error.summary());

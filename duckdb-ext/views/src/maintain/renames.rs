@@ -11,12 +11,12 @@ use crate::parse::references::{references, replace};
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::schema::RENAMES_TABLE;
-use maniac_model::sql::{Sql, ident};
+use maniac_model::sql::{Name, Sql, ident};
 use maniac_sink::{Connection, Sink, Target, state};
 
-/// The current names of mirror tables, by their former names in lower case.
+/// The current names of mirror tables, by their former names, which are stored in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Renames(BTreeMap<String, String>);
+pub(crate) struct Renames(BTreeMap<Name, String>);
 
 impl Renames {
     pub(crate) fn read(session: &Session, target: &Target) -> Result<Renames> {
@@ -29,22 +29,17 @@ impl Renames {
 
     /// Records a rename, and returns true if the map changed. `is_read` is true if a view reads the
     /// table.
-    pub(crate) fn add(&mut self, from: &str, to: &str, is_read: bool) -> bool {
+    pub(crate) fn add(&mut self, from: &Name, to: &str, is_read: bool) -> bool {
         let before = self.clone();
         // Names from earlier renames follow the table to its new name.
-        for current in self
-            .0
-            .values_mut()
-            .filter(|current| current.eq_ignore_ascii_case(from))
-        {
+        for current in self.0.values_mut().filter(|current| **current == *from) {
             *current = to.into();
         }
         if is_read {
-            self.0.insert(from.to_ascii_lowercase(), to.into());
+            self.0.insert(from.folded().into(), to.into());
         }
         // A table that has its former name again needs no entry.
-        self.0
-            .retain(|former, current| !former.eq_ignore_ascii_case(current));
+        self.0.retain(|former, current| *former != *current);
         *self != before
     }
 
@@ -64,11 +59,10 @@ impl Renames {
         let mut replacements = Vec::new();
         // A query that cannot be parsed is left to the planner, which reports the error.
         for reference in references(session, sql).ok()? {
-            let Some(current) = self.0.get(&reference.table.to_ascii_lowercase()) else {
+            let Some(current) = self.0.get(&reference.table) else {
                 continue;
             };
-            let is_in_mirror = reference.schema.is_empty()
-                || reference.schema.eq_ignore_ascii_case(&target.schema);
+            let is_in_mirror = reference.schema.is_empty() || reference.schema == target.schema;
             if is_in_mirror && !exists(&reference.table) && exists(current) {
                 replacements.push((reference, ident(current)));
             }

@@ -16,6 +16,7 @@ use crate::plan::planner::Planner;
 use crate::plan::step_plan::Class;
 use crate::view_plan::{Mode, ViewPlan};
 use maniac_model::schema::{MirrorTable, Tables};
+use maniac_model::sql::Name;
 use maniac_sink::Connection;
 
 /// Resolves the function names and former table names in the queries of views.
@@ -48,7 +49,7 @@ impl Resolver {
             columns: table
                 .output_columns()
                 .into_iter()
-                .map(|(name, _)| name.to_string())
+                .map(|(name, _)| name.clone())
                 .collect(),
             from: Some(target.table(&table.name)),
             size: Size::Table,
@@ -68,7 +69,7 @@ impl Resolver {
             .map(of_table)
             .chain(readable.iter().map(of_view))
             .collect();
-        let later_views: Vec<&str> = all.iter().map(|view| view.name.as_str()).collect();
+        let later_views: Vec<&Name> = all.iter().map(|view| &view.name).collect();
         let clock_views: Vec<&str> = readable
             .iter()
             .filter(|view| view.reads_clock())
@@ -88,9 +89,7 @@ impl Resolver {
 
         // The query may still use the former names of tables that have been renamed.
         let sql = self.renames.apply(connection, request.sql, |name| {
-            relations
-                .iter()
-                .any(|relation| relation.name.eq_ignore_ascii_case(name))
+            relations.iter().any(|relation| relation.name == name)
         });
         let mut plan = ViewPlan::new(
             &planner,

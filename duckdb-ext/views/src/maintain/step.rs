@@ -10,7 +10,7 @@ use crate::plan::affected_keys::AffectedKeys;
 use crate::plan::statements::Statements;
 use crate::plan::step_plan::{Class, Shape, StepPlan};
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::reuse::{ColumnDefinition, clear_table};
 use maniac_sink::{Connection, OldRows, Operation, Sink};
 
@@ -28,7 +28,7 @@ const REPLACE_DIFFERING_ABOVE_PERCENT: u64 = 20;
 /// collects the changes of its joined rows during a batch, and is applied at the end.
 #[derive(Clone, Debug)]
 pub(crate) struct StepState {
-    pub name: String,
+    pub name: Name,
     pub plan: Arc<StepPlan>,
     /// True if the current transaction has a pending delta for this step.
     pub has_changes: bool,
@@ -50,7 +50,7 @@ pub(crate) struct StepState {
 
 impl StepState {
     pub(crate) fn new(name: &str, plan: &Arc<StepPlan>) -> StepState {
-        let name = name.to_string();
+        let name = name.into();
         let plan = plan.clone();
         StepState {
             name,

@@ -11,7 +11,7 @@ use crate::plan::step_plan::Class;
 use crate::view_plan::{Mode, ViewPlan};
 use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::reuse::is_reusable;
 use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
 
@@ -64,10 +64,10 @@ pub(crate) enum ViewState {
 
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    pub name: String,
+    pub name: Name,
     pub sql: String,
     /// The table that stores the rows. Empty if the view has not been built.
-    pub backing_table: String,
+    pub backing_table: Name,
     /// The hidden steps that may exist in the mirror's schema.
     pub stored_steps: Vec<StoredStep>,
     pub plan: Option<Arc<ViewPlan>>,
@@ -100,9 +100,9 @@ pub(crate) enum OwnTable {
 impl View {
     pub(crate) fn new(name: &str) -> View {
         View {
-            name: name.to_string(),
+            name: name.into(),
             sql: String::new(),
-            backing_table: String::new(),
+            backing_table: Name::default(),
             stored_steps: Vec::new(),
             plan: None,
             steps: Vec::new(),
@@ -121,9 +121,9 @@ impl View {
 
     pub(crate) fn stored(&self) -> StoredView {
         StoredView {
-            name: self.name.clone(),
+            name: self.name.to_string(),
             sql: self.sql.clone(),
-            backing_table: self.backing_table.clone(),
+            backing_table: self.backing_table.to_string(),
             refresh: self.refresh.map(|refresh| refresh.as_secs()),
             stopped: match &self.state {
                 ViewState::Stopped(reason) => Some(reason.clone()),
@@ -154,7 +154,7 @@ impl View {
         };
         View {
             sql: stored.sql,
-            backing_table: stored.backing_table,
+            backing_table: stored.backing_table.into(),
             stored_steps: stored.steps,
             state,
             refresh,
@@ -195,7 +195,7 @@ impl View {
     }
 
     pub(crate) fn is_named(&self, name: &str) -> bool {
-        self.name.eq_ignore_ascii_case(name)
+        self.name == name
     }
 
     pub(crate) fn reads(&self, table: &str) -> bool {
@@ -342,7 +342,7 @@ impl View {
                 session.run(&sql!("DROP VIEW IF EXISTS {}", target.table(name)))?;
             }
         }
-        self.backing_table.clear();
+        self.backing_table = Name::default();
         self.stored_steps.clear();
         Ok(())
     }
@@ -461,7 +461,7 @@ impl View {
         if plan.projected_graph().is_none()
             && let Some(step) = self.steps.last_mut()
         {
-            step.name = name.to_string();
+            step.name = name.into();
             if stores_rows {
                 // DuckDB cannot rename a table that has an index.
                 step.index.remove(sink.connection(), &self.backing_table)?;
@@ -476,13 +476,13 @@ impl View {
             session.run(&sql!("DROP VIEW {}", target.table(&self.name)))?;
             session.run(&sql!("CREATE VIEW {} AS {output}", target.table(name)))?;
         }
-        self.name = name.to_string();
+        self.name = name.into();
         self.backing_table = backing_table;
         Ok(())
     }
 
     /// Returns the names of all tables that store the view's rows or those of its steps.
-    pub(crate) fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<Name> {
         if self.stored_steps.is_empty() {
             if self.stores_rows() && !self.backing_table.is_empty() {
                 return vec![self.backing_table.clone()];
@@ -490,7 +490,7 @@ impl View {
             return Vec::new();
         }
 
-        let mut tables: Vec<String> = self
+        let mut tables: Vec<Name> = self
             .stored_steps
             .iter()
             .map(|step| step.table.clone())

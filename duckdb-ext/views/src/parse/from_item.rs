@@ -3,13 +3,13 @@
 use super::error::{PlanError, PlanResult};
 use super::parser::Parser;
 use super::syntax::{Expression, Location};
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 /// A table or an earlier view that a view can read.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Relation {
-    pub name: String,
-    pub columns: Vec<String>,
+    pub name: Name,
+    pub columns: Vec<Name>,
     /// The FROM item used during planning. For a view it has only the types of the columns,
     /// because its table may not exist yet. `None` for a stopped view.
     pub from: Option<Sql>,
@@ -31,8 +31,8 @@ pub enum Size {
 #[derive(Clone, Debug, PartialEq)]
 pub struct FromItem {
     /// Empty for a table function over the sources before it, which has no placeholder.
-    pub table: String,
-    pub alias: String,
+    pub table: Name,
+    pub alias: Name,
     /// Set if the table is the right side of a LEFT JOIN.
     pub outer_join: Option<OuterJoin>,
 }
@@ -66,9 +66,7 @@ pub(crate) struct Equality {
 
 impl Relation {
     pub fn has(&self, column: &str) -> bool {
-        self.columns
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(column))
+        self.columns.iter().any(|name| name == column)
     }
 }
 

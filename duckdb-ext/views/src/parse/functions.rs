@@ -13,7 +13,7 @@ use super::tree::columns;
 use super::walk::Tree;
 use maniac_duckdb_host::{Executor, Row, Session};
 use maniac_model::error::Result;
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum FunctionKind {
@@ -208,7 +208,7 @@ pub(crate) fn is_clock(node: &Expression) -> bool {
 
 /// Returns the call and the columns of a table function in FROM, if it can be joined to each row
 /// before it. Versions of DuckDB name a single column differently, so that needs an alias.
-pub(crate) fn lateral_function(item: &TableRef) -> Option<(&FunctionCall, Vec<String>)> {
+pub(crate) fn lateral_function(item: &TableRef) -> Option<(&FunctionCall, Vec<Name>)> {
     const JSON_COLUMNS: [&str; 8] = [
         "key", "value", "type", "atom", "id", "parent", "fullkey", "path",
     ];
@@ -232,5 +232,5 @@ pub(crate) fn lateral_function(item: &TableRef) -> Option<(&FunctionCall, Vec<St
         .iter()
         .map(String::as_str)
         .chain(unaliased.iter().copied());
-    Some((call, names.map(str::to_string).collect()))
+    Some((call, names.map(Name::from).collect()))
 }

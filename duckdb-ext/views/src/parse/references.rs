@@ -4,17 +4,17 @@ use super::syntax::{Query, Statement, TableKind, TableRef};
 use super::walk::{Node, Tree};
 use maniac_duckdb_host::{Session, parse_queries};
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::{Sql, ident, sql};
+use maniac_model::sql::{Name, Sql, ident, sql};
 
 /// A table that a query reads.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reference {
     /// The database name, or empty.
-    pub catalog: String,
+    pub catalog: Name,
     /// The schema name, or empty.
-    pub schema: String,
+    pub schema: Name,
     /// The table name, without quotes.
-    pub table: String,
+    pub table: Name,
     /// The byte offset of the name in the query.
     pub(crate) offset: usize,
     has_alias: bool,
@@ -28,7 +28,7 @@ impl Reference {
             .filter(|part| !part.is_empty())
             .count();
         let (table, end) = name_at(sql, self.offset, qualifiers + 1)?;
-        (table == self.table).then_some(end)
+        self.table.is_spelled(&table).then_some(end)
     }
 }
 
@@ -106,8 +106,8 @@ fn is_letter(letter: char) -> bool {
 #[derive(Default)]
 struct Finder {
     references: Vec<Reference>,
-    /// The common table expressions in scope, in lower case.
-    local: Vec<String>,
+    /// The common table expressions in scope.
+    local: Vec<Name>,
 }
 
 impl Finder {
@@ -128,11 +128,11 @@ impl Finder {
         let in_scope = self.local.len();
         // Each CTE sees the earlier ones, and a recursive CTE also sees itself.
         if let Some(name) = &query.cte_name {
-            self.local.push(name.to_ascii_lowercase());
+            self.local.push(name.into());
         }
         for local in query.with_queries() {
             self.walk(local.roots());
-            self.local.push(local.name.to_ascii_lowercase());
+            self.local.push(Name::from(&local.name));
         }
         self.walk(query.children_after_with());
         self.local.truncate(in_scope);
@@ -145,14 +145,14 @@ impl Finder {
             return None;
         };
         let is_local = table.schema_name.is_empty()
-            && self.local.contains(&table.table_name.to_ascii_lowercase());
+            && self.local.iter().any(|local| *local == table.table_name);
         if is_local {
             return None;
         }
         Some(Reference {
-            catalog: table.catalog_name.clone(),
-            schema: table.schema_name.clone(),
-            table: table.table_name.clone(),
+            catalog: Name::from(&table.catalog_name),
+            schema: Name::from(&table.schema_name),
+            table: Name::from(&table.table_name),
             offset: item.location.offset()?,
             has_alias: !item.alias.is_empty(),
         })
@@ -203,7 +203,7 @@ mod tests {
     use crate::parse::syntax::Unknown;
 
     fn reference(catalog: &str, schema: &str, table: &str, offset: usize) -> Reference {
-        let [catalog, schema, table] = [catalog, schema, table].map(str::to_string);
+        let [catalog, schema, table] = [catalog, schema, table].map(Name::from);
         Reference {
             catalog,
             schema,

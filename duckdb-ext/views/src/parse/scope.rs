@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use maniac_model::sql::Name;
+
 use super::error::{PlanError, PlanResult};
 use super::from_item::{FromItem, Relation};
 use super::functions::Functions;
@@ -15,14 +17,13 @@ pub(crate) struct Scope<'f> {
     /// The relation of each source. Plans omit these, so that adding a column changes no plan.
     pub tables: Vec<Relation>,
     pub merged: Vec<UsingColumn>,
-    /// The expressions of the select list, by lower-case alias.
-    aliases: HashMap<String, Expression>,
+    /// The expressions of the select list, by alias.
+    aliases: HashMap<Name, Expression>,
 }
 
 /// A column that USING merges, with the indexes of the sources on both sides.
 pub(crate) struct UsingColumn {
-    /// The name in lower case.
-    pub name: String,
+    pub name: Name,
     pub left: usize,
     pub right: usize,
 }
@@ -33,7 +34,7 @@ struct Context<'p> {
     /// In an ON clause, the first source of the join. Earlier sources are searched last.
     first: usize,
     /// The parameters of the enclosing lambdas.
-    parameters: Vec<String>,
+    parameters: Vec<Name>,
     /// Set in a HAVING clause, outside its aggregates.
     groups: Option<&'p Groups>,
 }
@@ -59,7 +60,7 @@ impl<'f> Scope<'f> {
 
     /// Records the alias of a select item. A later item with the same alias replaces it.
     pub(crate) fn name(&mut self, tree: &Expression) {
-        let alias = tree.alias.to_ascii_lowercase();
+        let alias = Name::from(&tree.alias);
         if !alias.is_empty() {
             self.aliases.insert(alias, tree.clone());
         }
@@ -138,14 +139,11 @@ impl<'f> Scope<'f> {
 
     /// Returns the index of the source with this alias.
     fn named(&self, alias: &str) -> Option<usize> {
-        self.sources
-            .iter()
-            .position(|source| source.alias.eq_ignore_ascii_case(alias))
+        self.sources.iter().position(|source| source.alias == alias)
     }
 
     /// Returns the pairs of sources that are joined with USING on this column.
     fn merges(&self, name: &str) -> impl Iterator<Item = (usize, usize)> {
-        let name = name.to_ascii_lowercase();
         self.merged
             .iter()
             .filter(move |column| column.name == name)
@@ -165,7 +163,7 @@ impl<'f> Scope<'f> {
         let table = &star.relation_name;
         let mut expanded = Vec::new();
         for (index, source) in self.sources.iter().enumerate() {
-            if !table.is_empty() && !source.alias.eq_ignore_ascii_case(table) {
+            if !table.is_empty() && source.alias != *table {
                 continue;
             }
             for name in &self.tables[index].columns {
@@ -274,11 +272,7 @@ impl<'f> Scope<'f> {
         let Some(first_name) = names.first() else {
             return Ok(());
         };
-        if context
-            .parameters
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(first_name))
-        {
+        if context.parameters.iter().any(|name| name == first_name) {
             return Ok(());
         }
 
@@ -317,11 +311,9 @@ impl<'f> Scope<'f> {
             let column = self.tables[index]
                 .columns
                 .iter()
-                .find(|column| column.eq_ignore_ascii_case(name))?;
-            let parts = [&self.sources[index].alias, column]
-                .into_iter()
-                .chain(fields);
-            Some(parts.cloned().collect())
+                .find(|column| *column == name)?;
+            let parts = [&self.sources[index].alias, column].map(Name::to_string);
+            Some([&parts[..], fields].concat())
         };
 
         // Try the first name as the alias of a source.
@@ -346,7 +338,7 @@ impl<'f> Scope<'f> {
         let [name] = tree.column_names() else {
             return false;
         };
-        let Some(aliased) = self.aliases.get(&name.to_ascii_lowercase()) else {
+        let Some(aliased) = self.aliases.get(&Name::from(name)) else {
             return false;
         };
         tree.replace(aliased.clone());

@@ -14,7 +14,7 @@ use super::syntax::{
     Query, QueryKind, SelectNode, SetOperation, TableKind, TableRef,
 };
 use super::tree::{has_collation, normalized};
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 /// The prefix of the numbered names that stand for tables in the SQL of a plan.
 pub(crate) const PLACEHOLDER: &str = "_maniac_source_";
@@ -255,7 +255,7 @@ impl Reader<'_> {
                     is_null_safe: false,
                 });
                 self.scope.merged.push(UsingColumn {
-                    name: name.to_ascii_lowercase(),
+                    name: name.into(),
                     left,
                     right,
                 });
@@ -280,18 +280,18 @@ impl Reader<'_> {
             return Err(PlanError::needs_steps());
         };
         self.scope.check(&mut item.function)?;
-        let alias = node.alias.clone();
+        let alias = Name::from(&node.alias);
         // A function of constants alone becomes a step of its own.
         if alias.is_empty() || self.scope.sources_of(&item.function).is_empty() {
             return Err(PlanError::needs_steps());
         }
         self.scope.sources.push(FromItem {
-            table: String::new(),
+            table: Name::default(),
             alias,
             outer_join: None,
         });
         self.scope.tables.push(Relation {
-            name: String::new(),
+            name: Name::default(),
             columns,
             from: None,
             size: Size::Table,
@@ -318,7 +318,7 @@ impl Reader<'_> {
         table.rename(&format!("{PLACEHOLDER}{}", self.scope.sources.len()));
         self.scope.sources.push(FromItem {
             table: relation.name.clone(),
-            alias: node.alias.clone(),
+            alias: Name::from(&node.alias),
             outer_join: None,
         });
         self.scope.tables.push(relation);

@@ -1,5 +1,7 @@
 //! Searches and rewrites [syntax trees](super::syntax).
 
+use maniac_model::sql::Name;
+
 use super::error::PlanResult;
 use super::syntax::{Expression, ExpressionKind, FunctionCall, Lambda, Location, TableKind};
 use super::walk::{Node, NodeMut, Tree};
@@ -21,9 +23,8 @@ fn rewrite_method_call(call: &mut FunctionCall, location: Location) {
         .filter(|name| !name.is_empty())
         .collect();
     let is_function_schema = |name: &&str| {
-        ["system", "main", "pg_catalog"]
-            .iter()
-            .any(|schema| schema.eq_ignore_ascii_case(name))
+        let name = Name::from(name);
+        name == "system" || name == "main" || name == "pg_catalog"
     };
     // Without a qualifier, or with a schema of functions, this is an ordinary call.
     if names.iter().all(is_function_schema) {
@@ -82,11 +83,11 @@ pub(crate) fn calls(tree: &impl Tree) -> impl Iterator<Item = &FunctionCall> {
 }
 
 /// Returns the names on the left side of a lambda.
-pub(crate) fn lambda_parameters(lambda: &Lambda) -> Vec<String> {
+pub(crate) fn lambda_parameters(lambda: &Lambda) -> Vec<Name> {
     let names = columns(&lambda.lhs)
         .into_iter()
         .flat_map(Expression::column_names);
-    names.cloned().collect()
+    names.map(Name::from).collect()
 }
 
 /// Returns the *normalized* form of an expression, which has no locations and no top-level alias,

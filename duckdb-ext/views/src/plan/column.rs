@@ -1,13 +1,21 @@
 //! The columns of a query result.
 
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// A column name and its DuckDB type.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Column {
-    pub name: String,
+    pub name: Name,
     pub data_type: Sql,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for Column {
+    fn eq(&self, other: &Column) -> bool {
+        let Column { name, data_type } = self;
+        name.is_spelled(&other.name) && *data_type == other.data_type
+    }
 }
 
 /// Returns the type in which a column is stored. Parquet would store a HUGEINT as a DOUBLE, so a

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::step_plan::{Cost, StepPlan, substitute_tables};
 use crate::parse::from_item::Size;
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The steps of a *composed* view, whose query is too complex for one step. Each reads only tables,
@@ -22,7 +22,7 @@ pub struct Graph {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct HiddenStep {
-    pub name: String,
+    pub name: Name,
     pub query: Sql,
     pub plan: Arc<StepPlan>,
 }

@@ -16,7 +16,7 @@ use crate::parse::tree::{self, has_table_function, normalized, rename_tables};
 use crate::parse::walk::NodeMut;
 use maniac_duckdb_host::{Executor, Row, TextRow};
 use maniac_model::error::{DatabaseCause, Error};
-use maniac_model::sql::{Joined, Sql, sql};
+use maniac_model::sql::{Joined, Name, Sql, sql};
 use maniac_sink::Target;
 
 /// The reason that users are given for a step of `Shape::Rows`.
@@ -32,7 +32,7 @@ pub struct Planner<'p> {
     /// Tables and views that can be read.
     pub relations: &'p [Relation],
     /// The mirror's views that must not be read, because that could form a cycle.
-    pub later_views: &'p [&'p str],
+    pub later_views: &'p [&'p Name],
     /// The views whose rows depend on the time at which they are read.
     pub clock_views: &'p [&'p str],
 }
@@ -51,7 +51,7 @@ struct Strategy {
 struct ResolvedQuery {
     query: Sql,
     /// The table of each placeholder.
-    reads: Vec<String>,
+    reads: Vec<Name>,
     /// An error for the first table that is not the mirror's.
     foreign: Option<PlanError>,
 }
@@ -340,13 +340,13 @@ impl Planner<'_> {
             .iter()
             .take(joined.row.len())
             .enumerate()
-            .any(|(index, column)| column.name != format!("r{index}")))
+            .any(|(index, column)| !column.name.is_spelled(&format!("r{index}"))))
     }
 
     pub fn relation(&self, name: &str) -> Option<Relation> {
         self.relations
             .iter()
-            .find(|relation| relation.name.eq_ignore_ascii_case(name))
+            .find(|relation| relation.name == name)
             .cloned()
     }
 
@@ -365,8 +365,8 @@ impl Planner<'_> {
         let mut foreign = None;
         let mut named = statement.clone();
         let mirror_prefixes = [
-            self.target.schema.to_ascii_lowercase(),
-            self.target.display_name().to_ascii_lowercase(),
+            self.target.schema.clone(),
+            self.target.display_name().into(),
         ];
         let root = NodeMut::Query(&mut named.node);
         rename_tables(root, &mut |prefix, name, location| {
@@ -377,8 +377,7 @@ impl Planner<'_> {
             {
                 return Ok(None);
             }
-            let is_in_mirror =
-                prefix.is_empty() || mirror_prefixes.contains(&prefix.to_ascii_lowercase());
+            let is_in_mirror = prefix.is_empty() || mirror_prefixes.contains(&prefix.into());
             let relation = if is_in_mirror {
                 self.relation(name)
             } else {
@@ -402,12 +401,7 @@ impl Planner<'_> {
                     let reason = format!(
                         "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
                     );
-                    if is_in_mirror
-                        && self
-                            .later_views
-                            .iter()
-                            .any(|view| view.eq_ignore_ascii_case(name))
-                    {
+                    if is_in_mirror && self.later_views.iter().any(|view| *view == name) {
                         return Err(PlanError::invalid(reason, location));
                     }
                     if foreign.is_none() {
@@ -432,7 +426,7 @@ impl Planner<'_> {
 
     /// Describes a query that may read files. Rows of NULLs stand for the relations in `reads`,
     /// because another connection does not see their uncommitted schema changes.
-    fn describe_separately(&self, query: &Sql, reads: &[String]) -> Result<Vec<Column>, Error> {
+    fn describe_separately(&self, query: &Sql, reads: &[Name]) -> Result<Vec<Column>, Error> {
         let inputs = reads
             .iter()
             .map(|name| self.describe(&sql!("FROM {}", self.from(name))));

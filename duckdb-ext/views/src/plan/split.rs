@@ -95,5 +95,5 @@ fn is_null_without(tree: &Expression, source: &FromItem) -> bool {
 fn is_of(column: &Expression, source: &FromItem) -> bool {
     column
         .qualifier()
-        .is_some_and(|alias| alias.eq_ignore_ascii_case(&source.alias))
+        .is_some_and(|alias| source.alias == alias)
 }

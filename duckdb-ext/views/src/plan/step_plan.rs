@@ -15,7 +15,7 @@ use super::column::{Column, null_row, stored_type};
 use crate::parse::from_item::{FromItem, Relation, Size};
 use crate::parse::select::PLACEHOLDER;
 use maniac_model::schema::{MirrorColumn, MirrorTable};
-use maniac_model::sql::{AsSql, Joined, Sql, ident, sql};
+use maniac_model::sql::{AsSql, Joined, Name, Sql, ident, sql};
 use maniac_sink::Target;
 
 /// The reason why a view or a step that depends on the current time has the class `Query`.
@@ -119,7 +119,7 @@ pub struct StepPlan {
     pub reason: String,
     /// The query, with a numbered `PLACEHOLDER` for each table in `reads`.
     pub query: Sql,
-    pub reads: Vec<String>,
+    pub reads: Vec<Name>,
     pub columns: Vec<Column>,
     /// One for each part of a union.
     pub joined: Vec<JoinedRows>,
@@ -235,8 +235,8 @@ impl StepPlan {
             ..MirrorColumn::default()
         };
         MirrorTable {
-            source: String::new(),
-            name: name.to_string(),
+            source: Name::default(),
+            name: name.into(),
             columns: self.columns.iter().map(column).collect(),
             key: self.delta_keys(),
             key_is_rowid: false,
@@ -252,7 +252,7 @@ impl StepPlan {
             .map(|column| column.name.clone())
             .collect();
         Relation {
-            name: name.to_string(),
+            name: name.into(),
             columns,
             from: Some(null_row(&self.columns)),
             size,
@@ -312,11 +312,11 @@ impl StepPlan {
     }
 
     /// Returns the name of the table that stores the view `name`.
-    pub(crate) fn backing_table(&self, name: &str, target: &Target) -> String {
+    pub(crate) fn backing_table(&self, name: &str, target: &Target) -> Name {
         if self.output(name, target).is_some() {
-            self.hidden_table_name(name)
+            self.hidden_table_name(name).into()
         } else {
-            name.to_string()
+            name.into()
         }
     }
 

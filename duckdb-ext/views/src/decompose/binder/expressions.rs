@@ -49,12 +49,9 @@ impl<'p> Binder<'p> {
     /// query that has one. In HAVING, an alias precedes a column that is not a group key.
     fn name(&mut self, tree: &'p Expression, context: &Context<'_>) -> PlanResult<Expr> {
         let names: Vec<&str> = tree.column_names().iter().map(String::as_str).collect();
-        let is_parameter = names.first().is_some_and(|first| {
-            context
-                .parameters
-                .iter()
-                .any(|name| first.eq_ignore_ascii_case(name))
-        });
+        let is_parameter = names
+            .first()
+            .is_some_and(|first| context.parameters.iter().any(|name| name == first));
         if is_parameter {
             // A parameter is no column of a relation, so its name stays in the text.
             return Ok(Expr::Call {

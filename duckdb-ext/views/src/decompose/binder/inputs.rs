@@ -13,7 +13,7 @@ use crate::parse::syntax::{
 };
 use crate::parse::tree::has_collation;
 use crate::parse::walk::Tree;
-use maniac_model::sql::{Joined, Sql, ident, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 
 impl<'p> Binder<'p> {
     /// Binds a FROM item, and returns it with the names that it makes visible.
@@ -64,7 +64,7 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a table function that reads columns.
-    fn function(&mut self, node: &'p TableRef, id: usize) -> PlanResult<(Input, Vec<String>)> {
+    fn function(&mut self, node: &'p TableRef, id: usize) -> PlanResult<(Input, Vec<Name>)> {
         let reason = "a table function or VALUES is incremental only with constants, or as in json_each(x) and unnest(x) AS t(name)";
         let (call, columns) = lateral_function(node)
             .ok_or_else(|| PlanError::not_incremental(reason, node.location))?;
@@ -82,7 +82,7 @@ impl<'p> Binder<'p> {
         Ok((input, columns))
     }
 
-    fn subquery(&mut self, node: &'p Query, id: usize) -> PlanResult<(Input, Vec<String>)> {
+    fn subquery(&mut self, node: &'p Query, id: usize) -> PlanResult<(Input, Vec<Name>)> {
         let (select, names) = self.query(node)?;
         let select = Box::new(select);
         Ok((Input::Subquery { id, select }, names))
@@ -90,7 +90,7 @@ impl<'p> Binder<'p> {
 
     /// Returns `None` if `query`, the text of `node`, reads a table or an outer column, or has a
     /// collation, which a lake would not store.
-    fn constant(&self, node: &impl Tree, query: Sql, id: usize) -> Option<(Input, Vec<String>)> {
+    fn constant(&self, node: &impl Tree, query: Sql, id: usize) -> Option<(Input, Vec<Name>)> {
         if !tables_in(node).is_empty() || has_collation(node) {
             return None;
         }
@@ -106,14 +106,14 @@ impl<'p> Binder<'p> {
         table: &NamedTable,
         location: Location,
         id: usize,
-    ) -> PlanResult<(Input, Vec<String>)> {
-        let name = &table.table_name;
+    ) -> PlanResult<(Input, Vec<Name>)> {
+        let name = &Name::from(&table.table_name);
         // A WITH query hides a table of the same name, unless the name has a schema.
         if table.schema_name.is_empty()
             && let Some(index) = self
                 .with_queries
                 .iter()
-                .rposition(|(entry, _)| entry.name.eq_ignore_ascii_case(name))
+                .rposition(|(entry, _)| entry.name == *name)
         {
             return self.with_query(name, location, index, id);
         }
@@ -136,7 +136,7 @@ impl<'p> Binder<'p> {
         location: Location,
         index: usize,
         id: usize,
-    ) -> PlanResult<(Input, Vec<String>)> {
+    ) -> PlanResult<(Input, Vec<Name>)> {
         let (entry, depth) = self.with_queries[index];
         let aliases = &entry.value.aliases;
         let Some(body) = entry.value.body() else {
@@ -213,7 +213,7 @@ impl<'p> Binder<'p> {
                 JoinType::Full => Expr::call(Operator::Other, "coalesce($0, $1)", &[left, right]),
                 _ => left.clone(),
             };
-            merged.push((name.to_string(), value));
+            merged.push((name.into(), value));
         }
         let names = left_names.clone().joined(right_names, &merged);
         // The ON clause sees both sides.
@@ -261,8 +261,8 @@ impl<'p> Binder<'p> {
 }
 
 /// Applies a list of column aliases, which may be shorter than `names`.
-fn rename(names: &mut [String], aliases: &[String]) {
+fn rename(names: &mut [Name], aliases: &[String]) {
     for (name, alias) in names.iter_mut().zip(aliases) {
-        name.clone_from(alias);
+        *name = alias.into();
     }
 }

@@ -15,7 +15,7 @@ use crate::parse::syntax::{
     SelectNode, SetOperation, SetOperationType, Star, WithQuery,
 };
 use crate::plan::planner::Planner;
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Name, Sql, sql};
 
 /// Each reference to a WITH query is bound separately, so a short query can expand to very many.
 const MAX_RELATIONS: usize = 5_000;
@@ -24,7 +24,7 @@ const MAX_RELATIONS: usize = 5_000;
 #[derive(Clone, Default)]
 pub(crate) struct Context<'c> {
     /// The parameters of the enclosing lambdas.
-    pub parameters: Vec<String>,
+    pub parameters: Vec<Name>,
     /// Present only in HAVING, outside its aggregates.
     pub group_keys: Option<GroupKeys<'c>>,
 }
@@ -77,7 +77,7 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a query node, and returns it with the names of its columns.
-    pub(crate) fn query(&mut self, node: &'p Query) -> PlanResult<(Select, Vec<String>)> {
+    pub(crate) fn query(&mut self, node: &'p Query) -> PlanResult<(Select, Vec<Name>)> {
         if self.next_relation > MAX_RELATIONS {
             return refuse("the query is too large: make views of its WITH queries");
         }
@@ -114,7 +114,7 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a SELECT without its modifiers, and leaves its namespace in `scopes`.
-    fn select(&mut self, node: &'p SelectNode) -> PlanResult<(Select, Vec<String>)> {
+    fn select(&mut self, node: &'p SelectNode) -> PlanResult<(Select, Vec<Name>)> {
         if node.sample.is_some() {
             return refuse("a sample is not incremental: it depends on all rows");
         }
@@ -170,13 +170,13 @@ impl<'p> Binder<'p> {
         let value = self.expression(item, &Context::default())?;
         // A column is named by its alias, or else by the column that it reads, or else by its text.
         let name = match (item.alias.as_str(), item.column_names().last()) {
-            ("", Some(name)) => name.clone(),
-            ("", _) => self.planner.parser.expression(item)?.into(),
+            ("", Some(name)) => Name::from(name),
+            ("", _) => self.planner.parser.expression(item)?.as_str().into(),
             (alias, _) => {
                 self.scope()
                     .aliases
-                    .insert(0, (alias.to_string(), value.clone()));
-                alias.to_string()
+                    .insert(0, (alias.into(), value.clone()));
+                alias.into()
             }
         };
         Ok(vec![(name, value)])
@@ -199,12 +199,12 @@ impl<'p> Binder<'p> {
         };
 
         for excluded in &star.exclude_list {
-            columns.retain(|(name, _)| !name.eq_ignore_ascii_case(excluded));
+            columns.retain(|(name, _)| name != excluded);
         }
         for replaced in &star.replace_list {
             let replacement = self.expression(&replaced.value, &Context::default())?;
             for (name, value) in &mut columns {
-                if name.eq_ignore_ascii_case(&replaced.column) {
+                if *name == replaced.column {
                     *value = replacement.clone();
                 }
             }
@@ -284,7 +284,7 @@ impl<'p> Binder<'p> {
     }
 
     /// Binds a set operation as a SELECT of all its columns, and leaves its namespace in `scopes`.
-    fn set_operation(&mut self, node: &'p SetOperation) -> PlanResult<(Select, Vec<String>)> {
+    fn set_operation(&mut self, node: &'p SetOperation) -> PlanResult<(Select, Vec<Name>)> {
         let operator = match node.setop_type {
             SetOperationType::Union => SetOperator::Union,
             SetOperationType::Intersect => SetOperator::Intersect,
@@ -300,7 +300,7 @@ impl<'p> Binder<'p> {
             .into_iter()
             .map(|side| self.query(side))
             .collect::<PlanResult<Vec<_>>>()?;
-        let (inputs, names): (Vec<Select>, Vec<Vec<String>>) = bound.into_iter().unzip();
+        let (inputs, names): (Vec<Select>, Vec<Vec<Name>>) = bound.into_iter().unzip();
 
         // The first operand names the columns.
         let id = self.new_relation();
@@ -328,7 +328,7 @@ impl<'p> Binder<'p> {
         &mut self,
         node: &'p Query,
         select: &mut Select,
-        names: &[String],
+        names: &[Name],
     ) -> PlanResult<()> {
         for modifier in &node.modifiers {
             match modifier {
@@ -380,14 +380,14 @@ impl<'p> Binder<'p> {
         &mut self,
         tree: &'p Expression,
         columns: &[Expr],
-        names: &[String],
+        names: &[Name],
     ) -> PlanResult<Expr> {
         let by_name = match tree.column_names() {
             [name] => match lookup(&self.scope().aliases, name) {
                 Some(value) => Some(value.clone()),
                 None => names
                     .iter()
-                    .position(|column_name| column_name.eq_ignore_ascii_case(name))
+                    .position(|column_name| column_name == name)
                     .map(|index| columns[index].clone()),
             },
             _ => None,
@@ -403,7 +403,7 @@ impl<'p> Binder<'p> {
         &mut self,
         order: &'p Order,
         columns: &[Expr],
-        names: &[String],
+        names: &[Name],
     ) -> PlanResult<Vec<SortKey>> {
         let direction = match order.direction {
             Direction::Ascending => " ASC",
