@@ -17,7 +17,7 @@ use maniac_model::schema::{
     null_on_error,
 };
 use maniac_model::source::SourceTable;
-use maniac_model::sql::{Joined, Sql, ident, literals, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literals, sql};
 use maniac_sink::Target;
 use maniac_views::row_expression::{self, Refusal, Uses};
 
@@ -51,16 +51,12 @@ pub fn check_deterministic(session: &Lease, source: &SourceTable, mapping: &Mapp
             |message| table_error(&source.name, MappingError::new(key.clone(), message));
         let mut uses = read(session, expression)?.map_err(mapping_error)?;
         // A name that is not a column may be a function that is written without parentheses.
-        let is_column = |name: &String| {
-            source
-                .columns
-                .iter()
-                .any(|column| column.name.eq_ignore_ascii_case(name))
-        };
+        let is_column = |name: &Name| source.columns.iter().any(|column| column.name == *name);
         uses.functions.extend(
             std::mem::take(&mut uses.names)
                 .into_iter()
-                .filter(|name| !is_column(name)),
+                .filter(|name| !is_column(name))
+                .map(|name| name.folded()),
         );
         let session_dependent = uses
             .functions
@@ -144,10 +140,7 @@ pub(crate) fn unprojected(
             column.column_type = ColumnType::of_declared(&column.declared);
         }
     }
-    table.name = mapping
-        .target
-        .clone()
-        .unwrap_or_else(|| source.name.clone());
+    table.name = mapping.target.as_deref().unwrap_or(&source.name).into();
     table
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::selection::Selection;
 use crate::source::TableChange;
+use crate::sql::Name;
 
 /// A transformation of one table: selected, renamed and computed columns, and a row filter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -96,11 +97,11 @@ impl Mapping {
                 Err(MappingError::new("soft_delete_table", message))
             }
             (Some(name), None) => Ok(Some(History {
-                name,
+                name: name.into(),
                 kind: HistoryKind::Versions,
             })),
             (None, name) => Ok(name.map(|name| History {
-                name,
+                name: name.into(),
                 kind: HistoryKind::SoftDeletes,
             })),
         }
@@ -133,12 +134,20 @@ pub enum HistoryKind {
 /// A table that keeps earlier or deleted rows of a mapped table.
 ///
 /// The code that treats both [kinds](HistoryKind) alike calls either a history table.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct History {
     /// The name in the mirror.
-    pub name: String,
+    pub name: Name,
     /// The rows that it keeps.
     pub kind: HistoryKind,
+}
+
+/// Equal definitions also spell their names alike, because a mirror shows the spelling.
+impl PartialEq for History {
+    fn eq(&self, other: &History) -> bool {
+        let History { name, kind } = self;
+        name.is_spelled(&other.name) && *kind == other.kind
+    }
 }
 
 impl History {
@@ -205,7 +214,7 @@ impl Mappings {
     pub fn with_history(&self, history: &str) -> Option<(&str, &Mapping)> {
         self.iter().find(|(table, _)| {
             let own = self.history_of(table);
-            own.is_some_and(|own| own.name.eq_ignore_ascii_case(history))
+            own.is_some_and(|own| own.name == history)
         })
     }
 
@@ -255,7 +264,7 @@ impl Mappings {
         let mut renames: Vec<(&str, &str)> = Vec::new();
         for change in changes {
             if let (Some(before), Some(after)) = (&change.before, &change.after)
-                && *before != after.name
+                && !before.is_spelled(&after.name)
                 && self.get(before).is_some()
             {
                 renames.push((before, &after.name));
@@ -363,7 +372,7 @@ mod tests {
         mappings.set("a", mapping("x"));
         mappings.set("b", mapping("y"));
         let table = |name: &str| SourceTable {
-            name: name.to_string(),
+            name: name.into(),
             columns: Vec::new(),
             key: Vec::new(),
             key_is_rowid: true,
@@ -386,6 +395,10 @@ mod tests {
             mappings.renamed(&[change("a", "a"), change("c", "d")]),
             None
         );
+
+        // A mapping takes the new spelling of its table's name.
+        let respelled = mappings.renamed(&[change("a", "A")]).unwrap();
+        assert_eq!(respelled.iter().next(), Some(("A", &mapping("x"))));
 
         // Setting the default mapping removes the table's entry.
         mappings.set("A", Mapping::default());

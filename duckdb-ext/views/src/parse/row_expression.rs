@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 
 use maniac_duckdb_host::{Executor, parse_queries, print_query};
 use maniac_model::error::Result;
-use maniac_model::sql::Sql;
+use maniac_model::sql::{Name, Sql};
 
 use super::syntax::{Expression, ExpressionKind, QueryKind, Statement, to_json};
 use super::walk::{Node, NodeMut, Tree};
 
-/// The names that an expression uses, in lower case.
+/// The names that an expression uses. Those of functions and types are in lower case.
 #[derive(Debug, Default, PartialEq)]
 pub struct Uses {
     /// Columns, and functions written without parentheses. Only ASCII letters are case-folded.
-    pub names: BTreeSet<String>,
+    pub names: BTreeSet<Name>,
     /// Functions and operators.
     pub functions: BTreeSet<String>,
     /// Types that DuckDB looks up by their names.
@@ -110,7 +110,7 @@ impl Uses {
             ExpressionKind::Parameter(_) => return Err(Refusal::Parameter),
             ExpressionKind::Column(column) => {
                 for name in &column.column_names {
-                    self.names.insert(name.to_ascii_lowercase());
+                    self.names.insert(name.into());
                 }
             }
             ExpressionKind::Type(data_type) => {
@@ -121,7 +121,7 @@ impl Uses {
                 // The parser takes the column in `x.abs()` for a schema, so count that as a name.
                 for qualifier in [&call.catalog, &call.schema] {
                     if !qualifier.is_empty() {
-                        self.names.insert(qualifier.to_ascii_lowercase());
+                        self.names.insert(qualifier.into());
                     }
                 }
             }
@@ -187,7 +187,7 @@ mod tests {
         let fixture = Fixture::open("row_uses");
         let set = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
         let expected = Uses {
-            names: set(&["a", "b"]),
+            names: ["a", "b"].map(Name::from).into(),
             functions: set(&["+", "abs"]),
             types: set(&["mood"]),
         };
