@@ -161,7 +161,7 @@ pub fn substitute(
         if let NodeMut::Expression(expression) = node
             && let Some(index) = term_of(expression).and_then(&choose)
         {
-            **expression = replacements[index].clone();
+            expression.replace(replacements[index].clone());
         }
     });
     let printed = print_query(executor, &to_json(&statement))?;
