@@ -419,7 +419,7 @@ impl Mapper {
     /// Records that a history continues at a version, or begins there if it `is_new`.
     pub(crate) fn close_gap(&mut self, history: &str, at: Version, is_new: bool) {
         let is_affected =
-            |gap: &HistoryGap| gap.history.is_spelled(history) && (is_new || gap.until.is_none());
+            |gap: &HistoryGap| gap.history == history && (is_new || gap.until.is_none());
         if !self.gaps().iter().any(is_affected) {
             return;
         }

@@ -102,7 +102,7 @@ impl KnownSets {
         let home = section.database.as_ref().or(section.lake.as_ref());
         let chosen = named
             .iter()
-            .find(|set| home.is_some_and(|home| set.database.name.is_spelled(home)));
+            .find(|set| home.is_some_and(|home| set.database.name == *home));
         let config = chosen.and_then(|set| set.definition.config.clone());
         Ok(Some(ExistingSet { existing, config }))
     }
