@@ -3,7 +3,7 @@
 //! `Cluster` is implemented by the Raft crate.
 
 use std::any::Any;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -217,6 +217,15 @@ impl Store {
 
     pub(crate) fn stay_idle_in(&self, directory: DirectoryId) {
         self.idle_directory.get_or_init(|| directory);
+    }
+
+    /// Returns the directory for this store's unnamed temporary files.
+    pub fn spill_directory(&self) -> PathBuf {
+        if self.is_writable() {
+            self.path().to_owned()
+        } else {
+            std::env::temp_dir()
+        }
     }
 
     /// Returns the cache that a higher layer keeps for this store. It lives as long as the store's

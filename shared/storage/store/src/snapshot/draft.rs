@@ -1,29 +1,36 @@
 //! Edits a copy of a snapshot without committing anything.
-//!
-//! The pages of a [`Draft`] that exceed the memory limit go to a [`SpillFile`].
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use maniac_base::{PageError, PageErrorKind, PageNo, PageSource};
 
-use super::{Draft, DraftPage, Snapshot, SnapshotState};
+use super::draft_pages::DraftPages;
+use super::{Draft, Snapshot, SnapshotState};
 use crate::error::StoreError;
-use crate::spill::SpillFile;
-
-/// A draft keeps this many bytes of pages in memory. Further pages go to a spill file.
-const MEMORY_BYTES: usize = 4 << 20;
 
 impl Draft {
     /// Starts a copy of a snapshot, which may be a draft itself.
     pub fn new(base: &Snapshot) -> Draft {
         Draft {
             base: base.clone(),
-            pages: BTreeMap::new(),
+            pages: DraftPages::new(&base.store, base.page_size()),
             page_count: base.page_count,
-            spill: None,
         }
+    }
+
+    /// Returns a clone whose later pages go to a spill file of its own, which is freed with it.
+    pub(crate) fn fork(&self) -> Draft {
+        Draft {
+            base: self.base.clone(),
+            pages: self.pages.fork(&self.base.store),
+            page_count: self.page_count,
+        }
+    }
+
+    /// Returns the size of the spill file that this draft shares with its clones.
+    pub(crate) fn spilled_bytes(&self) -> u64 {
+        self.pages.spilled_bytes()
     }
 
     /// Returns the snapshot that was copied.
@@ -36,36 +43,25 @@ impl Draft {
     /// # Errors
     /// `PageSize` if `bytes` has the wrong length, and `Log` if spilling to disk fails.
     pub fn write(&mut self, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
+        let store = &self.base.store;
+        // The first write to an empty store chooses the page size.
+        if self.page_size() == 0 {
+            self.pages = DraftPages::new(store, bytes.len());
+        }
         if bytes.len() != self.page_size() {
             return Err(StoreError::PageSize {
-                store: self.base.page_size,
+                store: self.page_size() as u32,
                 asked: bytes.len() as u32,
             });
         }
         // Page numbers start at 1.
         let no = PageNo((offset / bytes.len() as u64) as u32 + 1);
-        let store = &self.base.store;
-        self.page_count = self.page_count.max(no.0);
-        // A new page beyond the memory limit goes to the end of the spill file.
-        let spill_offset = (self.pages.len() * bytes.len()).checked_sub(MEMORY_BYTES);
-        let new_page = || match spill_offset {
-            Some(at) => DraftPage::Spilled(at as u64),
-            None => DraftPage::Memory(bytes.into()),
-        };
-        let spill_error = || StoreError::io(store.path(), "spill pages in");
-        match self.pages.entry(no).or_insert_with(new_page) {
-            DraftPage::Memory(page) => page.copy_from_slice(bytes),
-            DraftPage::Spilled(at) => {
-                let file = match &mut self.spill {
-                    Some(file) => file,
-                    none => none.insert(
-                        SpillFile::create(store.path(), store.is_encrypted())
-                            .map_err(spill_error())?,
-                    ),
-                };
-                file.write(bytes, *at).map_err(spill_error())?;
-            }
+        if let Err(error) = self.pages.insert(no, bytes) {
+            return Err(StoreError::io(&store.spill_directory(), "spill pages in")(
+                error,
+            ));
         }
+        self.page_count = self.page_count.max(no.0);
         Ok(())
     }
 
@@ -79,9 +75,9 @@ impl Draft {
     /// the log does not describe its content, and no transaction may start on it.
     pub fn finish(self) -> Snapshot {
         let base = (*self.base.0).clone();
-        let page_count = self.page_count;
         Snapshot(Arc::new(SnapshotState {
-            page_count,
+            page_size: self.page_size() as u32,
+            page_count: self.page_count,
             draft: Some(Arc::new(self)),
             // The cached database header is the original's, so start without one.
             header: OnceLock::new(),
@@ -92,7 +88,7 @@ impl Draft {
 
 impl PageSource for Draft {
     fn page_size(&self) -> usize {
-        self.base.page_size()
+        self.pages.page_size()
     }
 
     fn page_count(&self) -> u32 {
@@ -103,23 +99,13 @@ impl PageSource for Draft {
         if no.0 > self.page_count {
             return Err(PageError::out_of_range(no, self.page_count));
         }
-        match self.pages.get(&no) {
-            Some(DraftPage::Memory(page)) => Ok(Cow::Borrowed(page)),
-            Some(DraftPage::Spilled(at)) => {
-                let io_error = |reason| PageError {
-                    page: no,
-                    kind: PageErrorKind::Io,
-                    reason,
-                };
-                let file = self
-                    .spill
-                    .as_ref()
-                    .ok_or_else(|| io_error("an earlier write has failed".into()))?;
-                let mut page = vec![0; self.page_size()];
-                file.read(&mut page, *at)
-                    .map_err(|error| io_error(error.to_string()))?;
-                Ok(Cow::Owned(page))
-            }
+        let edited = self.pages.get(no).map_err(|error| PageError {
+            page: no,
+            kind: PageErrorKind::Io,
+            reason: error.to_string(),
+        })?;
+        match edited {
+            Some(page) => Ok(page),
             // A new page that has not been written reads as zeroes.
             None if no.0 > self.base.page_count => Ok(Cow::Owned(vec![0; self.page_size()])),
             None => self.base.page(no),
@@ -143,8 +129,7 @@ impl Snapshot {
         self.drafts().flat_map(|draft| {
             draft
                 .pages
-                .keys()
-                .copied()
+                .numbers()
                 .chain((draft.base.page_count + 1..=draft.page_count).map(PageNo))
         })
     }

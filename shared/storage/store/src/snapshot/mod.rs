@@ -7,11 +7,11 @@
 
 mod ancestry;
 mod draft;
+mod draft_pages;
 pub(crate) mod overlay;
 pub(crate) mod page_difference;
 mod pages;
 
-use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
@@ -24,8 +24,8 @@ use crate::archive::Reach;
 use crate::epoch::Epoch;
 use crate::error::{StoreError, before_history};
 use crate::index::{Lineage, Origin};
+use crate::snapshot::draft_pages::DraftPages;
 use crate::snapshot::overlay::TailOverlay;
-use crate::spill::SpillFile;
 use crate::store::Store;
 
 pub use ancestry::MergeBases;
@@ -64,20 +64,13 @@ impl Deref for Snapshot {
     }
 }
 
-/// The place of a draft's page.
-enum DraftPage {
-    Memory(Box<[u8]>),
-    /// The offset in the spill file.
-    Spilled(u64),
-}
-
 /// An edited copy of a snapshot that is never committed. It holds the pages in which the copy
-/// differs, takes no lock, and leaves no file.
+/// differs, takes no lock, and leaves no file. A clone copies no page, and sees no later edit.
+#[derive(Clone)]
 pub struct Draft {
     base: Snapshot,
-    pages: BTreeMap<PageNo, DraftPage>,
+    pages: DraftPages,
     page_count: u32,
-    spill: Option<SpillFile>,
 }
 
 /// The length of SQLite's database header.
