@@ -159,6 +159,7 @@ SUITES = {
         {},
         1,
     ),
+    "temporary_branches": sql("temporary_branches::random_", SCALE=3),
     "kill_nine": sql("kill_nine::", ROUNDS=50),
     "schema_steps": sql("schema_steps::", max_scale=1, STEPS=60),
     "schema_merges": sql("schema_merges::", CASES=60),

@@ -16,7 +16,7 @@ use rusqlite::ffi;
 use crate::errors::{VfsError, VfsResult};
 use crate::last_error::{id_of, with_vfs_message};
 use crate::session::Session;
-use crate::vfs::{self, PROCESS, session_of};
+use crate::vfs::{self, PROCESS, session_of, temporary_branch_of};
 
 /// Runs `call` with the connection's store: `main` if that is a store, or else the first attached
 /// one. `call` must run no statement on the connection.
@@ -43,6 +43,7 @@ pub(crate) fn schema_of(db: &Connection) -> VfsResult<String> {
     if is_store("main") {
         return Ok("main".into());
     }
+    check_not_temporary(db)?;
     let mut query = db.prepare("SELECT name FROM main.pragma_database_list")?;
     let names: Vec<String> = query
         .query_map((), |row| row.get(0))?
@@ -51,6 +52,23 @@ pub(crate) fn schema_of(db: &Connection) -> VfsResult<String> {
         .into_iter()
         .find(|name| is_store(name))
         .ok_or_else(no_store)
+}
+
+/// Returns the name of the temporary branch that is the connection's `main`, if it is one.
+pub(crate) fn temporary_name(db: &Connection) -> Option<String> {
+    // SAFETY: the file is null or open, and a `Connection` is not shared between threads.
+    unsafe { temporary_branch_of(file_of(db, "main")) }
+}
+
+/// Fails if the connection's `main` is a temporary branch.
+pub(crate) fn check_not_temporary(db: &Connection) -> VfsResult<()> {
+    match temporary_name(db) {
+        None => Ok(()),
+        Some(name) => Err(VfsError::input(format!(
+            "this connection is on a temporary branch, which has no history and cannot change its store. Use a connection \
+             to an ordinary branch, on which maniac_branch_keep('{name}', name) keeps this one"
+        ))),
+    }
 }
 
 fn no_store() -> VfsError {

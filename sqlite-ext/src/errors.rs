@@ -72,6 +72,15 @@ impl VfsError {
         VfsError { code, ..self }
     }
 
+    /// Gives the error one of the two codes for which SQLite rolls back in a commit's second phase.
+    pub(crate) fn in_second_phase(self) -> VfsError {
+        let code = match self.code {
+            ffi::SQLITE_FULL => ffi::SQLITE_FULL,
+            _ => ffi::SQLITE_IOERR,
+        };
+        VfsError { code, ..self }
+    }
+
     /// Returns true for `SQLITE_BUSY` and its extended codes.
     pub fn is_busy(&self) -> bool {
         self.code & 0xff == ffi::SQLITE_BUSY

@@ -10,7 +10,7 @@ use maniac_follow::FileCapture;
 use maniac_merge::Conflict;
 use maniac_router::RouterState;
 use maniac_sql::Sql;
-use maniac_store::Store;
+use maniac_store::{Store, TemporaryOwner};
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
@@ -33,6 +33,8 @@ pub(crate) struct Session {
     freshness: Option<Freshness>,
     /// The thread that `maniac_sync` has started on this connection.
     pub background_sync: Option<BackgroundThread>,
+    /// The temporary branches that this connection has created.
+    pub temporary_branches: Vec<TemporaryOwner>,
     /// The name of the table for routed queries with each list of declared types.
     pub routed_tables: HashMap<Vec<String>, Sql>,
     /// The router's state, with the store for which it was created.
@@ -66,6 +68,7 @@ impl Session {
             capture,
             freshness,
             background_sync: None,
+            temporary_branches: Vec::new(),
             routed_tables: HashMap::new(),
             router: None,
             is_quiet: request.is_quiet,
@@ -81,12 +84,18 @@ impl Session {
         connection: Option<usize>,
         purpose: &dyn Fn() -> LockPurpose,
     ) -> VfsResult<()> {
+        self.wait_for_capture()?;
+        self.database.lock(level, connection, purpose)
+    }
+
+    /// Between transactions, waits until the store has the commits of the file of `follow=`.
+    pub(crate) fn wait_for_capture(&mut self) -> VfsResult<()> {
         if let (Some(freshness), Some(capture)) = (&mut self.freshness, &self.capture)
             && self.database.level() == ffi::SQLITE_LOCK_NONE
         {
             freshness.renew(self.database.store(), capture)?;
         }
-        self.database.lock(level, connection, purpose)
+        Ok(())
     }
 
     /// Prints the reason if a cluster has refused a call, because SQLite shows only "disk I/O
@@ -131,6 +140,7 @@ impl Session {
 
     /// Stops the threads first, so that the final upload includes their commits.
     pub(crate) fn close(self) {
+        drop(self.temporary_branches);
         drop(self.background_sync);
         drop(self.capture);
         self.database.close();

@@ -1,7 +1,6 @@
 //! The branch that a connection has open, and the calls to its VFS that SQL cannot express.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use maniac_base::{BranchId, Version};
 use maniac_connection::{BranchWriter, Process};
@@ -72,8 +71,7 @@ impl Branch {
         db: &Connection,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<BranchWriter> {
-        let timeout: u32 = db.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
-        let timeout = Duration::from_millis(timeout.into());
+        let timeout = db.busy_timeout_setting()?;
         // The writer must build on the commits that this machine has already acknowledged.
         self.store.cluster_node().wait_for_pending()?;
         Ok(BranchWriter::lock(

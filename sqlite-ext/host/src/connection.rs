@@ -1,6 +1,7 @@
 //! Restricts the statements that a connection runs to typed SQL.
 
 use std::ops::{Deref, DerefMut};
+use std::time::Duration;
 
 use maniac_sql::{AsSql, Joined, Sql};
 use rusqlite::{Params, Result, Row, Statement};
@@ -25,6 +26,15 @@ impl Connection {
     pub fn from_ref(db: &rusqlite::Connection) -> &Connection {
         // SAFETY: `repr(transparent)` gives both types the same layout, and the lifetime is kept.
         unsafe { &*std::ptr::from_ref(db).cast::<Connection>() }
+    }
+
+    /// Returns how long the connection waits for a lock.
+    ///
+    /// # Errors
+    /// Fails if SQLite rejects the pragma.
+    pub fn busy_timeout_setting(&self) -> Result<Duration> {
+        let millis: u32 = self.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
+        Ok(Duration::from_millis(millis.into()))
     }
 
     /// Compiles a statement.

@@ -12,7 +12,7 @@ use rusqlite::functions::Context;
 use rusqlite::types::{FromSql, Type, ValueRef};
 
 use super::progress::ProgressDisplay;
-use crate::connection::{StoreVfs, branch_of, schema_of, with_session};
+use crate::connection::{StoreVfs, branch_of, check_not_temporary, schema_of, with_session};
 use crate::errors::{VfsError, VfsResult};
 use crate::vfs::Database;
 
@@ -137,6 +137,18 @@ impl Call<'_> {
         Ok(schema_of(self.db)? != "main")
     }
 
+    /// Fails inside a transaction that has written, because the function would not see its changes.
+    pub(crate) fn check_has_not_written(&self) -> VfsResult<()> {
+        if self.with_database(|database| Ok(database.has_write_transaction()))? {
+            let message = format!(
+                "{} cannot run inside a transaction that has written; commit or roll back first",
+                self.name
+            );
+            return Err(VfsError::input(message));
+        }
+        Ok(())
+    }
+
     /// Fails unless the connection has a store open for writing.
     pub(crate) fn check_writable(&self) -> VfsResult<()> {
         let reason = self.with_database(|database| {
@@ -157,8 +169,9 @@ impl Call<'_> {
         self.refuse_if_read_only(reason.as_deref())
     }
 
-    /// Fails if the connection is read-only. It need not have a store open.
+    /// Fails if the connection is read-only, or on a temporary branch. It need not have a store.
     pub(crate) fn check_connection_writable(&self) -> VfsResult<()> {
+        check_not_temporary(self.db)?;
         let is_read_only = self.db.is_readonly("main")?;
         self.refuse_if_read_only(is_read_only.then_some("the database is open read-only"))
     }

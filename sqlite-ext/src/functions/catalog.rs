@@ -46,7 +46,14 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     maniac_branch_create(name, [parent], [at]): Write => history::branch_create;
 
     /// Drops a branch, and returns its name.
-    maniac_branch_drop(name): Write => history::branch_drop;
+    maniac_branch_drop(name): DirectOnly => history::branch_drop;
+
+    /// Creates a branch that exists only in this process, until this connection closes. Returns
+    /// its name.
+    maniac_temporary_branch([parent], [at]): DirectOnly => history::temporary_branch;
+
+    /// Turns a temporary branch into an ordinary one, and returns that branch's head.
+    maniac_branch_keep(temporary, name): Write => history::branch_keep;
 
     /// Renames a branch, and returns the new name.
     maniac_branch_rename(old_name, new_name): Write => history::branch_rename;

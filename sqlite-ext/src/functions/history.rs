@@ -2,11 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use maniac_store::RESERVED_PREFIX;
-use maniac_store::VersionRef;
+use maniac_store::{
+    Ending, RESERVED_PREFIX, TEMPORARY_PREFIX, TemporaryBranch, TemporaryOwner, VersionRef,
+};
 
 use super::call::Call;
+use crate::connection::{temporary_name, with_session};
 use crate::errors::{VfsError, VfsResult};
+use crate::vfs::{Database, PROCESS};
 
 fn check_not_reserved(name: &str) -> VfsResult<()> {
     if name.starts_with(RESERVED_PREFIX) {
@@ -67,6 +70,9 @@ pub(crate) fn changeset(call: &Call<'_>) -> VfsResult<Vec<u8>> {
 }
 
 pub(crate) fn branch(call: &Call<'_>) -> VfsResult<String> {
+    if let Some(name) = temporary_name(call.db) {
+        return Ok(name);
+    }
     call.with_database(|database| {
         let branch = database.store().refs().branch_by_id(database.branch())?;
         Ok(branch.name)
@@ -92,8 +98,71 @@ pub(crate) fn branch_create(call: &Call<'_>) -> VfsResult<i64> {
 
 pub(crate) fn branch_drop(call: &Call<'_>) -> VfsResult<String> {
     let name: String = call.get(0)?;
-    call.store()?.refs().drop_branch(&name)?;
+    let store = call.store()?;
+    if name.starts_with(TEMPORARY_PREFIX) {
+        TemporaryBranch::find(&store, &name)?.end(Ending::Dropped);
+    } else {
+        call.check_writable()?;
+        store.refs().drop_branch(&name)?;
+    }
     Ok(name)
+}
+
+/// Creates a temporary branch, which the calling connection owns.
+pub(crate) fn temporary_branch(call: &Call<'_>) -> VfsResult<String> {
+    let parent = call.optional(0)?;
+    let at = call.version_ref(1)?;
+    call.check_has_not_written()?;
+    with_session(call.db, |session| {
+        session.wait_for_capture()?;
+        session.database.refresh_store()?;
+        let owner = create_temporary(&mut session.database, parent.as_deref(), at)?;
+        let name = owner.branch().name().to_owned();
+        let owners = &mut session.temporary_branches;
+        owners.retain(|owner| !owner.branch().has_ended());
+        owners.push(owner);
+        Ok(name)
+    })
+}
+
+fn create_temporary(
+    database: &mut Database,
+    parent: Option<&str>,
+    at: Option<VersionRef>,
+) -> VfsResult<TemporaryOwner> {
+    if let Some(parent) = parent.filter(|name| name.starts_with(TEMPORARY_PREFIX)) {
+        if at.is_some() {
+            return Err(VfsError::input(
+                "a temporary branch has no earlier versions: leave out the second argument",
+            ));
+        }
+        return Ok(TemporaryBranch::find(database.store(), parent)?.fork()?);
+    }
+    // On a cluster's node, this also catches up as a read would.
+    let seen = database.version()?;
+    let store = database.store();
+    let branch = database.branch_named(parent)?;
+    let version = match (at, parent) {
+        (Some(at), _) => store.refs().resolve(branch, at)?,
+        (None, Some(_)) => store.branch_head(branch)?,
+        (None, None) => seen,
+    };
+    Ok(TemporaryBranch::create(store, branch, version)?)
+}
+
+pub(crate) fn branch_keep(call: &Call<'_>) -> VfsResult<i64> {
+    let temporary: String = call.get(0)?;
+    let name: String = call.get(1)?;
+    if !temporary.starts_with(TEMPORARY_PREFIX) {
+        return Err(VfsError::input(format!(
+            "\"{temporary}\" is not a temporary branch: pass the result of maniac_temporary_branch first, and the new name second"
+        )));
+    }
+    check_not_reserved(&name)?;
+    let temporary = TemporaryBranch::find(&call.store()?, &temporary)?;
+    let timeout = call.db.busy_timeout_setting()?;
+    let head = maniac_connection::keep_temporary(&PROCESS, &temporary, &name, timeout)?;
+    Ok(head.0 as i64)
 }
 
 pub(crate) fn branch_rename(call: &Call<'_>) -> VfsResult<String> {

@@ -32,10 +32,7 @@ pub(crate) fn import(call: &Call<'_>) -> VfsResult<i64> {
             "maniac_import cannot run inside a transaction",
         ));
     }
-    let timeout: u32 = call
-        .db
-        .pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
-    let timeout = Duration::from_millis(timeout.into());
+    let timeout = call.db.busy_timeout_setting()?;
     check_is_path(path)?;
     let store = &call.store()?;
     let (branch, is_writing) =
@@ -126,7 +123,7 @@ pub(crate) fn export(call: &Call<'_>) -> VfsResult<i64> {
         let message = format!("{path} exists already; choose another name, or remove it first");
         return Err(VfsError::new(Kind::Exists, message));
     }
-    check_has_not_written(call)?;
+    call.check_has_not_written()?;
     // SQLite would take the log of an earlier database of this name for the new file's.
     let leftovers = ["-wal", "-shm", "-journal"].map(|suffix| format!("{path}{suffix}"));
     if let Some(leftover) = leftovers
@@ -148,7 +145,7 @@ pub(crate) fn export(call: &Call<'_>) -> VfsResult<i64> {
 /// Copies the whole store, and returns the latest version in the copy.
 pub(crate) fn backup(call: &Call<'_>) -> VfsResult<i64> {
     let path: String = call.get(0)?;
-    check_has_not_written(call)?;
+    call.check_has_not_written()?;
     let store = call.store()?;
     // A stopped node has not received the later commits, so its backup would silently lack them.
     // Refuse the backup unless the node can catch up.
@@ -164,17 +161,6 @@ pub(crate) fn backup(call: &Call<'_>) -> VfsResult<i64> {
         .backup()
         .create(Path::new(&path), &mut call.progress("backed up"))?;
     Ok(version.0 as i64)
-}
-
-fn check_has_not_written(call: &Call<'_>) -> VfsResult<()> {
-    if call.with_database(|database| Ok(database.has_write_transaction()))? {
-        let message = format!(
-            "{} cannot run inside a transaction that has written; commit or roll back first",
-            call.name
-        );
-        return Err(VfsError::input(message));
-    }
-    Ok(())
 }
 
 /// Rejects names that SQLite would interpret as a temporary database or a URI.

@@ -27,7 +27,7 @@ pub(crate) static PROCESS: ProcessLocal<Arc<Process>> = ProcessLocal::new(|| Pro
 const LOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Parses the value of `maniac_read`. A bare number is in milliseconds, as in the pragma's result.
-fn parse_read_level(value: &str) -> VfsResult<ReadLevel> {
+pub(super) fn parse_read_level(value: &str) -> VfsResult<ReadLevel> {
     let age = match value.parse() {
         Ok(millis) => Some(Duration::from_millis(millis)),
         Err(_) => duration::parse(value),
@@ -43,7 +43,7 @@ fn parse_read_level(value: &str) -> VfsResult<ReadLevel> {
     }
 }
 
-fn format_read_level(level: ReadLevel) -> String {
+pub(super) fn format_read_level(level: ReadLevel) -> String {
     match level {
         ReadLevel::Local => "local".into(),
         ReadLevel::Bounded => "bounded".into(),
@@ -179,8 +179,6 @@ pub(crate) struct Database {
     last_upload_poll: Instant,
     /// When the store was last seen at its path.
     last_location_check: Instant,
-    /// True if SQLite shares this file with a second connection, which may want another branch.
-    pub is_shared: bool,
     /// True if the connection sees no later commits, as with `at=`.
     pub is_at_fixed_version: bool,
 }
@@ -291,7 +289,6 @@ impl Database {
                 .then(|| request.branch.as_deref().unwrap_or("main").to_owned()),
             last_upload_poll: Instant::now(),
             last_location_check: Instant::now(),
-            is_shared: false,
             is_at_fixed_version: at.is_some(),
         })
     }
@@ -399,18 +396,7 @@ impl Database {
         connection: Option<usize>,
         purpose: &dyn Fn() -> LockPurpose,
     ) -> VfsResult<()> {
-        let level = match level {
-            ffi::SQLITE_LOCK_NONE => Level::Unlocked,
-            ffi::SQLITE_LOCK_SHARED => Level::Shared,
-            ffi::SQLITE_LOCK_RESERVED => Level::Reserved,
-            ffi::SQLITE_LOCK_PENDING => Level::Pending,
-            _ => Level::Exclusive,
-        };
-        if self.is_shared {
-            let message = "SQLite's shared cache is not supported: branches of one store would share their pages; open the \
-                           store with cache=private";
-            return Err(VfsError::input(message).on_opening());
-        }
+        let level = lock_level(level);
         self.refresh_store()?;
         if level == Level::Shared {
             self.check_location()?;
@@ -530,18 +516,10 @@ impl Database {
     /// Runs the second commit phase, after all databases are synced and any super-journal is
     /// deleted.
     pub(crate) fn finish_commit(&mut self) -> VfsResult<()> {
-        // In this phase, SQLite rolls back only for these two codes, so every error gets one.
-        let with_rollback_code = |error: VfsError| match error.code {
-            ffi::SQLITE_FULL => error,
-            _ => VfsError {
-                code: ffi::SQLITE_IOERR,
-                ..error
-            },
-        };
         self.poll_upload_settings();
         self.connection
             .finish_commit()
-            .map_err(|error| with_rollback_code(error.into()))
+            .map_err(|error| VfsError::from(error).in_second_phase())
     }
 
     /// Returns the read level, after setting it to `new_level` if that is given.
@@ -568,11 +546,6 @@ impl Database {
         autocommit: bool,
     ) -> VfsResult<Pragma> {
         match (name.to_ascii_lowercase().as_str(), value) {
-            // A store always behaves like a database in WAL mode.
-            ("journal_mode", _) => Ok(Pragma::Row("wal".into())),
-            // In exclusive mode, a connection would never refresh its snapshot, and could not write
-            // after another connection had. So the mode always stays normal.
-            ("locking_mode", _) => Ok(Pragma::Row("normal".into())),
             // Inside a transaction SQLite refuses to change it, so the durability stays as well.
             ("synchronous", Some(value)) if autocommit => {
                 self.connection.set_durability(durability(value));
@@ -584,8 +557,31 @@ impl Database {
             }
             // As in WAL mode, the page size is fixed after the first write.
             ("page_size", Some(_)) if self.store().page_size() != 0 => Ok(Pragma::Ignored),
-            _ => Ok(Pragma::Unhandled),
+            (name, _) => Ok(mode_pragma(name)),
         }
+    }
+}
+
+/// Answers the pragmas for the modes that no branch can change. `name` is in lower case.
+pub(super) fn mode_pragma(name: &str) -> Pragma {
+    match name {
+        // A store always behaves like a database in WAL mode.
+        "journal_mode" => Pragma::Row("wal".into()),
+        // In exclusive mode, a connection would never refresh its snapshot, and could not write
+        // after another connection had. So the mode always stays normal.
+        "locking_mode" => Pragma::Row("normal".into()),
+        _ => Pragma::Unhandled,
+    }
+}
+
+/// Converts an `SQLITE_LOCK_*` value.
+pub(super) fn lock_level(level: i32) -> Level {
+    match level {
+        ffi::SQLITE_LOCK_NONE => Level::Unlocked,
+        ffi::SQLITE_LOCK_SHARED => Level::Shared,
+        ffi::SQLITE_LOCK_RESERVED => Level::Reserved,
+        ffi::SQLITE_LOCK_PENDING => Level::Pending,
+        _ => Level::Exclusive,
     }
 }
 

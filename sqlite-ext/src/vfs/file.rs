@@ -1,8 +1,7 @@
 //! Implements `sqlite3_io_methods` for a database and its journal.
 //!
-//! A file is a branch of a store, a rollback journal, or a [`DraftFile`]. A store's commit does not
-//! happen in `xSync`, but in the file controls `SQLITE_FCNTL_SYNC` and
-//! `SQLITE_FCNTL_COMMIT_PHASETWO`.
+//! A file is one of the kinds of [`OpenFile`]. A store's commit does not happen in `xSync`, but in
+//! the file controls `SQLITE_FCNTL_SYNC` and `SQLITE_FCNTL_COMMIT_PHASETWO`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Once;
@@ -15,10 +14,11 @@ use maniac_sqlite_host::DraftFile;
 use rusqlite::ffi;
 
 use super::busy_handler::BusyHandler;
-use super::database::Pragma;
+use super::database::{Pragma, lock_level};
 use super::journal::Journal;
 use super::journal_names::JournalName;
 use super::statement::lock_purpose;
+use super::temporary::TemporaryFile;
 use super::waiting;
 use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
@@ -27,6 +27,7 @@ use crate::session::Session;
 /// The state of a file that this VFS has opened.
 pub(crate) enum OpenFile {
     Database(Box<Session>),
+    Temporary(TemporaryFile),
     Draft(DraftFile),
     Journal(Journal),
 }
@@ -41,6 +42,8 @@ pub(crate) struct FileHandle {
     pub connection: *mut *mut ffi::sqlite3,
     /// True if a lock failed with `SQLITE_BUSY` and no write lock was granted since.
     pub was_busy: bool,
+    /// True if SQLite shares this file with a second connection, which may want another branch.
+    pub is_shared: bool,
     pub busy_handler: BusyHandler,
     /// The fork count of the process that opened the file.
     pub forks: u64,
@@ -68,20 +71,41 @@ fn fork_error() -> VfsError {
     error
 }
 
-/// Returns the session of a file handle, if this VFS opened it.
+/// Returns the state of a file handle, if this VFS opened it.
 ///
 /// # Safety
 /// `file` is null, or stays open and is not otherwise used while the result lives.
-pub(crate) unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Session> {
+unsafe fn open_file_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut OpenFile> {
     // SAFETY: guaranteed by the caller. Only our handles have `METHODS`.
     unsafe {
         if file.is_null() || (*file).pMethods != &raw const METHODS {
             return None;
         }
-        match &mut *(*file.cast::<FileHandle>()).file {
-            OpenFile::Database(session) => Some(session),
-            OpenFile::Draft(_) | OpenFile::Journal(_) => None,
-        }
+        Some(&mut *(*file.cast::<FileHandle>()).file)
+    }
+}
+
+/// Returns the session of a file handle, if that is an ordinary branch.
+///
+/// # Safety
+/// As for [`open_file_of`].
+pub(crate) unsafe fn session_of<'a>(file: *mut ffi::sqlite3_file) -> Option<&'a mut Session> {
+    // SAFETY: guaranteed by the caller.
+    match unsafe { open_file_of(file) }? {
+        OpenFile::Database(session) => Some(session),
+        _ => None,
+    }
+}
+
+/// Returns the name of the temporary branch that a file handle has open, if any.
+///
+/// # Safety
+/// `file` is null, or open and not otherwise in use.
+pub(crate) unsafe fn temporary_branch_of(file: *mut ffi::sqlite3_file) -> Option<String> {
+    // SAFETY: guaranteed by the caller.
+    match unsafe { open_file_of(file) }? {
+        OpenFile::Temporary(file) => Some(file.database.branch().name().to_owned()),
+        _ => None,
     }
 }
 
@@ -212,6 +236,15 @@ unsafe extern "C" fn read(
                     }
                     read?
                 }
+                OpenFile::Temporary(file) => {
+                    let read = waiting::read_for(connection, || {
+                        file.run(|database| database.read(out, offset))
+                    });
+                    if read.is_err() && waiting::is_interrupted(connection) {
+                        return Ok(ffi::SQLITE_INTERRUPT);
+                    }
+                    read?
+                }
                 OpenFile::Draft(draft) => {
                     bytes::read(&*draft.pages(), out, offset).map_err(ConnectionError::from)?
                 }
@@ -245,6 +278,7 @@ unsafe extern "C" fn write(
         on_file(file, |file| {
             match file {
                 OpenFile::Database(session) => session.database.connection.write(bytes, offset)?,
+                OpenFile::Temporary(file) => file.run(|database| database.write(bytes, offset))?,
                 OpenFile::Draft(draft) => draft.pages().write(bytes, offset)?,
                 OpenFile::Journal(journal) => {
                     journal.write(bytes, offset as usize).map_err(spill_error)?
@@ -261,6 +295,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: i64) -> c_int 
         on_file(file, |file| {
             match file {
                 OpenFile::Database(session) => session.database.connection.truncate(size as u64)?,
+                OpenFile::Temporary(file) => file.run(|database| database.truncate(size as u64))?,
                 OpenFile::Draft(draft) => draft.pages().truncate(size as u64),
                 OpenFile::Journal(journal) => journal.truncate(size as usize),
             }
@@ -281,6 +316,7 @@ unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, size: *mut i64) -> 
         on_file(file, |file| {
             *size = match file {
                 OpenFile::Database(session) => session.database.connection.size()? as i64,
+                OpenFile::Temporary(file) => file.run(|database| database.size())? as i64,
                 OpenFile::Draft(draft) => bytes::length(&*draft.pages()) as i64,
                 OpenFile::Journal(journal) => journal.len() as i64,
             };
@@ -293,8 +329,17 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
     // SAFETY: `file` is open, so its connection is too.
     unsafe {
         let connection = connection_of(file);
+        let is_shared = (*file.cast::<FileHandle>()).is_shared;
         let code = on_file(file, |file| {
+            if is_shared {
+                let message = "SQLite's shared cache is not supported: branches of one store would share their pages; open the \
+                               store with cache=private";
+                return Err(VfsError::input(message).on_opening());
+            }
             // Drafts and journals are private, and need no lock.
+            if let OpenFile::Temporary(file) = file {
+                file.run(|database| database.lock(lock_level(level)))?;
+            }
             if let OpenFile::Database(session) = file {
                 let locked = session.lock(
                     level,
@@ -332,6 +377,9 @@ unsafe extern "C" fn unlock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int
     unsafe {
         let connection = connection_of(file);
         on_file(file, |file| {
+            if let OpenFile::Temporary(file) = file {
+                file.database.unlock(lock_level(level));
+            }
             // A ticket means that the write lock was refused. The busy handler's sleep then waits
             // in the queue.
             if let OpenFile::Database(session) = file
@@ -370,16 +418,10 @@ unsafe extern "C" fn file_control(
         if op == ffi::SQLITE_FCNTL_PDB {
             // SQLite sends this for each connection that opens the file. A second call is the only
             // sign of a shared cache.
-            let previous_connection = std::mem::replace(
-                &mut (*file.cast::<FileHandle>()).connection,
-                argument.cast(),
-            );
-            return on_file(file, |file| {
-                if let OpenFile::Database(session) = file {
-                    session.database.is_shared = !previous_connection.is_null();
-                }
-                Ok(ffi::SQLITE_OK)
-            });
+            let handle = &mut *file.cast::<FileHandle>();
+            handle.is_shared = !handle.connection.is_null();
+            handle.connection = argument.cast();
+            return ffi::SQLITE_OK;
         }
 
         let connection = (*file.cast::<FileHandle>()).connection;
@@ -401,10 +443,28 @@ unsafe extern "C" fn file_control(
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {
-                pragma(session, connection, argument.cast())
+                let autocommit =
+                    connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
+                pragma(connection, argument.cast(), |name, value| {
+                    session.database.pragma(name, value, autocommit)
+                })
             }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_LOCKSTATE) => {
                 *argument.cast::<c_int>() = session.database.level();
+                Ok(ffi::SQLITE_OK)
+            }
+            (OpenFile::Temporary(file), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
+                file.run(|database| database.commit())
+                    .map_err(VfsError::in_second_phase)?;
+                Ok(ffi::SQLITE_OK)
+            }
+            (OpenFile::Temporary(file), ffi::SQLITE_FCNTL_PRAGMA) => {
+                pragma(connection, argument.cast(), |name, value| {
+                    file.pragma(name, value)
+                })
+            }
+            (OpenFile::Temporary(file), ffi::SQLITE_FCNTL_LOCKSTATE) => {
+                *argument.cast::<c_int>() = file.database.level() as c_int;
                 Ok(ffi::SQLITE_OK)
             }
             (_, ffi::SQLITE_FCNTL_VFSNAME) => {
@@ -421,9 +481,9 @@ unsafe extern "C" fn file_control(
 /// # Safety
 /// `texts` is that control's argument, and `connection` is the field of the file's handle.
 unsafe fn pragma(
-    session: &mut Session,
     connection: *mut *mut ffi::sqlite3,
     texts: *mut *mut c_char,
+    respond: impl FnOnce(&str, Option<&str>) -> VfsResult<Pragma>,
 ) -> VfsResult<c_int> {
     // The first element of `texts` takes the result or the error message.
     const NAME: usize = 1;
@@ -431,14 +491,13 @@ unsafe fn pragma(
 
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let autocommit = connection.is_null() || ffi::sqlite3_get_autocommit(*connection) != 0;
         let text = |index: usize| {
             let text = *texts.add(index);
             (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
         };
         let name = text(NAME).unwrap_or_default();
         let value = text(VALUE);
-        let (code, answer) = match session.database.pragma(&name, value.as_deref(), autocommit) {
+        let (code, answer) = match respond(&name, value.as_deref()) {
             Ok(Pragma::Unhandled) => return Ok(ffi::SQLITE_NOTFOUND),
             Ok(Pragma::Ignored) => {
                 // A pragma that the VFS handles always has a result column, which drivers do not

@@ -1,8 +1,8 @@
 //! A rollback journal that exists only while its handle is open. It is not needed after a crash,
 //! because an unfinished transaction leaves nothing in the log.
 //!
-//! The first 16 MiB are in memory. The rest spills to an unnamed file in the store's directory,
-//! which is encrypted if the store is.
+//! The first 16 MiB are in memory. The rest spills to an unnamed file, which is encrypted if the
+//! store is.
 //!
 //! The journal hides the name of any super-journal from SQLite. Otherwise the first database to
 //! roll back would delete the super-journal, since it cannot see journals like this one, and the

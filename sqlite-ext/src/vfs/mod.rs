@@ -28,11 +28,12 @@ mod parent;
 mod private_cache;
 mod register;
 mod statement;
+mod temporary;
 mod uri;
 mod waiting;
 
 pub(crate) use database::{Database, PROCESS, finish_uploads};
-pub(crate) use file::session_of;
+pub(crate) use file::{session_of, temporary_branch_of};
 pub(crate) use parent::platform_name;
 pub(crate) use register::{become_default, register};
 pub(crate) use uri::Request;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, path_from_bytes};
 use maniac_sqlite_host::DraftFile;
+use maniac_store::TEMPORARY_PREFIX;
 use rusqlite::ffi;
 
 use super::busy_handler::BusyHandler;
@@ -16,6 +17,7 @@ use super::journal_names::{JournalName, database_of};
 use super::names::is_journal;
 use super::parent::{forwards_plain_files, parent};
 use super::private_cache;
+use super::temporary::TemporaryFile;
 use super::uri::{self, PlainName, Request};
 use crate::errors::{VfsError, VfsResult, print};
 use crate::last_error::{ErrorSlot, report};
@@ -108,7 +110,7 @@ pub(crate) unsafe extern "C" fn open(
                 private_cache::opened(b"");
                 OpenFile::Draft(draft)
             } else if is_database {
-                OpenFile::Database(Box::new(open_session(vfs, name, flags)?))
+                open_branch(vfs, name, flags)?
             } else {
                 // This is a rollback journal, which belongs to an open database.
                 let database = database_of(name)
@@ -126,6 +128,7 @@ pub(crate) unsafe extern "C" fn open(
             (*handle).file = Box::into_raw(Box::new(opened));
             (*handle).connection = connection;
             (*handle).was_busy = false;
+            (*handle).is_shared = false;
             (*handle).busy_handler = BusyHandler::NONE;
             // This count differs in a forked child, which can thus recognize an inherited file.
             (*handle).forks = Os.forks();
@@ -150,11 +153,11 @@ pub(crate) unsafe extern "C" fn open(
 ///
 /// # Safety
 /// The arguments are those of `xOpen` for a main database with a name.
-unsafe fn open_session(
+unsafe fn open_branch(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     flags: c_int,
-) -> VfsResult<Session> {
+) -> VfsResult<OpenFile> {
     // SAFETY: guaranteed by the caller. `name` has URI parameters if `flags` says so.
     unsafe {
         let full_name = CStr::from_ptr(name).to_bytes();
@@ -192,15 +195,24 @@ unsafe fn open_session(
             keys.extend(plain.parameters().map(|(key, _)| key));
         }
 
-        let session = Request::new(path, flags, &keys, parameter)
-            .and_then(|request| Session::open(&request))
+        let opened = Request::new(path, flags, &keys, parameter)
+            .and_then(|request| open_request(&request))
             .map_err(VfsError::on_opening);
-        if let Err(error) = &session
+        if let Err(error) = &opened
             && parameter("quiet").is_none()
         {
             print(&error.labelled());
         }
-        session
+        opened
+    }
+}
+
+fn open_request(request: &Request) -> VfsResult<OpenFile> {
+    match &request.branch {
+        Some(name) if name.starts_with(TEMPORARY_PREFIX) => {
+            Ok(OpenFile::Temporary(TemporaryFile::open(request, name)?))
+        }
+        _ => Ok(OpenFile::Database(Box::new(Session::open(request)?))),
     }
 }
 
@@ -211,12 +223,13 @@ fn journal_for(database: &OpenFile) -> VfsResult<Journal> {
             session.database.store().clone(),
             session.database.connection.journalled(),
         ),
-        // A draft never commits together with other databases, so nothing reads its journal's flag.
+        // These two kinds commit nothing to a store, so nothing reads their journals' flags.
+        OpenFile::Temporary(file) => (file.database.branch().store().clone(), Default::default()),
         OpenFile::Draft(draft) => (draft.pages().base().store().clone(), Default::default()),
         OpenFile::Journal(_) => return Err(unknown_journal()),
     };
     Ok(Journal::new(
-        store.path().to_owned(),
+        store.spill_directory(),
         store.is_encrypted(),
         journalled,
     ))
@@ -228,6 +241,7 @@ fn granted_flags(opened: &OpenFile, flags: c_int) -> c_int {
         OpenFile::Database(session) if session.database.connection.is_read_only() => {
             ffi::SQLITE_OPEN_READONLY
         }
+        OpenFile::Temporary(file) if file.is_read_only => ffi::SQLITE_OPEN_READONLY,
         _ => ffi::SQLITE_OPEN_READWRITE,
     };
     (flags & !(ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE)) | mode

@@ -4,7 +4,7 @@
 //! `at=`. In shared-cache mode it calls `xFullPathname` twice before `xOpen`: `sqlite3BtreeOpen`
 //! searches for a cache by the first result, and `sqlite3PagerOpen` names the new cache by the
 //! second. The second result gets a trailing slash here, so no search finds that cache. If a cache
-//! is shared nevertheless, `Database::lock` refuses to use it.
+//! is shared nevertheless, `xLock` refuses to use it.
 
 use std::cell::Cell;
 use std::ffi::CStr;

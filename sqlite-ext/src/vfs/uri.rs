@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use maniac_base::{SourceKind, SourceName};
 use maniac_disk::os::path_from_bytes;
 use maniac_sqlite_host::private_connection::INTERNAL;
-use maniac_store::{Compression, KeyChoice, RESERVED_PREFIX, Store, VersionRef};
+use maniac_store::{Compression, KeyChoice, RESERVED_PREFIX, Store, TEMPORARY_PREFIX, VersionRef};
 use percent_encoding::percent_decode;
 use rusqlite::ffi;
 
@@ -119,10 +119,9 @@ impl Request {
         let branch = parameter("branch").or(url.and_then(|url| url.branch));
 
         // Only the extension itself may write to the branches of migrations and clones.
-        let is_reserved = branch
-            .as_ref()
-            .is_some_and(|name| name.starts_with(RESERVED_PREFIX))
-            && parameter(INTERNAL).is_none();
+        let is_reserved = branch.as_ref().is_some_and(|name| {
+            name.starts_with(RESERVED_PREFIX) && !name.starts_with(TEMPORARY_PREFIX)
+        }) && parameter(INTERNAL).is_none();
         let read_only = at.is_some()
             || has_no_locks
             || mode == Mode::ReadOnly

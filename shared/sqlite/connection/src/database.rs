@@ -333,13 +333,8 @@ impl Database {
             }
         }
 
-        // SQLite validates its cache against the change counter, so an altered value invalidates
-        // the cache.
-        let is_cache_check =
-            offset == page_one::CHANGE_COUNTER as u64 && out.len() == page_one::CACHE_CHECK_BYTES;
-        if is_cache_check && self.must_reread {
+        if self.must_reread && page_one::fail_cache_check(out, offset) {
             self.must_reread = false;
-            out[0] ^= 0x80;
         }
         Ok(is_complete)
     }

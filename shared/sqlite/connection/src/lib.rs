@@ -11,6 +11,7 @@
 //! Start with [`Database`], whose methods are the calls that SQLite makes on a file. Two writers
 //! work without a host: [`BranchWriter`] gives a branch other pages in one commit, and
 //! [`PageWriter`] records the pages of a followed file. [`export()`] writes a plain SQLite file.
+//! [`TemporaryDatabase`] answers the same calls as `Database` for a temporary branch.
 //!
 //! # Terms
 //! - The *host* is the SQLite library that makes the calls on a file.
@@ -41,6 +42,7 @@ mod peers;
 mod process;
 mod snapshot_cache;
 mod state;
+mod temporary;
 mod view;
 
 pub use branch_writer::{BranchWriter, Label, has_same_pages, label_of};
@@ -54,3 +56,4 @@ pub use page_writer::{PageWriter, VersionKind};
 pub use peers::{ConnectionId, Journalled};
 pub use process::Process;
 pub use state::Level;
+pub use temporary::{TemporaryDatabase, keep_temporary};

@@ -21,7 +21,7 @@ use crate::error::ConnectionError;
 /// The offset of the change counter.
 pub(crate) const CHANGE_COUNTER: usize = 24;
 /// SQLite reads this many bytes from the change counter on when it takes a SHARED lock.
-pub(crate) const CACHE_CHECK_BYTES: usize = 16;
+const CACHE_CHECK_BYTES: usize = 16;
 const PAGE_COUNT: usize = 28;
 const SCHEMA_COOKIE: usize = 40;
 pub(crate) const LABEL: Range<usize> = 72..88;
@@ -29,6 +29,16 @@ const VALID_FOR: usize = 92;
 
 pub(crate) fn u32_at(page: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(page[at..at + 4].try_into().expect("four bytes"))
+}
+
+/// Makes SQLite discard its page cache, if `read` from `offset` is the read by which it validates
+/// that cache against the change counter. Returns false, and changes nothing, for any other read.
+pub(crate) fn fail_cache_check(read: &mut [u8], offset: u64) -> bool {
+    let is_cache_check = offset == CHANGE_COUNTER as u64 && read.len() == CACHE_CHECK_BYTES;
+    if is_cache_check {
+        read[0] ^= 0x80;
+    }
+    is_cache_check
 }
 
 /// Returns true if the header can be parsed, and so may be edited. SQLCipher encrypts page 1 above

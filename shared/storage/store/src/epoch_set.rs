@@ -19,6 +19,7 @@ use crate::index::{BranchState, Index};
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::retention::Retention;
+use crate::temporary::TEMPORARY_PREFIX;
 use crate::time_search::TimeSearch;
 use crate::version_ref::{VersionRef, time_text};
 
@@ -620,6 +621,12 @@ impl EpochSet {
 
     /// Builds a `NoSuchBranch` error that lists the existing branches.
     pub(crate) fn no_such_branch(&self, index: &Index, name: &str) -> StoreError {
+        if name.starts_with(TEMPORARY_PREFIX) {
+            return StoreError::NoTemporaryBranch {
+                path: self.log.path().to_owned(),
+                name: name.to_owned(),
+            };
+        }
         let mut names = index.branches().map(|(_, state)| state.name.as_str());
         let mut listed = Vec::from_iter(names.by_ref().take(MAX_LISTED_BRANCHES));
         if names.next().is_some() {

@@ -7,6 +7,8 @@ use maniac_base::{Kind, Version};
 use maniac_chunk::ChunkError;
 use maniac_log::LogError;
 
+use crate::temporary::Ending;
+
 /// An error of the store. [`StoreError::kind`] classifies it for callers.
 #[derive(Debug, thiserror::Error)]
 #[allow(
@@ -39,6 +41,27 @@ pub enum StoreError {
     /// The branch existed, but has been dropped.
     #[error("branch \"{name}\" of {path} has been dropped")]
     BranchDropped { path: PathBuf, name: String },
+    /// The name is that of a temporary branch, which does not exist or cannot be used here.
+    #[error(
+        "\"{name}\" is a temporary branch that has ended, or cannot be used here. It exists only for SQLite's connections \
+         to {path} in the process that created it, until the creating connection closes. To compare, merge or mirror it, \
+         keep it first with maniac_branch_keep"
+    )]
+    NoTemporaryBranch { path: PathBuf, name: String },
+    /// The temporary branch has ended while a connection had it open.
+    #[error("the temporary branch \"{name}\" has ended, because {ending}. Create another one")]
+    TemporaryBranchEnded { name: String, ending: Ending },
+    /// Another connection has committed to a temporary branch; roll back and start over.
+    #[error(
+        "the temporary branch \"{name}\" has changed since this transaction began: roll back and run the transaction again"
+    )]
+    TemporaryBranchStale { name: String },
+    /// The pages of a temporary branch would take the space that the store keeps free.
+    #[error(
+        "the temporary branch \"{name}\" cannot grow, because the disk of {path} would have less than its min_free. Free \
+         some space, or lower min_free with maniac_retain"
+    )]
+    TemporaryBranchFull { path: PathBuf, name: String },
     /// Another branch has this name.
     #[error("branch \"{name}\" exists already; drop it or choose another name")]
     BranchExists { name: String },
@@ -280,6 +303,8 @@ impl StoreError {
             | StoreError::PlainFile { .. }
             | StoreError::NoSuchBranch { .. }
             | StoreError::BranchDropped { .. }
+            | StoreError::NoTemporaryBranch { .. }
+            | StoreError::TemporaryBranchEnded { .. }
             | StoreError::Future { .. }
             | StoreError::BeforeHistory { .. }
             | StoreError::WrongClock { .. }
@@ -304,9 +329,9 @@ impl StoreError {
             StoreError::Busy { .. }
             | StoreError::NoLeader { .. }
             | StoreError::AwaitingMembers { .. } => Kind::Busy,
-            StoreError::Stale { .. } => Kind::Stale,
+            StoreError::Stale { .. } | StoreError::TemporaryBranchStale { .. } => Kind::Stale,
             StoreError::Unrecoverable { .. } => Kind::Corrupt,
-            StoreError::LowSpace { .. } => Kind::Full,
+            StoreError::LowSpace { .. } | StoreError::TemporaryBranchFull { .. } => Kind::Full,
             StoreError::Interrupted { .. } => Kind::Interrupted,
             StoreError::Cluster { .. } => Kind::Unavailable,
             StoreError::InDoubt { .. } => Kind::Undecided,

@@ -54,6 +54,7 @@ mod corruption_marker;
 mod entries;
 mod epoch;
 mod epoch_set;
+mod erasure_marker;
 mod error;
 mod files;
 mod followed_file;
@@ -85,6 +86,7 @@ mod status;
 mod store;
 mod tail_cache;
 mod tail_reader;
+mod temporary;
 mod time_search;
 mod upload_state;
 mod version_ref;
@@ -143,6 +145,7 @@ pub use spill::SpillFile;
 pub use staging::check_staging;
 pub use status::{HistoryStatus, Status};
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
+pub use temporary::{Ending, TEMPORARY_PREFIX, TemporaryBranch, TemporaryOwner, TemporaryView};
 pub use time_search::TimeSearch;
 pub use upload_state::{
     DivergedCount, PossibleLoss, Remote, RemoteSetting, UploadProgress, UploadRecord, UploadState,

@@ -24,6 +24,7 @@ use crate::retention::{Retention, Tag};
 use crate::settings::Settings;
 use crate::snapshot::Snapshot;
 use crate::store::Store;
+use crate::temporary::TemporaryBranch;
 use crate::version_ref::{VersionRef, check_new_name, time_text};
 
 /// Starts the names of the branches and tags that migrations and clones keep for themselves.
@@ -279,6 +280,42 @@ impl<'a> Refs<'a> {
             Some(fork) => self.pin_archived(parent, fork)?,
             None => None,
         };
+        self.append_branch(name, parent, fork)
+    }
+
+    /// Creates a branch from the base of a temporary branch. If that version has been pruned since,
+    /// it is copied from the temporary branch's open files.
+    ///
+    /// # Errors
+    /// `BadBranchName`, `BranchExists`, `TemporaryBranchEnded`, `BranchDropped` if the parent is
+    /// gone, and `HistoryPruned` in a cluster, whose other nodes would lack the copy.
+    pub fn create_branch_from_base(
+        &self,
+        name: &str,
+        temporary: &TemporaryBranch,
+    ) -> Result<Branch, StoreError> {
+        check_branch_name(name)?;
+        if self.log.is_replica() {
+            let base = temporary.base()?;
+            return self.append_branch(name, base.branch(), Some(base.version()));
+        }
+        // The lock excludes pruning, and an erasure whose data the copy would bring back.
+        let _checkpoint_lock = CheckpointLock::take(self.log, Duration::MAX)?;
+        let base = temporary.base()?;
+        self.branch_by_id(base.branch())?;
+        if !self.has_version(base.branch(), base.version())? {
+            self.pin(&base)?;
+        }
+        self.append_branch(name, base.branch(), Some(base.version()))
+    }
+
+    /// Appends the entry that creates a branch. `fork` defaults to the parent's head.
+    fn append_branch(
+        &self,
+        name: &str,
+        parent: BranchId,
+        fork: Option<Version>,
+    ) -> Result<Branch, StoreError> {
         // No entry in the tail can affect a new branch, so pass an id that matches none.
         self.append_reference(BranchId(u32::MAX), &|index| {
             if index.is_taken(name, index.next_branch()) {
@@ -587,10 +624,16 @@ impl<'a> Refs<'a> {
         }
         let snapshot = Snapshot::within(self.store, branch, at, Reach::Archive)?;
         let lock = CheckpointLock::take(self.log, Duration::MAX)?;
+        self.pin(&snapshot)?;
+        Ok(lock)
+    }
+
+    /// Copies a snapshot into a new checkpoint. The caller must hold the checkpoint lock.
+    fn pin(&self, snapshot: &Snapshot) -> Result<(), StoreError> {
         // A version has at most one checkpoint, so add a version for the new one.
         Settings::new(self.store).append_noop()?;
-        Checkpointer::new(self.store).run_pinning(&snapshot)?;
-        Ok(lock)
+        Checkpointer::new(self.store).run_pinning(snapshot)?;
+        Ok(())
     }
 
     /// Appends an entry that references a version, unless that version has been pruned. Later

@@ -193,7 +193,12 @@ impl<'a> SpaceGuard<'a> {
     /// # Errors
     /// `Log` if the free space cannot be measured.
     pub fn is_short(&self) -> Result<bool, StoreError> {
-        Ok(self.measure()?.shortfall(0) > 0)
+        Ok(!self.fits(0)?)
+    }
+
+    /// Returns true if `min_free` remains after a write of `bytes`, without pruning any history.
+    pub(crate) fn fits(&self, bytes: u64) -> Result<bool, StoreError> {
+        Ok(self.measure()?.shortfall(bytes) == 0)
     }
 
     fn measure(&self) -> Result<FreeSpace, StoreError> {

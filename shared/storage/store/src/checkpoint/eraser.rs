@@ -30,6 +30,7 @@ use crate::checkpoint::trees::Update;
 use crate::compression_scheduler::compress;
 use crate::epoch::{Epoch, newest_checkpoint, pack_directory};
 use crate::epoch_set::EpochSet;
+use crate::erasure_marker::ErasureMarker;
 use crate::error::StoreError;
 use crate::followed_file::effective_compression;
 use crate::free_space::maintenance_budget;
@@ -238,8 +239,10 @@ impl<'a> Eraser<'a> {
             if !Pruner::new(self.epochs, self.store.limits()).prune_before(self.first)? {
                 return self.refuse("a new branch or tag refers to an older version. Erase again");
             }
-            // Cached epochs would keep the erased files open and readable.
+            // Cached epochs and temporary branches would keep the erased files open and readable.
             self.epochs.clear_past();
+            ErasureMarker::write(self.log, head)?;
+            self.epochs.release_outdated();
             self.remove_temporary_segments()?;
             Ok(plan)
         })?;

@@ -1,0 +1,242 @@
+//! Creates, finds and ends [`TemporaryBranch`]es. See docs/design/temporary-branches.md.
+
+mod view;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use maniac_base::{BranchId, Version};
+use maniac_disk::os::ProcessLocal;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+
+use crate::epoch_set::SnapshotHolder;
+use crate::erasure_marker::ErasureMarker;
+use crate::error::StoreError;
+use crate::snapshot::{Draft, Snapshot};
+use crate::store::Store;
+
+pub use view::TemporaryView;
+
+/// Starts the name of every temporary branch. No other branch can have such a name, because it
+/// begins with the [`RESERVED_PREFIX`](crate::RESERVED_PREFIX).
+pub const TEMPORARY_PREFIX: &str = "maniac/temporary-";
+
+/// The temporary branches of this process that have an owner, by name.
+static BRANCHES: ProcessLocal<Mutex<BTreeMap<String, Arc<TemporaryBranch>>>> =
+    ProcessLocal::new(Mutex::default);
+
+/// A private, writable copy of one version, its *base*. It exists only in this process, and
+/// nothing of it reaches the store's files.
+///
+/// Each connection uses it through a [`TemporaryView`]. Lock order: `state`, and then the pages of
+/// a view. The store is not called with either held, because it calls
+/// [`SnapshotHolder::release_outdated`].
+pub struct TemporaryBranch {
+    name: String,
+    store: Arc<Store>,
+    /// The marker as it was before the base was opened.
+    erasure: ErasureMarker,
+    state: Mutex<Result<Live, Ending>>,
+}
+
+/// The state of a temporary branch that has not ended.
+struct Live {
+    /// The base with all commits.
+    head: Draft,
+    commits: u64,
+    has_writer: bool,
+    /// The pages of each view. The end of the branch takes them, so that its files are closed.
+    views: Vec<Weak<Mutex<Option<Draft>>>>,
+}
+
+/// The reason why a temporary branch has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// Its [`TemporaryOwner`] is gone.
+    OwnerClosed,
+    /// A caller has dropped it by its name.
+    Dropped,
+    /// It has become the ordinary branch of this name.
+    Kept(String),
+    /// It kept erased data readable.
+    Erased,
+    /// It held disk space while less than `min_free` was left.
+    LowSpace,
+    /// Its store is no longer at its path.
+    StoreGone,
+}
+
+/// Keeps a temporary branch alive until it is dropped.
+pub struct TemporaryOwner(Arc<TemporaryBranch>);
+
+impl TemporaryBranch {
+    /// Creates a temporary branch from a version of an ordinary branch.
+    ///
+    /// # Errors
+    /// As for [`Store::snapshot`].
+    pub fn create(
+        store: &Arc<Store>,
+        parent: BranchId,
+        version: Version,
+    ) -> Result<TemporaryOwner, StoreError> {
+        // In this order, an erasure either changes the marker later, or has replaced the
+        // checkpoints from which the base is read.
+        let erasure = ErasureMarker::read(store.log())?;
+        store.epochs().switch_if_outdated()?;
+        let base = store.snapshot(parent, version)?;
+        TemporaryBranch::register(Draft::new(&base), erasure)
+    }
+
+    /// Creates another temporary branch with this one's commits. It may outlive this one.
+    ///
+    /// # Errors
+    /// `TemporaryBranchEnded`.
+    pub fn fork(&self) -> Result<TemporaryOwner, StoreError> {
+        self.check()?;
+        let head = self.live()?.head.fork();
+        TemporaryBranch::register(head, self.erasure.clone())
+    }
+
+    fn register(head: Draft, erasure: ErasureMarker) -> Result<TemporaryOwner, StoreError> {
+        let store = head.base().store().clone();
+        // A random name cannot mean another branch in another process, or after a restart.
+        let random = store.disk().random();
+        let random = random.map_err(StoreError::io(store.path(), "name a branch of"))?;
+        let live = Live {
+            head,
+            commits: 0,
+            has_writer: false,
+            views: Vec::new(),
+        };
+        let branch = Arc::new(TemporaryBranch {
+            name: format!("{TEMPORARY_PREFIX}{:016x}", random as u64),
+            store: store.clone(),
+            erasure,
+            state: Mutex::new(Ok(live)),
+        });
+        store.register_snapshot_holder(Arc::<TemporaryBranch>::downgrade(&branch));
+        BRANCHES.lock().insert(branch.name.clone(), branch.clone());
+        Ok(TemporaryOwner(branch))
+    }
+
+    /// Returns the temporary branch of `store` with this name.
+    ///
+    /// # Errors
+    /// `NoTemporaryBranch` or `TemporaryBranchEnded`.
+    pub fn find(store: &Arc<Store>, name: &str) -> Result<Arc<TemporaryBranch>, StoreError> {
+        let branch = BRANCHES.lock().get(name).cloned();
+        let Some(branch) = branch.filter(|branch| Arc::ptr_eq(&branch.store, store)) else {
+            return Err(StoreError::NoTemporaryBranch {
+                path: store.path().to_owned(),
+                name: name.to_owned(),
+            });
+        };
+        branch.check()?;
+        Ok(branch)
+    }
+
+    /// Returns the name, which begins with [`TEMPORARY_PREFIX`].
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the store of the base.
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    /// Returns true if the branch is known to have ended.
+    pub fn has_ended(&self) -> bool {
+        self.state.lock().is_err()
+    }
+
+    /// Frees the branch's pages and closes its base, also for open transactions. If it has ended
+    /// already, the earlier reason stays.
+    pub fn end(&self, ending: Ending) {
+        let mut state = self.state.lock();
+        let Ok(live) = &*state else { return };
+        for pages in live.views.iter().filter_map(Weak::upgrade) {
+            *pages.lock() = None;
+        }
+        *state = Err(ending);
+    }
+
+    pub(crate) fn base(&self) -> Result<Snapshot, StoreError> {
+        self.check()?;
+        Ok(self.live()?.head.base().clone())
+    }
+
+    /// Fails if the branch has ended, or must end because of what has happened to its store.
+    fn check(&self) -> Result<(), StoreError> {
+        self.store.check_process()?;
+        if !self.store.is_in_place() {
+            self.end(Ending::StoreGone);
+        } else if ErasureMarker::read(self.store.log())? != self.erasure {
+            self.end(Ending::Erased);
+        }
+        drop(self.live()?);
+        Ok(())
+    }
+
+    /// Ends the branch if that may free disk space that the store needs.
+    fn yield_space(&self) -> Result<(), StoreError> {
+        let head = self.live()?.head.clone();
+        // The files of an older checkpoint may have been removed, and then occupy the disk only
+        // because the base has them open.
+        let holds_space = head.spilled_bytes() > 0 || !head.base().is_in_current_epoch();
+        if holds_space && self.store.is_writable() && self.store.space_guard().is_short()? {
+            self.end(Ending::LowSpace);
+        }
+        Ok(())
+    }
+
+    fn live(&self) -> Result<MappedMutexGuard<'_, Live>, StoreError> {
+        let live = MutexGuard::try_map_or_err(self.state.lock(), |state| {
+            state.as_mut().map_err(|ending| ending.clone())
+        });
+        live.map_err(|(_, ending)| StoreError::TemporaryBranchEnded {
+            name: self.name.clone(),
+            ending,
+        })
+    }
+}
+
+impl SnapshotHolder for TemporaryBranch {
+    /// The base cannot be replaced by a newer snapshot, so it is released only with the branch.
+    fn release_outdated(&self) {
+        if self.has_ended() {
+            return;
+        }
+        if let Err(error) = self.check().and_then(|()| self.yield_space()) {
+            tracing::debug!(%error, "a temporary branch has failed its check");
+        }
+    }
+}
+
+impl TemporaryOwner {
+    /// Returns the branch.
+    pub fn branch(&self) -> &TemporaryBranch {
+        &self.0
+    }
+}
+
+impl Drop for TemporaryOwner {
+    fn drop(&mut self) {
+        BRANCHES.lock().remove(&self.0.name);
+        self.0.end(Ending::OwnerClosed);
+    }
+}
+
+impl fmt::Display for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Ending::OwnerClosed => f.write_str("the connection that created it was closed"),
+            Ending::Dropped => f.write_str("it was dropped"),
+            Ending::Kept(name) => write!(f, "it was kept as the branch \"{name}\""),
+            Ending::Erased => f.write_str("the store's history was erased"),
+            Ending::LowSpace => f.write_str("the store's disk had less than its min_free"),
+            Ending::StoreGone => f.write_str("its store was deleted, moved or replaced"),
+        }
+    }
+}
