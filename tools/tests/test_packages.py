@@ -133,12 +133,18 @@ class Wheel(Environment):
             "guides/routing.md", "python run"
         ):
             self.assertEqual(self.python(program, "1.5.5", "orms"), shown)
-        self.write_files("guides/languages.md")
+
+    def test_temporary_branches(self):
+        page = "guides/temporary-branches.md"
+        self.sh(dict(blocks(page))["sh run"])
+        self.write_files(page)
+        log = self.sh("maniac log shop.maniac")
+        hosts = f"{HOSTS / 'pytest'}:{HOSTS / 'orms'}"
         for options in "", "-n 2":
-            self.assertIn(
-                "2 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=HOSTS / "pytest")
-            )
-        self.assertNotIn("test-", self.sh("maniac branch shop.maniac"))
+            self.assertIn("4 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=hosts))
+        self.assertEqual(self.sh("maniac log shop.maniac"), log)
+        for program, shown in examples(page, "python run"):
+            self.assertEqual(self.python(program), shown)
 
     def test_the_runnable_examples(self):
         programs = sorted(ROOT.glob("clients/examples/*.*"))

@@ -40,6 +40,7 @@ Version = Union[int, str, datetime.datetime]
 
 _LIB = pathlib.Path(__file__).parent / "lib"
 _POLL_SECONDS = 0.02
+_TEMPORARY_PREFIX = "maniac/temporary-"
 
 
 def loadable_path() -> str:
@@ -124,6 +125,11 @@ def _store_of(path: StrPath) -> str:
     return os.fspath(path)
 
 
+def _is_temporary(branch: str | None) -> bool:
+    """Returns true for a temporary branch, which no mirror or other process can use."""
+    return branch is not None and branch.startswith(_TEMPORARY_PREFIX)
+
+
 def uri(
     path: StrPath,
     *,
@@ -175,7 +181,10 @@ def connect(
     With `analytics`, large queries run in a DuckDB mirror and return SQLite's result. If no mirror
     is up, `True` loads one into this process's memory before it returns, or raises `ImportError`
     without `duckdb`. With `"external"`, queries stay in SQLite until another process attaches one.
+    On a temporary branch, they always stay in SQLite.
     """
+    if _is_temporary(branch):
+        analytics = False
     _choose_factory(path, analytics, options)
     with _opening():
         store_uri = uri(path, branch=branch, at=at, keyfile=keyfile, mode=mode)

@@ -44,6 +44,8 @@ class ManiacDialect(SQLiteDialect_pysqlite):
             raise ArgumentError(f"Unknown options {sorted(unknown)}; use {supported}")
 
         self.online_migrations = asbool(url.query.get("online_migrations", False))
+        if sqlite_maniac._is_temporary(url.query.get("branch")):
+            self.online_migrations = False
         # An application may share the URL, and run where Alembic is not installed. So a missing
         # Alembic is no error.
         if self.online_migrations and importlib.util.find_spec("alembic"):

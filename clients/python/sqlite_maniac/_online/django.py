@@ -38,7 +38,7 @@ def _in_step(method: Any, is_backwards: bool) -> Any:
     def run(executor: Any, state: Any, migration: Any, *arguments: Any, **options: Any) -> Any:
         connection = executor.connection
         is_online = connection.settings_dict["OPTIONS"].get("online_migrations")
-        if not is_online or not connection.get_autocommit():
+        if not is_online or connection.is_on_temporary_branch or not connection.get_autocommit():
             return method(executor, state, migration, *arguments, **options)
         with _reporting(executor) as report, _step(executor, migration, is_backwards, report):
             return method(executor, state, migration, *arguments, **options)

@@ -57,6 +57,7 @@ def _needs_guard(connection: Any) -> bool:
     """An online migration has its own guard, and a caller's transaction has the write lock."""
     return (
         getattr(connection, "is_maniac", False)
+        and not connection.is_on_temporary_branch
         and not connection.settings_dict["OPTIONS"].get("online_migrations")
         and connection.get_autocommit()
     )

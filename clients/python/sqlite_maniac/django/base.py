@@ -114,6 +114,11 @@ class DatabaseWrapper(base.DatabaseWrapper):
     #: Set unless the settings choose the read level.
     _request_reads: RequestReads | None = None
 
+    @property
+    def is_on_temporary_branch(self) -> bool:
+        """True if only this process has the database, so that it needs no mirror and no locks."""
+        return sqlite_maniac._is_temporary(self.settings_dict["OPTIONS"].get("branch"))
+
     def get_connection_params(self) -> dict[str, Any]:
         parameters = super().get_connection_params()
         if self.is_in_memory_db() or str(parameters["database"]).startswith("file:"):
@@ -131,12 +136,16 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
             install()
         analytics = parameters.pop("analytics", False)
-        sqlite_maniac._choose_factory(self.settings_dict["NAME"], analytics, parameters)
+        if not self.is_on_temporary_branch:
+            sqlite_maniac._choose_factory(self.settings_dict["NAME"], analytics, parameters)
         return {**parameters, "database": _uri(self.settings_dict)}
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         with sqlite_maniac._opening():
             connection = super().get_new_connection(conn_params)
+        if self.is_on_temporary_branch:
+            self._request_reads = None
+            return connection
 
         path = self.settings_dict["NAME"]
         options = self.settings_dict["OPTIONS"]
