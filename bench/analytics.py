@@ -1,4 +1,6 @@
-"""Measures analytical queries beside SQLite, and initial loads beside sqlite_scanner. Prints Markdown.
+"""Measures queries beside SQLite and plain DuckDB, and initial loads beside sqlite_scanner.
+
+It prints Markdown.
 
 Usage: analytics.py EXTENSION DIRECTORY
 """
@@ -37,6 +39,14 @@ QUERIES = {
     "window function": """SELECT max(n), sum(n) FROM (
         SELECT row_number() OVER (PARTITION BY region ORDER BY score DESC, id) AS n FROM customers)""",
 }
+#: The design goals also name these two queries, which read few rows.
+LOOKUPS = {
+    "point lookup": f"SELECT amount FROM facts WHERE id = {FACTS // 2 + 1}",
+    "range scan": f"""SELECT count(*), sum(amount) FROM facts
+        WHERE id BETWEEN {FACTS // 2} AND {FACTS // 2 + 999}""",
+}
+#: The database of each control, which DuckDB fills and queries without Maniac.
+CONTROLS = {"plain DuckDB": "control", "plain DuckLake": "lake"}
 #: The database that has a mirror's tables, and the options of the mirror.
 MIRRORS = {
     "native tables": ("mirror", "database := 'mirror'"),
@@ -68,25 +78,54 @@ def attach(duck, schema, options):
     )[0]
 
 
+def report_tables(duck, tables, in_sqlite):
+    """Prints a row for each query of the current schema, which the row calls `tables`."""
+    for name, sql in (LOOKUPS | QUERIES).items():
+        sqlite_ms, expected = in_sqlite[name]
+        ms, rows = timed(duck, sql, DUCKDB_RUNS)
+        assert all(map(math.isclose, rows[0], expected[0])), (tables, name, rows, expected)
+        speed = sqlite_ms / ms
+        # A lookup can be ten thousand times as slow as in SQLite, and must not appear as 0x.
+        digits = 1 if speed >= 10 else 6
+        print(
+            f"| {tables} | {name} | {sqlite_ms:,.3f} | {ms:.2f} | {speed:.{digits}f}x |", flush=True
+        )
+
+
+def report_controls(in_sqlite):
+    """Measures copies of the same rows, in a DuckDB that has not loaded Maniac."""
+    with duckdb.connect("control.duckdb", config={"allow_unsigned_extensions": "true"}) as duck:
+        duck.execute(f"""SET enable_progress_bar = false;
+            LOAD '{TOOLS}/sqlite_scanner.duckdb_extension'; LOAD '{TOOLS}/ducklake.duckdb_extension';
+            ATTACH 'shop.db' AS plain (TYPE sqlite, READ_ONLY);
+            ATTACH 'ducklake:control.ducklake' AS lake (DATA_PATH 'control_files')""")
+        for database in CONTROLS.values():
+            duck.execute(f"""CREATE TABLE {database}.customers AS FROM plain.customers;
+                CREATE TABLE {database}.facts AS FROM plain.facts""")
+        duck.execute("DETACH plain; CHECKPOINT control")
+
+        for control, database in CONTROLS.items():
+            duck.execute(f"USE {database}")
+            report_tables(duck, control, in_sqlite)
+
+
 def report_queries(duck):
     with contextlib.closing(sqlite3.connect("shop.db")) as plain:
-        in_sqlite = {name: timed(plain, sql, SQLITE_RUNS) for name, sql in QUERIES.items()}
+        in_sqlite = {
+            name: timed(plain, sql, SQLITE_RUNS) for name, sql in (LOOKUPS | QUERIES).items()
+        }
     print(f"""## Analytical queries
 
 The tables have {FACTS:,} facts and {CUSTOMERS:,} customers, and nothing writes to them. SQLite reads a
-cached plain file. Times are medians of {SQLITE_RUNS} runs in SQLite and of {DUCKDB_RUNS} in DuckDB, and the results agree.
+cached plain file. Plain DuckDB and plain DuckLake have copies of it from `CREATE TABLE AS`, without Maniac.
+Times are medians of {SQLITE_RUNS} runs in SQLite and of {DUCKDB_RUNS} in DuckDB, and the results agree.
 
-| mirror | query | SQLite, ms | DuckDB, ms | speed |\n|---|---|--:|--:|--:|""")
+| tables | query | SQLite, ms | DuckDB, ms | speed |\n|---|---|--:|--:|--:|""")
+    report_controls(in_sqlite)
     for number, (mirror, (database, options)) in enumerate(MIRRORS.items()):
         attach(duck, f"shop{number}", options)
         duck.execute(f"USE {database}.shop{number}")
-        for name, (sqlite_ms, expected) in in_sqlite.items():
-            ms, rows = timed(duck, QUERIES[name], DUCKDB_RUNS)
-            assert all(map(math.isclose, rows[0], expected[0])), (mirror, name, rows, expected)
-            print(
-                f"| {mirror} | {name} | {sqlite_ms:,.0f} | {ms:.1f} | {sqlite_ms / ms:.1f}x |",
-                flush=True,
-            )
+        report_tables(duck, mirror, in_sqlite)
         duck.execute(f"USE mirror.main; CALL maniac_detach('shop{number}')")
 
 

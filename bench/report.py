@@ -15,6 +15,14 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 RESULTS = ROOT / "bench/results"
 MIRRORS = "native tables", "tiers", "a lake"
 MISSING = "not measured"
+#: The design's example for each query: its milliseconds in SQLite and in DuckDB, and its ratio.
+GOALS = {
+    "point lookup": (0.1, 5, 0.02),
+    "range scan": (10, 2, 5),
+    "aggregation": (500, 15, 33),
+    "join": (30_000, 200, 150),
+    "window function": (5_000, 50, 100),
+}
 PART = re.compile(r"<!-- figures -->.*<!-- end of figures -->", re.DOTALL)
 #: The pages of which one part is generated, and the template of that part.
 PARTS = {
@@ -98,10 +106,6 @@ def by_mirror(name, column, row, unit):
     return " | ".join(span(name, column, f"{mirror}, {row}", unit) for mirror in MIRRORS)
 
 
-def judged(text, is_met):
-    return text if is_met else f"{text} (missed)"
-
-
 def delay_ms(mirror, percentile):
     """Returns the time from a commit to an answer that has it: the lag plus the query's time."""
     row = f"{mirror},"
@@ -117,27 +121,62 @@ def delays(percentile):
     return " | ".join(rounded(delay_ms(mirror, percentile), " ms") for mirror in MIRRORS)
 
 
-def delay_goal(percentile, goal_ms):
-    """Returns the cells of the goal and of each mirror."""
-    row = [rounded(goal_ms, " ms")]
-    for mirror in MIRRORS:
-        delay = delay_ms(mirror, percentile)
-        row.append(judged(rounded(delay, " ms"), delay <= goal_ms))
+def precise(number, unit):
+    """Rounds like `rounded`, but keeps two digits of a number below 1."""
+    if not 0 < number < 1:
+        return rounded(number, unit)
+    digits = 1 - math.floor(math.log10(number))
+    return f"{number:.{digits}f}".rstrip("0").removesuffix(".") + unit
+
+
+def query_figure(name, column, tables, query):
+    """Returns one figure of a query, or None if the stored result has no row for it."""
+    try:
+        [figure] = values(name, column, f": {tables}, {query},")
+    except LookupError:
+        return None
+    return figure
+
+
+def time_and_speed(ms, speed):
+    return f"{precise(ms, ' ms')} ({precise(speed, 'x')})"
+
+
+def goals_in_sqlite():
+    """Returns a cell for each query, as do the next four functions."""
+    return " | ".join(precise(ms, " ms") for ms, _, _ in GOALS.values())
+
+
+def goals_in_duckdb():
+    return " | ".join(time_and_speed(ms, speed) for _, ms, speed in GOALS.values())
+
+
+def times_in_sqlite():
+    times = (query_figure("analytics", "SQLite, ms", "native tables", query) for query in GOALS)
+    return " | ".join(MISSING if ms is None else precise(ms, " ms") for ms in times)
+
+
+def times_in_duckdb(name, tables, queries=GOALS):
+    row = []
+    for query in queries:
+        ms = query_figure(name, "DuckDB, ms", tables, query)
+        speed = query_figure(name, "speed", tables, query)
+        row.append(MISSING if ms is None else time_and_speed(ms, speed))
     return " | ".join(row)
 
 
-def speed_goal(query, goal):
-    """Returns the cells of the goal and of each mirror."""
-    speeds = (values("aged_lake", "speed", f"{mirror}, {query}") for mirror in MIRRORS)
-    return " | ".join(
-        [
-            rounded(goal),
-            *(
-                judged(rounded(speed[0]), speed[0] >= goal) if speed else MISSING
-                for speed in speeds
-            ),
-        ]
-    )
+def times_over_control(mirror, control):
+    row = []
+    for query in GOALS:
+        ms = query_figure("analytics", "DuckDB, ms", mirror, query)
+        control_ms = query_figure("analytics", "DuckDB, ms", control, query)
+        row.append(MISSING if None in (ms, control_ms) else rounded(ms / control_ms))
+    return " | ".join(row)
+
+
+def aged_times(mirror):
+    """Returns a cell for each query that the benchmark of the aged lake runs."""
+    return times_in_duckdb("aged_lake", mirror, ("aggregation", "join", "window function"))
 
 
 def report_costs(way):

@@ -16,6 +16,10 @@ class Figures(unittest.TestCase):
     def test_a_missing_row_is_an_error(self):
         self.assertRaises(LookupError, report.values, "pipeline", "rate", "no such mirror")
 
+    def test_a_query_without_a_result_is_not_measured(self):
+        cells = report.times_in_duckdb("analytics", "native tables", ("join", "no such query"))
+        self.assertRegex(cells, r"^[\d,.]+ ms \([\d,.]+x\) \| not measured$")
+
 
 if __name__ == "__main__":
     unittest.main()
