@@ -4,9 +4,13 @@
 //! Blocks that begin with ```` ```sql sqlite ```` or ```` ```sql duckdb ```` go to a session each,
 //! started as the pages say. A page with more sessions names them: ```` ```sql sqlite two ````. A
 //! ```` ```text ```` block right after one is what that one prints at its end, and ```` ```text
-//! error ```` what it prints to standard error, which is nothing otherwise. A ```` ```sh run ````
-//! block goes to a shell that has the `maniac` command. A ```` ```sh service ```` block is one such
-//! command, which runs until the end of the page. The times of commits are not compared.
+//! error ```` what it prints to standard error, which is nothing otherwise.
+//!
+//! A ```` ```sh run ```` block goes to a shell that has the `maniac` command. A
+//! ```` ```text merged ```` block after it shows both streams together, as a terminal does. Each
+//! line of a ```` ```sh service ```` block is a command that runs until the end of the page.
+//!
+//! The times of commits are not compared, and a page calls its directory `/home/ada`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,6 +22,9 @@ use maniac_sql_tests::process::{Output, Process};
 use maniac_sql_tests::repairs::assert_repaired;
 use maniac_sql_tests::session::TIMEOUT;
 use maniac_sql_tests::tools::workspace_root;
+
+/// The working directory in the output that a page shows.
+const SHOWN_DIRECTORY: &str = "/home/ada";
 
 /// A fenced code block, with the text after its opening fence as its label.
 #[derive(Debug, PartialEq)]
@@ -159,6 +166,14 @@ fn run(page: &str) -> usize {
         r#""listen":"#,
         r#""election_timeout": "20 seconds", "listen":"#,
     );
+    let text = text.replace(
+        " --listen ",
+        r#" --options '{"election_timeout": "20 seconds"}' --listen "#,
+    );
+    let text = text.replace(
+        SHOWN_DIRECTORY,
+        &directory.path().canonicalize().unwrap().to_string_lossy(),
+    );
     let blocks = blocks(&text);
 
     let start = |program: &Path, arguments: &[&str]| {
@@ -170,6 +185,9 @@ fn run(page: &str) -> usize {
     let mut services = Vec::new();
     for (at, block) in blocks.iter().enumerate() {
         let location = format!("{page}:{}", block.line);
+        // The next block may show this one's errors or output.
+        let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
+
         let printed = if let Some(name) = block.label.strip_prefix("sql ") {
             let session = sessions
                 .entry(name)
@@ -183,31 +201,39 @@ fn run(page: &str) -> usize {
                 });
             paste(session, &location, block)
         } else if block.label == "sh service" {
-            let script = format!("PATH=$PWD/dist/bin:$PATH\nexec 2>&1 {}", block.text);
-            let mut service = start("sh".as_ref(), &["-ec", &script]);
-            let printed = service.exchange("", "maniac: info:", TIMEOUT).unwrap();
-            services.push(service);
-            printed
+            for line in block.text.lines() {
+                // The test keeps the process itself, so it needs no job in the background.
+                let command = line.trim_end_matches(" &");
+                let script = format!("PATH=$PWD/dist/bin:$PATH\nexec 2>&1 {command}");
+                let mut service = start("sh".as_ref(), &["-ec", &script]);
+                service.exchange("", "maniac: info:", TIMEOUT).unwrap();
+                services.push(service);
+            }
+            continue;
         } else if block.label == "sh run" {
-            let script = format!("PATH=$PWD/dist/bin:$PATH\n{}", block.text);
+            let redirection = shown("text merged").map_or("", |_| "exec 2>&1");
+            let script = format!("PATH=$PWD/dist/bin:$PATH\n{redirection}\n{}", block.text);
             let (status, printed) = start("sh".as_ref(), &["-ec", &script])
                 .finish(TIMEOUT)
                 .unwrap();
-            assert!(status.success(), "{location}: {}", printed.stderr);
+            assert!(
+                status.success(),
+                "{location}: {}{}",
+                printed.stdout,
+                printed.stderr
+            );
             printed
         } else {
             continue;
         };
 
-        // The next block may show this one's errors or output.
-        let shown = |label: &str| blocks.get(at + 1).filter(|next| next.label == label);
         let error = shown("text error").map_or("", |error| &error.text);
         assert_eq!(
             without_lines(&printed.stderr),
             error,
             "{location}: errors (left), and what is shown of them"
         );
-        if let Some(shown) = shown("text") {
+        if let Some(shown) = shown("text").or(shown("text merged")) {
             // A CALL before the query prints a table of its own, so compare only the end.
             let end = without_times(&last_lines(&printed.stdout, shown.text.lines().count()));
             let expected = without_times(&shown.text);
@@ -235,7 +261,7 @@ fn run(page: &str) -> usize {
 
 #[test]
 fn smoke_readme() {
-    assert_eq!(run("README.md"), 8);
+    assert_eq!(run("README.md"), 5);
 }
 
 #[test]
@@ -392,6 +418,11 @@ fn smoke_operations() {
 #[test]
 fn smoke_frameworks() {
     assert_eq!(run("docs/guides/frameworks.md"), 2);
+}
+
+#[test]
+fn smoke_tools() {
+    assert_eq!(run("docs/guides/tools.md"), 2);
 }
 
 #[test]
