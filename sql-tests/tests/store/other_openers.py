@@ -1,6 +1,7 @@
 """Ways to open stores and files that must not do harm. Arguments: the SQLite extension, and the name of a case."""
 
 import ctypes
+import os
 import sqlite3
 import subprocess
 import sys
@@ -128,6 +129,65 @@ def import_that_waits():
     threading.Timer(1.5, other.execute, ["ROLLBACK"]).start()
     db.execute("SELECT maniac_import('plain.db')").fetchall()
     assert db.execute("SELECT x FROM t").fetchall() == [(1,)]
+
+
+#: Keeps the registered VFSes alive.
+COPIES = []
+
+
+class Vfs(ctypes.Structure):
+    """Version 2 of `sqlite3_vfs`."""
+
+    _fields_ = [
+        ("iVersion", ctypes.c_int),
+        ("szOsFile", ctypes.c_int),
+        ("mxPathname", ctypes.c_int),
+        ("pNext", ctypes.c_void_p),
+        ("zName", ctypes.c_char_p),
+        ("pAppData", ctypes.c_void_p),
+        ("methods", ctypes.c_void_p * 13),
+    ]
+
+
+def register_copy(original, name):
+    """Registers a VFS that has the methods of another, but its own name and `pAppData`."""
+    library = ctypes.CDLL("libsqlite3.so.0")
+    library.sqlite3_vfs_find.restype = ctypes.POINTER(Vfs)
+    copy = Vfs.from_buffer_copy(library.sqlite3_vfs_find(original).contents)
+    copy.zName = name
+    # A method that follows this pointer crashes.
+    copy.pAppData = 1
+    assert library.sqlite3_vfs_register(ctypes.byref(copy), 0) == 0
+    COPIES.append(copy)
+
+
+def use_every_method(uri):
+    first = sqlite3.connect(uri, uri=True, isolation_level=None)
+    second = sqlite3.connect(uri, uri=True, isolation_level=None, timeout=0.02)
+    first.execute("CREATE TABLE t AS SELECT datetime('now')")
+    first.enable_load_extension(True)
+    first.load_extension(sys.argv[1])
+    refused(first, "SELECT load_extension('./missing')", "missing")
+    # The second writer sleeps until its timeout.
+    first.execute("BEGIN IMMEDIATE")
+    refused(second, "DELETE FROM t", "locked")
+    first.execute("COMMIT")
+    assert second.execute("SELECT count(*) FROM t").fetchone() == (1,)
+
+
+@case
+def another_vfs_reuses_the_methods():
+    """PROJ builds its VFS in this way. Each copy treats names as its original does."""
+    loader.execute("SELECT maniac_default_vfs()").fetchall()
+    register_copy(b"maniac-default", b"both")
+    register_copy(b"maniac", b"stores")
+
+    for name, vfs in ("plain.db", "both"), ("shop.maniac", "both"), ("store.db", "stores"):
+        use_every_method(f"file:{name}?vfs={vfs}")
+
+    assert os.path.isfile("plain.db")
+    assert os.path.isdir("shop.maniac")
+    assert os.path.isdir("store.db")
 
 
 run_case(globals())

@@ -8,7 +8,7 @@ use rusqlite::ffi;
 
 use super::database::PROCESS;
 use super::file::contain;
-use super::parent::{forwards_plain_files, parent};
+use super::parent::OwnVfs;
 use super::private_cache;
 use super::uri::{self, PlainName};
 use crate::last_error::ErrorSlot;
@@ -16,20 +16,19 @@ use crate::last_error::ErrorSlot;
 /// Returns true if the name is that of a store's journal, which never exists on disk.
 ///
 /// # Safety
-/// `vfs` is ours, and `name` is a C string.
-pub(crate) unsafe fn is_journal(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> bool {
+/// `name` is a C string.
+pub(crate) unsafe fn is_journal<V: OwnVfs>(name: *const c_char) -> bool {
     // SAFETY: guaranteed by the caller.
     let name = unsafe { CStr::from_ptr(name) }.to_bytes();
-    // SAFETY: guaranteed by the caller.
-    let opens_only_stores = !unsafe { forwards_plain_files(vfs) };
+    let opens_only_stores = !V::FORWARDS_PLAIN_FILES;
     let database = name
         .strip_suffix(b"-journal")
         .or_else(|| name.strip_suffix(b"-wal"));
     database.is_some_and(|database| opens_only_stores || uri::names_a_store(database))
 }
 
-pub(crate) unsafe extern "C" fn delete(
-    vfs: *mut ffi::sqlite3_vfs,
+pub(crate) unsafe extern "C" fn delete<V: OwnVfs>(
+    _: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     sync_dir: c_int,
 ) -> c_int {
@@ -44,24 +43,24 @@ pub(crate) unsafe extern "C" fn delete(
             PROCESS.commit_group(group)?;
         }
         // A store's journal is not on disk, so there is nothing to delete.
-        Ok(match (*parent(vfs)).xDelete {
-            Some(delete) if !is_journal(vfs, name) => delete(parent(vfs), name, sync_dir),
+        Ok(match (*V::parent()).xDelete {
+            Some(delete) if !is_journal::<V>(name) => delete(V::parent(), name, sync_dir),
             _ => ffi::SQLITE_OK,
         })
     };
     contain(ErrorSlot::of_thread, call)
 }
 
-pub(crate) unsafe extern "C" fn access(
-    vfs: *mut ffi::sqlite3_vfs,
+pub(crate) unsafe extern "C" fn access<V: OwnVfs>(
+    _: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     flags: c_int,
     out: *mut c_int,
 ) -> c_int {
     // SAFETY: SQLite's arguments are valid, and are forwarded unchanged.
     let call = || unsafe {
-        Ok(match (*parent(vfs)).xAccess {
-            Some(access) if !is_journal(vfs, name) => access(parent(vfs), name, flags, out),
+        Ok(match (*V::parent()).xAccess {
+            Some(access) if !is_journal::<V>(name) => access(V::parent(), name, flags, out),
             _ => {
                 // A store's journal never exists on disk.
                 *out = 0;
@@ -72,25 +71,25 @@ pub(crate) unsafe extern "C" fn access(
     contain(ErrorSlot::of_thread, call)
 }
 
-pub(crate) unsafe extern "C" fn full_pathname(
-    vfs: *mut ffi::sqlite3_vfs,
+pub(crate) unsafe extern "C" fn full_pathname<V: OwnVfs>(
+    _: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     size: c_int,
     out: *mut c_char,
 ) -> c_int {
     // SAFETY: `name` is a C string, and `out` has `size` bytes.
     let call = || unsafe {
-        let Some(resolve) = (*parent(vfs)).xFullPathname else {
+        let Some(resolve) = (*V::parent()).xFullPathname else {
             return Ok(ffi::SQLITE_CANTOPEN);
         };
         let name = CStr::from_ptr(name);
         // Only `maniac-default` must tell stores from other files, and split off their parameters.
-        let plain = if forwards_plain_files(vfs) {
+        let plain = if V::FORWARDS_PLAIN_FILES {
             PlainName::parse(name.to_bytes())
         } else {
             None
         };
-        let is_store = plain.is_some() || !forwards_plain_files(vfs);
+        let is_store = plain.is_some() || !V::FORWARDS_PLAIN_FILES;
         let PlainName { path, query } = plain.unwrap_or(PlainName {
             path: name.to_bytes().into(),
             query: b"",
@@ -105,7 +104,7 @@ pub(crate) unsafe extern "C" fn full_pathname(
             let Ok(path) = CString::new(&*path) else {
                 return Ok(ffi::SQLITE_CANTOPEN);
             };
-            let code = resolve(parent(vfs), path.as_ptr(), size, out);
+            let code = resolve(V::parent(), path.as_ptr(), size, out);
             if code & 0xff != ffi::SQLITE_OK {
                 return Ok(code);
             }

@@ -14,7 +14,7 @@ use super::file::{FileHandle, METHODS, OpenFile, contain};
 use super::journal::Journal;
 use super::journal_names::{JournalName, database_of};
 use super::names::is_journal;
-use super::parent::{forwards_plain_files, parent};
+use super::parent::OwnVfs;
 use super::private_cache;
 use super::uri::{self, PlainName, Request};
 use crate::errors::{VfsError, VfsResult, print};
@@ -32,15 +32,15 @@ const NEW_SUPER_JOURNAL: c_int = ffi::SQLITE_OPEN_SUPER_JOURNAL | ffi::SQLITE_OP
 ///
 /// # Safety
 /// The arguments are those of `xOpen`.
-unsafe fn belongs_to_parent(vfs: *mut ffi::sqlite3_vfs, name: *const c_char, flags: c_int) -> bool {
+unsafe fn belongs_to_parent<V: OwnVfs>(name: *const c_char, flags: c_int) -> bool {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        if !forwards_plain_files(vfs) {
+        if !V::FORWARDS_PLAIN_FILES {
             false
         } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
             !uri::names_a_store(CStr::from_ptr(name).to_bytes())
         } else {
-            database_of(name).is_none() && !is_journal(vfs, name)
+            database_of(name).is_none() && !is_journal::<V>(name)
         }
     }
 }
@@ -55,8 +55,8 @@ fn unknown_journal() -> VfsError {
     error
 }
 
-pub(crate) unsafe extern "C" fn open(
-    vfs: *mut ffi::sqlite3_vfs,
+pub(crate) unsafe extern "C" fn open<V: OwnVfs>(
+    _: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     file: *mut ffi::sqlite3_file,
     flags: c_int,
@@ -76,15 +76,15 @@ pub(crate) unsafe extern "C" fn open(
             if flags & NEW_SUPER_JOURNAL == NEW_SUPER_JOURNAL && !name.is_null() {
                 PROCESS.open_group(CStr::from_ptr(name).to_bytes());
             }
-            forwards = forwards || belongs_to_parent(vfs, name, flags);
+            forwards = forwards || belongs_to_parent::<V>(name, flags);
             Ok(ffi::SQLITE_OK)
         });
         if code != ffi::SQLITE_OK {
             return code;
         }
         if forwards {
-            return match (*parent(vfs)).xOpen {
-                Some(open) => open(parent(vfs), name, file, flags, out_flags),
+            return match (*V::parent()).xOpen {
+                Some(open) => open(V::parent(), name, file, flags, out_flags),
                 None => ffi::SQLITE_CANTOPEN,
             };
         }
@@ -108,7 +108,7 @@ pub(crate) unsafe extern "C" fn open(
                 private_cache::opened(b"");
                 OpenFile::Draft(draft)
             } else if is_database {
-                OpenFile::Database(Box::new(open_session(vfs, name, flags)?))
+                OpenFile::Database(Box::new(open_session::<V>(name, flags)?))
             } else {
                 // This is a rollback journal, which belongs to an open database.
                 let database = database_of(name)
@@ -150,16 +150,12 @@ pub(crate) unsafe extern "C" fn open(
 ///
 /// # Safety
 /// The arguments are those of `xOpen` for a main database with a name.
-unsafe fn open_session(
-    vfs: *mut ffi::sqlite3_vfs,
-    name: *const c_char,
-    flags: c_int,
-) -> VfsResult<Session> {
+unsafe fn open_session<V: OwnVfs>(name: *const c_char, flags: c_int) -> VfsResult<Session> {
     // SAFETY: guaranteed by the caller. `name` has URI parameters if `flags` says so.
     unsafe {
         let full_name = CStr::from_ptr(name).to_bytes();
         // If URIs are disabled, the parameters are still part of the name.
-        let plain = if forwards_plain_files(vfs) {
+        let plain = if V::FORWARDS_PLAIN_FILES {
             PlainName::parse(full_name)
         } else {
             None

@@ -1,4 +1,4 @@
-//! Forwards calls to the parent VFS, which each of our two VFSes wraps.
+//! Declares our two VFSes, and forwards calls to the parent VFS that each of them wraps.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::panic::catch_unwind;
@@ -8,62 +8,77 @@ use rusqlite::ffi;
 
 use super::waiting;
 
-pub(crate) const NAME: &CStr = c"maniac";
-/// This is a static because its address identifies the `maniac-default` VFS.
-pub(crate) static DEFAULT_NAME: &CStr = c"maniac-default";
-
-/// The VFS that was the default when the extension was loaded.
-static PLATFORM: AtomicPtr<ffi::sqlite3_vfs> = AtomicPtr::new(std::ptr::null_mut());
-
-pub(crate) fn platform() -> *mut ffi::sqlite3_vfs {
-    PLATFORM.load(Ordering::Acquire)
-}
-
-pub(crate) fn set_platform(vfs: *mut ffi::sqlite3_vfs) {
-    PLATFORM.store(vfs, Ordering::Release);
-}
-
-/// Returns the VFS that `vfs` wraps.
+/// One of our two VFSes. Each has its own instances of the methods, which find their state here.
 ///
-/// # Safety
-/// `vfs` was created by the `register` module.
-pub(crate) unsafe fn parent(vfs: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
-    // SAFETY: guaranteed by the caller. A registered VFS is never modified.
-    unsafe { (*vfs).pAppData.cast() }
+/// A method must ignore the `sqlite3_vfs` that it is called with. Libraries such as PROJ copy the
+/// methods of the default VFS into an object of their own, as those of SQLite's VFS allow.
+pub(crate) trait OwnVfs {
+    const NAME: &'static CStr;
+    /// True if files that are not stores go to the parent.
+    const FORWARDS_PLAIN_FILES: bool;
+
+    /// Returns where the parent is kept. It is set once, before the VFS is registered.
+    fn parent_slot() -> &'static AtomicPtr<ffi::sqlite3_vfs>;
+
+    /// Returns the VFS that this one wraps.
+    fn parent() -> *mut ffi::sqlite3_vfs {
+        Self::parent_slot().load(Ordering::Acquire)
+    }
 }
 
-/// Returns true if `vfs` forwards files that are not stores to its parent.
-///
-/// # Safety
-/// As for [`parent`].
-pub(crate) unsafe fn forwards_plain_files(vfs: *mut ffi::sqlite3_vfs) -> bool {
-    // SAFETY: guaranteed by the caller.
-    unsafe { (*vfs).zName == DEFAULT_NAME.as_ptr() }
+/// `maniac`, which opens every database as a store. Its parent is the *platform's* VFS: the one
+/// that was the default when the extension was loaded.
+pub(crate) struct StoresOnly;
+
+impl OwnVfs for StoresOnly {
+    const NAME: &'static CStr = c"maniac";
+    const FORWARDS_PLAIN_FILES: bool = false;
+
+    fn parent_slot() -> &'static AtomicPtr<ffi::sqlite3_vfs> {
+        static PARENT: AtomicPtr<ffi::sqlite3_vfs> = AtomicPtr::new(std::ptr::null_mut());
+        &PARENT
+    }
+}
+
+/// `maniac-default`, which opens only the names of stores.
+pub(crate) struct StoresAndFiles;
+
+impl OwnVfs for StoresAndFiles {
+    const NAME: &'static CStr = c"maniac-default";
+    const FORWARDS_PLAIN_FILES: bool = true;
+
+    fn parent_slot() -> &'static AtomicPtr<ffi::sqlite3_vfs> {
+        static PARENT: AtomicPtr<ffi::sqlite3_vfs> = AtomicPtr::new(std::ptr::null_mut());
+        &PARENT
+    }
 }
 
 /// Returns the name of the platform's VFS.
 pub(crate) fn platform_name() -> CString {
     // SAFETY: a registered VFS has a name and is never freed.
-    unsafe { CStr::from_ptr((*platform()).zName) }.to_owned()
+    unsafe { CStr::from_ptr((*StoresOnly::parent()).zName) }.to_owned()
 }
 
 /// Implements `xSleep`. A busy handler that calls it waits in the write queue instead.
-pub(crate) unsafe extern "C" fn sleep(vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) -> c_int {
+pub(crate) unsafe extern "C" fn sleep<V: OwnVfs>(
+    _: *mut ffi::sqlite3_vfs,
+    microseconds: c_int,
+) -> c_int {
     let waited = catch_unwind(|| waiting::sleep(microseconds)).unwrap_or(false);
     if waited {
         return microseconds;
     }
-    // SAFETY: `vfs` is ours, so its parent is a valid VFS.
+    // SAFETY: the parent is a valid VFS.
     unsafe {
-        match (*parent(vfs)).xSleep {
-            Some(sleep) => sleep(parent(vfs), microseconds),
+        match (*V::parent()).xSleep {
+            Some(sleep) => sleep(V::parent(), microseconds),
             None => 0,
         }
     }
 }
 
 /// Reports the Julian day in milliseconds. The time stands still for the script of a migration.
-pub(crate) unsafe extern "C" fn current_time_int64(
+pub(crate) unsafe extern "C" fn current_time_int64<V: OwnVfs>(
     vfs: *mut ffi::sqlite3_vfs,
     out: *mut i64,
 ) -> c_int {
@@ -71,7 +86,7 @@ pub(crate) unsafe extern "C" fn current_time_int64(
     // SAFETY: the arguments are SQLite's own.
     unsafe {
         let Some(time_ms) = maniac_migrate::script_time_ms() else {
-            return real_time(vfs, out);
+            return real_time::<V>(vfs, out);
         };
         *out = UNIX_EPOCH_MS.saturating_add(time_ms);
     }
@@ -81,11 +96,14 @@ pub(crate) unsafe extern "C" fn current_time_int64(
 /// Defines methods that only call the parent VFS.
 macro_rules! forward {
     ($($name:ident => $method:ident($($arg:ident: $type:ty),*) -> $result:ty, or $default:expr;)*) => {$(
-        pub(super) unsafe extern "C" fn $name(vfs: *mut ffi::sqlite3_vfs, $($arg: $type),*) -> $result {
+        pub(super) unsafe extern "C" fn $name<V: OwnVfs>(
+            _: *mut ffi::sqlite3_vfs,
+            $($arg: $type),*
+        ) -> $result {
             // SAFETY: SQLite's arguments are forwarded unchanged to a valid VFS.
             unsafe {
-                match (*parent(vfs)).$method {
-                    Some(method) => method(parent(vfs), $($arg),*),
+                match (*V::parent()).$method {
+                    Some(method) => method(V::parent(), $($arg),*),
                     None => $default,
                 }
             }

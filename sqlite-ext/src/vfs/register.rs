@@ -4,13 +4,14 @@
 //! leaves all others to the VFS that it wraps.
 
 use std::ffi::{CStr, c_int};
+use std::sync::atomic::Ordering;
 
 use maniac_disk::os::ProcessLocal;
 use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::file::FileHandle;
-use super::parent::{self, DEFAULT_NAME, NAME, platform, set_platform};
+use super::parent::{self, OwnVfs, StoresAndFiles, StoresOnly};
 use super::{names, open};
 
 /// Makes looking up and registering a VFS atomic.
@@ -29,7 +30,7 @@ pub(crate) fn register() -> rusqlite::Result<()> {
     // SAFETY: the platform's VFS and the registered one live as long as the process; the extension
     // is never unloaded.
     unsafe {
-        if !ffi::sqlite3_vfs_find(NAME.as_ptr()).is_null() {
+        if !ffi::sqlite3_vfs_find(StoresOnly::NAME.as_ptr()).is_null() {
             return Ok(());
         }
         // A null name returns the default VFS.
@@ -40,8 +41,7 @@ pub(crate) fn register() -> rusqlite::Result<()> {
                 None,
             ));
         }
-        set_platform(platform);
-        add(make(NAME, platform), Selection::ByName)
+        add(make::<StoresOnly>(platform), Selection::ByName)
     }
 }
 
@@ -50,47 +50,58 @@ pub(crate) fn become_default() -> rusqlite::Result<&'static str> {
     let _guard = REGISTERING.lock();
     // SAFETY: as in `register`.
     unsafe {
-        let mut ours = ffi::sqlite3_vfs_find(DEFAULT_NAME.as_ptr());
+        let mut ours = ffi::sqlite3_vfs_find(StoresAndFiles::NAME.as_ptr());
         if ours.is_null() {
             let current = ffi::sqlite3_vfs_find(std::ptr::null());
             // If the host made `maniac` its default, wrap the platform's VFS instead.
-            let is_maniac = current.is_null() || CStr::from_ptr((*current).zName) == NAME;
-            ours = make(DEFAULT_NAME, if is_maniac { platform() } else { current });
+            let is_maniac =
+                current.is_null() || CStr::from_ptr((*current).zName) == StoresOnly::NAME;
+            let parent = if is_maniac {
+                StoresOnly::parent()
+            } else {
+                current
+            };
+            ours = make::<StoresAndFiles>(parent);
         }
         add(ours, Selection::ByDefault)?;
     }
-    Ok(DEFAULT_NAME.to_str().expect("a name in ASCII"))
+    Ok(StoresAndFiles::NAME.to_str().expect("a name in ASCII"))
 }
 
 /// Creates a VFS with our methods that wraps another.
 ///
 /// # Safety
-/// `parent` is a registered VFS that lives as long as the process.
-unsafe fn make(name: &'static CStr, parent: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
+/// `parent` is a registered VFS that lives as long as the process. The caller holds `REGISTERING`.
+unsafe fn make<V: OwnVfs>(parent: *mut ffi::sqlite3_vfs) -> *mut ffi::sqlite3_vfs {
+    // If the host has unregistered the VFS, `parent` may be one that uses its methods. So keep the
+    // first parent, or the calls would go round in a circle.
+    if V::parent().is_null() {
+        V::parent_slot().store(parent, Ordering::Release);
+    }
+
     // SAFETY: a zeroed VFS is valid, with every method `None`.
     let mut vfs: ffi::sqlite3_vfs = unsafe { std::mem::zeroed() };
     // SAFETY: guaranteed by the caller.
-    let parent_vfs = unsafe { &*parent };
+    let parent_vfs = unsafe { &*V::parent() };
     vfs.iVersion = 2;
     // A forwarded file uses the same memory for the parent's handle.
     vfs.szOsFile = parent_vfs.szOsFile.max(size_of::<FileHandle>() as c_int);
     vfs.mxPathname = parent_vfs.mxPathname;
-    vfs.zName = name.as_ptr();
-    vfs.pAppData = parent.cast();
-    vfs.xOpen = Some(open::open);
-    vfs.xDelete = Some(names::delete);
-    vfs.xAccess = Some(names::access);
-    vfs.xFullPathname = Some(names::full_pathname);
-    vfs.xDlOpen = Some(parent::dl_open);
-    vfs.xDlError = Some(parent::dl_error);
-    vfs.xDlSym = Some(parent::dl_sym);
-    vfs.xDlClose = Some(parent::dl_close);
-    vfs.xRandomness = Some(parent::randomness);
-    vfs.xSleep = Some(parent::sleep);
-    vfs.xCurrentTime = Some(parent::current_time);
-    vfs.xGetLastError = Some(parent::get_last_error);
+    vfs.zName = V::NAME.as_ptr();
+    vfs.xOpen = Some(open::open::<V>);
+    vfs.xDelete = Some(names::delete::<V>);
+    vfs.xAccess = Some(names::access::<V>);
+    vfs.xFullPathname = Some(names::full_pathname::<V>);
+    vfs.xDlOpen = Some(parent::dl_open::<V>);
+    vfs.xDlError = Some(parent::dl_error::<V>);
+    vfs.xDlSym = Some(parent::dl_sym::<V>);
+    vfs.xDlClose = Some(parent::dl_close::<V>);
+    vfs.xRandomness = Some(parent::randomness::<V>);
+    vfs.xSleep = Some(parent::sleep::<V>);
+    vfs.xCurrentTime = Some(parent::current_time::<V>);
+    vfs.xGetLastError = Some(parent::get_last_error::<V>);
     if parent_vfs.iVersion >= 2 && parent_vfs.xCurrentTimeInt64.is_some() {
-        vfs.xCurrentTimeInt64 = Some(parent::current_time_int64);
+        vfs.xCurrentTimeInt64 = Some(parent::current_time_int64::<V>);
     }
     Box::into_raw(Box::new(vfs))
 }
