@@ -19,6 +19,9 @@ ROWS = 100_000
 PAGE_BYTES = 4096
 ROWS_IN_A_PAGE = 8
 LOOKUPS = 100
+BLOBS = 1000
+BLOB_BYTES = 60_000
+BLOB_LOOKUPS = 20
 
 
 def create():
@@ -27,6 +30,24 @@ def create():
             WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {ROWS})
             INSERT INTO t SELECT i, randomblob(480) FROM s;
             SELECT maniac_checkpoint()""")
+
+
+def create_blobs():
+    with contextlib.closing(connect(STORE)) as db:
+        db.executescript(f"""CREATE TABLE t(id INTEGER PRIMARY KEY, body);
+            WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {BLOBS})
+            INSERT INTO t SELECT i, randomblob({BLOB_BYTES}) FROM s;
+            SELECT maniac_checkpoint()""")
+
+
+def bytes_of_a_blob():
+    """Returns the mean number of bytes that the lookup of a blob reads from the disk."""
+    with contextlib.closing(connect(STORE)) as db:
+        value(db, "SELECT max(id) FROM t")
+        before = bytes_read_from_disk()
+        for key in random.Random(1).sample(range(1, BLOBS), BLOB_LOOKUPS):
+            assert len(value(db, "SELECT body FROM t WHERE id = ?", key)) == BLOB_BYTES
+        return (bytes_read_from_disk() - before) // BLOB_LOOKUPS
 
 
 def bytes_of_a_lookup():
@@ -47,7 +68,7 @@ def faults_of_a_scan():
         return resource.getrusage(resource.RUSAGE_SELF).ru_majflt - before
 
 
-def on_a_cold_store(read):
+def on_a_cold_store(read, create=create):
     """Returns the result of `read` on a new store of which no page is cached."""
     # The usual directory for temporary files may be in memory. Each step has its own process,
     # because the kernel does not evict a page that is mapped.
@@ -66,6 +87,13 @@ def a_lookup_reads_few_pages():
 
     # A lookup reads a leaf, perhaps its parent, and their addresses. Each can span two blocks.
     assert 0 < read <= 8 * PAGE_BYTES, read
+
+
+@case
+def a_blob_is_no_scan():
+    read = on_a_cold_store(bytes_of_a_blob, create_blobs)
+
+    assert 0 < read <= 3 * BLOB_BYTES, read
 
 
 @case
