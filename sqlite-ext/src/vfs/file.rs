@@ -400,6 +400,11 @@ unsafe extern "C" fn file_control(
                 session.explain(committed)?;
                 Ok(ffi::SQLITE_OK)
             }
+            (OpenFile::Database(session), ffi::SQLITE_FCNTL_OVERWRITE) => {
+                // Only VACUUM sends this. The backup API replaces the pages without it.
+                session.database.connection.begin_vacuum();
+                Ok(ffi::SQLITE_OK)
+            }
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_PRAGMA) => {
                 pragma(session, connection, argument.cast())
             }

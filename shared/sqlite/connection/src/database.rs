@@ -16,16 +16,15 @@ use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_diff::PageHints;
 use maniac_store::{Durability, QueueTicket, Store, Transaction};
 
-use crate::bytes;
 use crate::capture::{Capture, Captures};
 use crate::committer::Committer;
 use crate::error::ConnectionError;
 use crate::freshness::{LockPurpose, ReadLevel};
-use crate::page_one;
 use crate::peers::{ConnectionId, Journalled, WriterRegistration};
 use crate::process::Process;
 use crate::state::{ConnectionState, Level, Transition};
 use crate::view::View;
+use crate::{bytes, file_attributes, page_one};
 
 /// An open branch of a store, with the operations that SQLite performs on a database file.
 ///
@@ -357,8 +356,7 @@ impl Database {
             .map_err(|_| ConnectionError::TooManyPages)?;
         if page == 1 {
             page_one::check_page_size(bytes)?;
-            // A copied database may declare WAL mode, which is cleared because a store has no WAL.
-            if let Some(bytes) = page_one::without_wal(bytes) {
+            if let Some(bytes) = self.with_journal_mode(bytes)? {
                 // The stored page differs from the one in SQLite's cache.
                 self.must_reread = true;
                 return Ok(self.transaction()?.write(PageNo(page), &bytes)?);
@@ -366,6 +364,37 @@ impl Database {
         }
         self.hints.record_write(PageNo(page), bytes);
         Ok(self.transaction()?.write(PageNo(page), bytes)?)
+    }
+
+    /// Announces that VACUUM is about to rewrite all pages under the current write lock.
+    pub fn begin_vacuum(&mut self) {
+        if let Some(write_state) = self.state.write_state() {
+            write_state.is_vacuum = true;
+        }
+    }
+
+    /// Returns page 1 with WAL mode as an attribute, or `None` if it can be stored as it is.
+    fn with_journal_mode(&mut self, page: &[u8]) -> Result<Option<Vec<u8>>, ConnectionError> {
+        // A copied database may declare WAL mode, but a store has no WAL.
+        if let Some(mut page) = page_one::without_wal(page) {
+            file_attributes::set_wal(&mut page, true);
+            return Ok(Some(page));
+        }
+        // VACUUM builds a new header without the attributes, so restore the mode of the old one.
+        let is_vacuum = self
+            .state
+            .write_state()
+            .is_some_and(|state| state.is_vacuum);
+        if !is_vacuum || !page_one::is_plain(page) {
+            return Ok(None);
+        }
+        let base = self.transaction()?.base();
+        if base.page_count() == 0 || !file_attributes::has_wal(&base.page(PageNo(1))?) {
+            return Ok(None);
+        }
+        let mut page = page.to_vec();
+        file_attributes::set_wal(&mut page, true);
+        Ok(Some(page))
     }
 
     /// Truncates the database to `size` bytes.

@@ -1,7 +1,7 @@
 //! Writes a snapshot to a plain SQLite file, page by page, without reading its schema.
 //!
 //! The owner, mode and journal mode of a followed file are kept in reserved bytes of page 1, and
-//! the export restores them.
+//! the export restores them. So is the journal mode of an imported file.
 
 use std::path::Path;
 
@@ -20,8 +20,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const RELEASE_BYTES: u64 = 64 << 20;
 
 /// Writes a new file, and returns its size in bytes. The file appears complete and durable, with
-/// the journal mode, page checksums, mode and owner of the followed file. Without one, it is
-/// private to the store's owner.
+/// the journal mode and page checksums of the followed or imported file. It has the mode and owner
+/// of the followed file, and without one is private to the store's owner.
 ///
 /// `should_continue` receives the written and the total bytes. Returning false cancels.
 ///

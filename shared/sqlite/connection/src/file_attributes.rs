@@ -1,6 +1,7 @@
 //! The attributes of a followed file, in the part of SQLite's header that is reserved.
 //!
-//! They are part of page 1, so every backup and bucket has them.
+//! They are part of page 1, so every backup and bucket has them. An imported file has only the flag
+//! for its WAL.
 //!
 //! | offset | bytes | big-endian |
 //! |---|---|---|
@@ -65,7 +66,7 @@ pub(crate) fn set_access(page: &mut [u8], recorded: RecordedAccess) {
     page[FLAGS] |= HAS_ACCESS;
 }
 
-/// Returns true if the followed file is in WAL mode.
+/// Returns true if the followed or imported file is in WAL mode.
 pub(crate) fn has_wal(page: &[u8]) -> bool {
     page[FLAGS] & HAS_WAL != 0
 }

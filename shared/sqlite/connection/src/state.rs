@@ -102,6 +102,8 @@ pub(crate) struct WriteState {
     /// The snapshot before a commit that shrank the database. It is kept until the second phase,
     /// because SQLite rolls back if another database's commit fails.
     pub shortened: Option<Snapshot>,
+    /// True if the pages that are written come from VACUUM.
+    pub is_vacuum: bool,
     /// The pages that were read in the state `Reserved`. Its transaction takes them.
     verified: VerifiedPages,
 }
@@ -241,6 +243,7 @@ impl ConnectionState {
                     registration: None,
                     committed: false,
                     shortened: None,
+                    is_vacuum: false,
                     verified: VerifiedPages::default(),
                 };
                 let reserved = Reserved {
