@@ -2,6 +2,7 @@
 #![allow(unsafe_code)]
 
 use std::ffi::c_int;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use maniac_history::relations::FunctionInfo;
@@ -11,8 +12,11 @@ use rusqlite::types::Value;
 use rusqlite::{Error, Result};
 
 use super::call::Call;
-use crate::errors::VfsResult;
+use crate::errors::{VfsError, VfsResult};
 use crate::last_error::Registration;
+
+/// Makes SQLite accept any number of arguments.
+const ANY_COUNT: c_int = -1;
 
 /// The declaration of a scalar function.
 pub(crate) struct Function {
@@ -45,8 +49,7 @@ pub(crate) enum Access {
 }
 
 impl Function {
-    /// Registers the function for each valid number of arguments, so that SQLite rejects the
-    /// others.
+    /// Registers the function once, because every new connection pays for each registration.
     pub(crate) fn register(
         &'static self,
         connection: &Connection,
@@ -58,33 +61,37 @@ impl Function {
             // functions, so these are declared deterministic too.
             _ => FunctionFlags::SQLITE_DIRECTONLY | FunctionFlags::SQLITE_DETERMINISTIC,
         };
-        let required = self
-            .parameters
-            .iter()
-            .filter(|name| !name.starts_with('['))
-            .count();
-        for count in required..=self.parameters.len() {
-            let registration = registration.clone();
-            let call = move |context: &Context<'_>| {
-                // SAFETY: the reference ends with the call, and no function sends it to a thread.
-                let db = unsafe { context.get_connection() }?;
-                let call = Call {
-                    name: self.name,
-                    arguments: context,
-                    db: Connection::from_ref(&db),
-                };
-                self.check_and_run(&call).map_err(|error| {
-                    Error::UserFunctionError(registration.error_slot.record(error).into())
-                })
+        let counts = self.argument_counts();
+        let count = if counts.start() == counts.end() {
+            *counts.start() as c_int
+        } else {
+            ANY_COUNT
+        };
+        let registration = registration.clone();
+        let call = move |context: &Context<'_>| {
+            // SAFETY: the reference ends with the call, and no function sends it to a thread.
+            let db = unsafe { context.get_connection() }?;
+            let call = Call {
+                name: self.name,
+                arguments: context,
+                db: Connection::from_ref(&db),
             };
-            connection.create_scalar_function(
-                self.name,
-                count as c_int,
-                flags | FunctionFlags::SQLITE_UTF8,
-                call,
-            )?;
-        }
-        Ok(())
+            self.check_and_run(&call).map_err(|error| {
+                Error::UserFunctionError(registration.error_slot.record(error).into())
+            })
+        };
+        connection.create_scalar_function(
+            self.name,
+            count,
+            flags | FunctionFlags::SQLITE_UTF8,
+            call,
+        )
+    }
+
+    /// Returns the valid numbers of arguments.
+    fn argument_counts(&self) -> RangeInclusive<usize> {
+        let required = self.parameters.iter().filter(|name| !name.starts_with('['));
+        required.count()..=self.parameters.len()
     }
 
     pub(crate) fn describe(&self) -> FunctionInfo {
@@ -98,8 +105,22 @@ impl Function {
     }
 
     fn check_and_run(&self, call: &Call<'_>) -> VfsResult<Value> {
+        self.check_argument_count(call)?;
         self.check_access(call)?;
         (self.run)(call)
+    }
+
+    /// SQLite checks only a fixed number of arguments, so this does it for optional ones, in
+    /// SQLite's words.
+    fn check_argument_count(&self, call: &Call<'_>) -> VfsResult<()> {
+        if self.argument_counts().contains(&call.arguments.len()) {
+            return Ok(());
+        }
+        Err(VfsError::input(format!(
+            "wrong number of arguments to function {}({})",
+            self.name,
+            self.parameters.join(", ")
+        )))
     }
 
     fn check_access(&self, call: &Call<'_>) -> VfsResult<()> {
