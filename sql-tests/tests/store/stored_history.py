@@ -3,12 +3,14 @@
 import os
 import pathlib
 import random
+import re
 import shutil
 import sqlite3
 import sys
 import time
 
 from cases import case, run_case
+from harness import maniac
 from polling import eventually
 
 loader = sqlite3.connect(":memory:")
@@ -299,6 +301,92 @@ def max_size():
         else:
             raise AssertionError(f"{arguments} was accepted")
         assert one(db, "SELECT maniac_retain()") == "1 hour"
+
+
+def write_on_branch(db, name, megabytes):
+    """Creates a branch, and commits this many megabytes to it at once."""
+    one(db, "SELECT maniac_branch_create(?)", name)
+    branch = connect(parameters=f"&branch={name}")
+    branch.execute(f"""CREATE TABLE noise AS
+        WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {10 * megabytes})
+        SELECT randomblob(100000) FROM s""")
+    branch.close()
+
+
+def dropped_megabytes(db):
+    return one(db, "SELECT dropped_branch_bytes FROM maniac_store") / 1e6
+
+
+@case
+def dropped_branches_in_the_status():
+    db = connect()
+    db.execute("CREATE TABLE t AS SELECT randomblob(3000000)")
+    write_on_branch(db, "first", 2)
+    write_on_branch(db, "second", 4)
+    assert dropped_megabytes(db) == 0
+
+    one(db, "SELECT maniac_branch_drop('second')")
+    # The log has each row twice: in its page, and in the changeset.
+    assert 8 <= dropped_megabytes(db) < 8.2
+    one(db, "SELECT maniac_branch_drop('first')")
+    write_on_branch(db, "third", 1)
+    one(db, "SELECT maniac_branch_drop('third')")
+    one(db, "SELECT maniac_gc()")
+    assert 14 <= dropped_megabytes(db) < 14.4
+    text = maniac("status", "shop.maniac")
+    assert re.search(r"dropped branches hold 14\.\d MB", text), text
+
+    # A bulk transaction has its pages in packs, and not in the log.
+    write_on_branch(db, "large", 80)
+    assert one(db, "SELECT log_bytes FROM maniac_store") < 80_000_000
+    one(db, "SELECT maniac_branch_drop('large')")
+    one(db, "SELECT maniac_gc()")
+    assert 94 <= dropped_megabytes(db) < 99, dropped_megabytes(db)
+
+    db.executescript("SELECT maniac_retain(0); DELETE FROM t; SELECT maniac_gc()")
+    assert dropped_megabytes(db) == 0
+
+
+def error_of_version(db, version):
+    """Returns the error of opening a version, or None if it can be read."""
+    try:
+        one(connect(parameters=f"&at={version}&quiet=1"), "SELECT count(*) FROM t")
+    except sqlite3.Error:
+        return one(db, "SELECT maniac_last_error()")
+    return None
+
+
+def error_after_dropped_branches(db):
+    """Returns the error of opening a version of `main` that twelve dropped branches follow."""
+    version = one(db, "SELECT maniac_head()")
+    db.execute("INSERT INTO t VALUES (1)")
+    for _ in range(12):
+        write_on_branch(db, "test", 2)
+        one(db, "SELECT maniac_branch_drop('test')")
+        one(db, "SELECT maniac_gc()")
+    return error_of_version(db, version)
+
+
+@case
+def a_size_limit_is_named_as_the_cause():
+    """The error says which limit has removed a version, and its advice helps."""
+    db = connect()
+    db.executescript("CREATE TABLE t(x); SELECT maniac_retain(NULL, '8 MB')")
+    error = error_after_dropped_branches(db)
+    assert "ended the retention early: the history exceeded a max_size of 8 MB" in error, error
+    assert "maniac_temporary_branch()" in error
+
+    one(db, "SELECT " + re.search(r"maniac_retain\(.*?\)", error)[0])
+    assert error_after_dropped_branches(db) is None
+
+    one(db, "SELECT maniac_retain(NULL, NULL, '1000 TB')")
+    assert "less than a min_free of 1000 TB" in error_after_dropped_branches(db)
+
+    # Once the retention moves the start of the history, the limits are no longer the cause.
+    one(db, "SELECT maniac_retain(0, 'default', 'default')")
+    error = error_after_dropped_branches(db)
+    assert "early" not in error, error
+    assert "maniac_retain('30 days')" in error
 
 
 @case

@@ -56,11 +56,15 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
     } else {
         ""
     };
+    let dropped = match store.dropped_branch_bytes {
+        Some(bytes @ 1..) => format!(" (dropped branches hold {})", megabytes(bytes)),
+        _ => String::new(),
+    };
     let mut lines = vec![
         format!("Store:      {}", printable(&store.path)),
         format!("Version:    {} on main", store.version),
         format!(
-            "Size:       {}, of which history {}",
+            "Size:       {}, of which history {}{dropped}",
             megabytes(store.history_bytes + store.pack_bytes),
             megabytes(store.history_bytes)
         ),

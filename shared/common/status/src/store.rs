@@ -60,6 +60,8 @@ pub struct StoreRow {
     pub oldest_time: Time,
     /// The first panic of a background thread.
     pub thread_error: Option<String>,
+    /// The part of the history that the commits of dropped branches take, if it can be read.
+    pub dropped_branch_bytes: Option<i64>,
 }
 
 /// The row of `maniac_capture`, which a store has if it follows a plain file.

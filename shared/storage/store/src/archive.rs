@@ -10,6 +10,7 @@ use maniac_base::Version;
 use maniac_log::Log;
 use parking_lot::Mutex;
 
+use crate::early_pruning::PruningCause;
 use crate::epoch::Epoch;
 use crate::error::StoreError;
 use crate::manifests::manifest::Manifest;
@@ -95,8 +96,15 @@ impl Archive {
         mut error: StoreError,
     ) -> Result<Arc<Epoch>, StoreError> {
         // Any other error stands, and so does this one if the process cannot read buckets.
-        let (Some(reader), StoreError::HistoryPruned { oldest, since, .. }) =
-            (self.reader.get(), &mut error)
+        let (
+            Some(reader),
+            StoreError::HistoryPruned {
+                oldest,
+                since,
+                cause,
+                ..
+            },
+        ) = (self.reader.get(), &mut error)
         else {
             return Err(error);
         };
@@ -133,6 +141,15 @@ impl Archive {
             return Ok(epoch.clone());
         }
 
+        let mut move_start = |start: Version, start_ms: i64| {
+            // The size limits apply only to the disk, so they do not explain an earlier start.
+            if start < version {
+                *cause = PruningCause::Retention;
+            }
+            *oldest = start;
+            *since = time_text(start_ms);
+        };
+
         // Do not ask the bucket for a version that precedes the start that it has reported.
         let remote = UploadState::new(log).remote()?;
         let mut downloaded = None;
@@ -141,8 +158,7 @@ impl Archive {
             && start.key == key
             && matches!(wanted, VersionRef::Version(wanted) if *wanted < start.version)
         {
-            *oldest = start.version;
-            *since = time_text(start.time_ms);
+            move_start(start.version, start.time_ms);
             return Err(error);
         }
 
@@ -161,8 +177,7 @@ impl Archive {
                         epoch.read_to(span.visible())?;
                     }
                     Archived::StartsAt(version, time_ms) => {
-                        *oldest = version;
-                        *since = time_text(time_ms);
+                        move_start(version, time_ms);
                         *self.start.lock() = Some(ReportedStart {
                             key: key.clone(),
                             version,

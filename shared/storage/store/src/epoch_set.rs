@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustc_hash::FxBuildHasher;
 
 use crate::archive::{Archive, Reach};
+use crate::early_pruning::PruningCause;
 use crate::epoch::{Epoch, newest_checkpoint, retry_during_pruning};
 use crate::error::StoreError;
 use crate::index::{BranchState, Index};
@@ -562,6 +563,7 @@ impl EpochSet {
                     asked,
                     oldest,
                     since,
+                    cause: PruningCause::read(&self.log, oldest),
                 }
             }
             Err(error) => error,
@@ -615,6 +617,7 @@ impl EpochSet {
             asked,
             oldest: index.start(),
             since,
+            cause: PruningCause::Retention,
         })
     }
 

@@ -7,6 +7,8 @@ use maniac_base::{Kind, Version};
 use maniac_chunk::ChunkError;
 use maniac_log::LogError;
 
+use crate::early_pruning::PruningCause;
+
 /// An error of the store. [`StoreError::kind`] classifies it for callers.
 #[derive(Debug, thiserror::Error)]
 #[allow(
@@ -118,16 +120,18 @@ pub enum StoreError {
         version: Version,
         checkpoint: Version,
     },
-    /// The version has been pruned under the retention setting.
+    /// The version has been pruned under the retention setting, or a size limit.
     #[error(
-        "{asked} of {path} is no longer retained: the oldest retained version is {oldest} ({since}). maniac_retain('30 \
-         days') keeps more from now on, and maniac_tag(name) keeps a version permanently"
+        "{asked} of {path} is no longer retained: the oldest retained version is {oldest} ({since}). {}, and \
+         maniac_tag(name) keeps a version permanently",
+        cause.advice()
     )]
     HistoryPruned {
         path: PathBuf,
         asked: String,
         oldest: Version,
         since: String,
+        cause: PruningCause,
     },
     /// The bucket that may have an older version cannot be read.
     #[error(

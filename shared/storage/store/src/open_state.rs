@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use maniac_log::Log;
 
 use crate::compression_scheduler::CompressionScheduler;
+use crate::dropped_branches::BranchUsage;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
 use crate::limits::Limits;
@@ -16,6 +17,7 @@ pub(crate) struct OpenState {
     pub log: Arc<Log>,
     pub epochs: Arc<EpochSet>,
     pub compression: Arc<CompressionScheduler>,
+    pub branch_usage: Arc<BranchUsage>,
     /// See [`Store::attachment`](crate::Store::attachment).
     pub attachment: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
 }
@@ -27,6 +29,7 @@ impl OpenState {
             log,
             epochs,
             compression: Arc::default(),
+            branch_usage: Arc::default(),
             attachment: Arc::default(),
         })
     }

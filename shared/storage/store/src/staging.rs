@@ -7,11 +7,12 @@ use maniac_disk::Disk;
 use crate::error::StoreError;
 
 /// The names in such a directory, without the suffixes of temporary files.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "LOCK",
     "HEAD",
     "KEY",
     "CLOCK",
+    "PRUNED",
     "SYNC",
     "SYNC_BUDGET",
     "ORIGIN",

@@ -231,6 +231,17 @@ impl Store {
             .expect("a store has one type of attachment")
     }
 
+    /// Estimates the bytes of the history that the commits of dropped branches take. Copies of
+    /// their pages in older checkpoints are not included.
+    ///
+    /// The first call reads the heads of the log's entries from the time of those branches.
+    ///
+    /// # Errors
+    /// `Log` if the log or a manifest cannot be read.
+    pub fn dropped_branch_bytes(&self) -> Result<u64, StoreError> {
+        self.state.branch_usage.dropped_bytes(self.epochs())
+    }
+
     pub(crate) fn compression_scheduler(&self) -> &Arc<CompressionScheduler> {
         &self.state.compression
     }

@@ -40,6 +40,7 @@ pub const STORE: Relation = Relation {
         ("oldest_version", Type::Integer),
         ("oldest_time", Type::Time),
         ("thread_error", Type::Text),
+        ("dropped_branch_bytes", Type::Integer),
     ],
 };
 
@@ -82,6 +83,8 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
             unix_ms: status.history.oldest_ms,
         },
         thread_error: status.thread_error.map(String::from),
+        // The status must also be available while the log is corrupt, so this is then unknown.
+        dropped_branch_bytes: store.dropped_branch_bytes().ok().map(|bytes| bytes as i64),
     };
     Ok(Box::new(std::iter::once(Ok(STORE.row(&row)))))
 }

@@ -21,6 +21,7 @@ use maniac_log::{CLOCK_TOLERANCE_MS, Log, TARGET_BYTES, segment_path};
 use crate::checkpoint::references::referenced_by;
 use crate::checkpoint::usage::DiskUsage;
 use crate::clock_file::ClockFile;
+use crate::early_pruning::PruningCause;
 use crate::epoch::pack_directory;
 use crate::epoch_set::EpochSet;
 use crate::error::StoreError;
@@ -63,6 +64,10 @@ pub(crate) struct PruningPlan {
     intermediate: BTreeSet<Version>,
     /// True if the first checkpoint stays although there is no base.
     keeps_first: bool,
+    /// The newest checkpoint that the retention alone would make the base.
+    last_expired: Option<Version>,
+    /// The stricter size limit, which is the cause of any later base.
+    size_limit: PruningCause,
 }
 
 /// Returns how much too early a clock that is briefly ahead may expire versions.
@@ -117,14 +122,13 @@ impl<'a> Pruner<'a> {
             return Ok(Vec::new());
         }
         let plan = self.plan(&checkpoints, pruning)?;
-        let has_log_before_first = || {
-            self.log
-                .start()
-                .is_ok_and(|start| start.next() < checkpoints[0].segment)
-        };
+        let has_log_before_first = self
+            .log
+            .start()
+            .is_ok_and(|start| start.next() < checkpoints[0].segment);
         // Something is removed only if a checkpoint or a segment precedes the base.
         if let Some(base) = plan.base
-            && (base > 0 || has_log_before_first())
+            && (base > 0 || has_log_before_first)
         {
             // The base and the newest checkpoint are about to become the only source of their
             // pages, so check that they are complete and that their logs can be opened.
@@ -147,6 +151,16 @@ impl<'a> Pruner<'a> {
         // An idle store has no commits whose times could confirm a later reading of the clock.
         self.record_clock()?;
         let removed_files = self.remove_obsolete(&kept)?;
+
+        // Record a size limit that has moved the start of the history. That needs space, so it
+        // comes after the removal.
+        if let Some(base) = kept.checkpoints.first()
+            && kept.segment > Version(0)
+            && (base.version > checkpoints[0].version || has_log_before_first)
+            && Some(base.version) > plan.last_expired
+        {
+            plan.size_limit.write(self.log, base.version);
+        }
         Ok([removed_copies, removed_files].concat())
     }
 
@@ -555,7 +569,22 @@ impl<'a> Pruner<'a> {
             base: up_to_base.min(uploaded).checked_sub(1),
             intermediate,
             keeps_first,
+            last_expired: checkpoints[..expired]
+                .last()
+                .map(|checkpoint| checkpoint.version),
+            size_limit: self.stricter_limit(&usage),
         })
+    }
+
+    /// Returns the size limit that determines the allowance.
+    fn stricter_limit(&self, usage: &DiskUsage) -> PruningCause {
+        let limits = self.epochs.borrow_current().index.read().size_limits();
+        let max_bytes = limits.max_bytes_for(usage.database_bytes());
+        if self.allowance(usage) < max_bytes {
+            PruningCause::MinFree(limits.min_free_bytes_of(usage.space()))
+        } else {
+            PruningCause::MaxSize(max_bytes)
+        }
     }
 
     /// Returns the number of checkpoints up to the oldest one with which the history would satisfy

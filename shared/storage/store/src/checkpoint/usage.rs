@@ -106,11 +106,12 @@ impl DiskUsage {
         kept: impl Iterator<Item = &'m Manifest>,
     ) -> u64 {
         let packs: BTreeSet<&u32> = kept.flat_map(|checkpoint| &checkpoint.packs).collect();
-        self.log_bytes_from(first)
-            + packs
-                .into_iter()
-                .filter_map(|number| self.old_packs.get(number))
-                .sum::<u64>()
+        self.log_bytes_from(first) + self.old_bytes_of(packs.into_iter())
+    }
+
+    /// Returns the size of those of `packs` that the newest checkpoint does not use.
+    pub(crate) fn old_bytes_of<'p>(&self, packs: impl Iterator<Item = &'p u32>) -> u64 {
+        packs.filter_map(|number| self.old_packs.get(number)).sum()
     }
 
     /// Returns the largest history that satisfies the limits.
