@@ -358,8 +358,11 @@ def error_of_version(db, version):
 
 def error_after_dropped_branches(db):
     """Returns the error of opening a version of `main` that twelve dropped branches follow."""
-    version = one(db, "SELECT maniac_head()")
+    # The version must be a new one, because this process may have cached those of earlier calls.
+    one(db, "SELECT maniac_checkpoint()")
     db.execute("INSERT INTO t VALUES (1)")
+    version = one(db, "SELECT maniac_head()")
+    db.execute("INSERT INTO t VALUES (2)")
     for _ in range(12):
         write_on_branch(db, "test", 2)
         one(db, "SELECT maniac_branch_drop('test')")
