@@ -7,12 +7,13 @@ use maniac_disk::Disk;
 use crate::error::StoreError;
 
 /// The names in such a directory, without the suffixes of temporary files.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "LOCK",
     "HEAD",
     "KEY",
     "CLOCK",
     "ERASED",
+    "PRUNED",
     "SYNC",
     "SYNC_BUDGET",
     "ORIGIN",
