@@ -56,6 +56,16 @@ def each_import_sets_the_mode():
 
 
 @case
+def a_kept_temporary_branch_has_the_mode():
+    db = connect(STORE)
+    value(db, "SELECT maniac_import(?)", create_file("wal"))
+    name = value(db, "SELECT maniac_temporary_branch()")
+    connect(f"{STORE}&branch={name}").execute("VACUUM")
+    value(db, "SELECT maniac_branch_keep(?, 'kept')", name)
+    assert exported_mode(connect(f"{STORE}&branch=kept")) == "wal"
+
+
+@case
 def a_merge_keeps_the_mode():
     db = connect(STORE)
     value(db, "SELECT maniac_import(?)", create_file("wal"))

@@ -227,6 +227,8 @@ fn commit_changes(
     }
 
     let page_size = content.page_size() as u64;
+    // The content may have a new header from a VACUUM, which lacks the base's journal mode.
+    database.begin_vacuum();
     for no in base.differing_pages(content)? {
         database.write(&content.page(no)?, u64::from(no.0 - 1) * page_size)?;
     }
