@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
+use crate::help;
 use crate::time_argument::{past_version, zoned_version};
 
 const AFTER_HELP: &str = "\
@@ -14,9 +15,11 @@ A time must be in the past, and needs a zone unless this machine's zone is UTC.
 The range A..B has the versions after A, up to and including B.
 
 Examples:
+  maniac query app.db \"SELECT customer, sum(amount) FROM orders GROUP BY ALL\"
   maniac follow app.db --remote s3://backups/app
   maniac log app.db
   maniac export app.db before.db --at 2026-05-01T12:00:00Z
+  maniac help merge
 
 Exit codes:
   0 success, 1 failure, 2 wrong usage, 3 conflicts or problems were found, 4 not found,
@@ -32,14 +35,14 @@ fn examples(lines: &[&str]) -> String {
     text
 }
 
-/// History, branches and backups for SQLite
+/// Mirror SQLite into DuckDB or a lake as it commits, and give it history, branches and backups
 #[derive(Parser)]
-#[command(name = "maniac", version, after_help = AFTER_HELP)]
+#[command(name = "maniac", version, help_template = help::template(), after_help = AFTER_HELP)]
 pub(crate) struct Args {
     /// Print results and errors as JSON
     #[arg(long, global = true)]
     pub json: bool,
-    /// The key that opens an encrypted store, or encrypts a new one [default: $MANIAC_KEYFILE]
+    /// The key to open a store or to encrypt a new one [default: $MANIAC_KEYFILE]
     #[arg(long, global = true, value_name = "FILE")]
     pub keyfile: Option<PathBuf>,
     #[command(subcommand)]
@@ -54,7 +57,7 @@ pub(crate) enum Command {
     /// Restore a file if necessary, and follow and upload it while an application runs
     #[command(after_help = examples(&["run app.db --remote s3://backups/app -- ./server", "run maniac.toml --handover -- ./server"]))]
     Run(Run),
-    /// Run the captures, uploads, mirrors, publishers and nodes of a TOML file, until interrupted
+    /// Keep running the mirrors, captures, uploads, publishers and nodes of a TOML file
     #[command(after_help = examples(&["serve /etc/maniac.toml", "serve maniac.toml --check"]))]
     Serve(Serve),
     /// Copy a plain SQLite file into a store, which is created if necessary
@@ -96,7 +99,7 @@ pub(crate) enum Command {
     /// Undo transactions and keep the later ones. A followed file changes only with --apply
     #[command(after_help = examples(&["revert app.db 42", "revert app.db 40..42 --table orders --apply", "revert shop.maniac 42 --dry-run"]))]
     Revert(Revert),
-    /// Give a branch the content of another branch, a tag or an earlier version, in a new version
+    /// Commit the content of another branch, a tag or an earlier version to a branch
     #[command(after_help = examples(&["reset shop.maniac before-upgrade", "reset shop.maniac main --branch preview"]))]
     Reset(Reset),
     /// Run a schema migration while the application keeps writing
@@ -114,7 +117,7 @@ pub(crate) enum Command {
     /// Pull and push at an interval, until interrupted
     #[command(after_help = examples(&["sync shop.maniac --interval \"5 seconds\" --on-conflict theirs"]))]
     Sync(SyncArgs),
-    /// Send change events to Kafka, NATS JetStream, a file or standard output, until interrupted
+    /// Keep sending change events to Kafka, NATS JetStream, a file or standard output
     #[command(after_help = examples(&["publish shop.maniac kafka://localhost:9092", "publish app.db nats://localhost:4222 --table orders", "publish shop.maniac - --once"]))]
     Publish(Publish),
     /// Copy a store with its history to a new directory, or upload it to a bucket
@@ -126,7 +129,7 @@ pub(crate) enum Command {
     /// Restore a store or a plain SQLite file from a bucket or a backup
     #[command(after_help = examples(&["restore s3://backups/app app.db --if-missing", "restore s3://backups/shop shop.maniac --at 2026-05-01T12:00:00Z"]))]
     Restore(Restore),
-    /// Restore from the bucket, and compare the result, the file and the mirrors with the store
+    /// Compare a restore from the bucket, the file and the mirrors with the store
     #[command(after_help = examples(&["verify app.db"]))]
     Verify(Verify),
     /// Check all files of a store for corruption

@@ -26,6 +26,7 @@ mod database;
 mod executable;
 mod extensions;
 mod failure;
+mod help;
 mod link;
 mod mirror;
 mod monitoring;

@@ -150,8 +150,8 @@ def errors():
 @case
 def help_and_completions():
     """The help, the completions and the reference all have every command."""
-    listed = maniac("--help").split("Commands:\n")[1].split("\n\n")[0]
-    names = [line.split()[0] for line in listed.splitlines() if line.split()[0] != "help"]
+    listed = maniac("--help").split("Options:\n")[0]
+    names = [line.split()[0] for line in listed.splitlines() if line.startswith("  ")]
     assert len(names) == 32
     script = maniac("completions", "bash")
     page = (ROOT / "docs/reference/command.md").read_text()

@@ -109,10 +109,11 @@ fn help(words: &[&str]) -> String {
 
 /// Returns the names of the subcommands that a help lists, except `help` itself.
 fn subcommands(help: &str) -> Vec<&str> {
+    // They are the indented lines between the usage and the options, under one heading or several.
     help.lines()
-        .skip_while(|line| *line != "Commands:")
-        .skip(1)
-        .map_while(|line| line.split_whitespace().next())
+        .skip_while(|line| !(line.starts_with("Usage:") && line.ends_with("<COMMAND>")))
+        .take_while(|line| *line != "Options:")
+        .filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next())
         .filter(|name| *name != "help")
         .collect()
 }
