@@ -16,20 +16,18 @@ pub(crate) static STATUS: Function<Instance> = Function {
     name: "maniac_status",
     description: "Reports the state, lag and errors of each mirror, also of those that are only stored.",
     parameters: &[Parameter::Named("mirror", Kind::Text)],
+    // DuckDB's shell hides the middle of a wide result, and at 100 characters may show only three
+    // columns of each end. Those say how the mirror is, or are narrow to leave room for `problem`.
     columns: &[
         ("mirror", Kind::Text),
+        ("state", Kind::Text),
+        ("lag_ms", Kind::Integer),
+        ("lag_transactions", Kind::Integer),
+        ("committed_version", Kind::Integer),
+        ("applied_version", Kind::Integer),
         ("source", Kind::Text),
         ("branch", Kind::Text),
         ("target", Kind::Text),
-        ("state", Kind::Text),
-        ("committed_version", Kind::Integer),
-        ("applied_version", Kind::Integer),
-        ("lag_transactions", Kind::Integer),
-        ("lag_ms", Kind::Integer),
-        ("transactions", Kind::Integer),
-        ("batches", Kind::Integer),
-        ("rows", Kind::Integer),
-        ("transactions_per_second", Kind::Double),
         ("widened_columns", Kind::Integer),
         ("widened", Kind::Text),
         ("rounded_values", Kind::Integer),
@@ -41,7 +39,6 @@ pub(crate) static STATUS: Function<Instance> = Function {
         ("repaired_tables", Kind::Integer),
         ("reloads", Kind::Text),
         ("last_reload", Kind::Text),
-        ("errors", Kind::Integer),
         ("error_kind", Kind::Text),
         ("last_error", Kind::Text),
         ("retry_at", Kind::Timestamp),
@@ -56,6 +53,12 @@ pub(crate) static STATUS: Function<Instance> = Function {
         ("starvation", Kind::Text),
         ("last_commit_at", Kind::Timestamp),
         ("duckdb_warning", Kind::Text),
+        ("transactions_per_second", Kind::Double),
+        ("transactions", Kind::Integer),
+        ("batches", Kind::Integer),
+        ("rows", Kind::Integer),
+        ("errors", Kind::Integer),
+        ("problem", Kind::Text),
     ],
     is_long: |_, _| false,
     start: status,
@@ -113,9 +116,10 @@ fn add_warning(row: &mut MirrorRow, warning: &str) {
 }
 
 /// Returns a row's values in the order of `STATUS.columns`. Panics unless the fields of
-/// [`MirrorRow`] have the names and the types of these columns.
+/// [`MirrorRow`] have the names and the types of these columns, except for the last, `problem`.
 fn fields(row: &MirrorRow) -> Vec<Field> {
-    let values = column_values(row, STATUS.columns);
+    let mut values = column_values(row, &STATUS.columns[..STATUS.columns.len() - 1]);
+    values.push(Value::from(problem(row)));
     let mut fields = Vec::with_capacity(values.len());
     for ((column, kind), value) in STATUS.columns.iter().zip(values) {
         let field = match (value, kind) {
@@ -133,6 +137,27 @@ fn fields(row: &MirrorRow) -> Vec<Field> {
         }
     }
     fields
+}
+
+/// Sums up what currently keeps a mirror's tables or views from being up to date, if anything does.
+fn problem(row: &MirrorRow) -> Option<String> {
+    let mut problems = Vec::new();
+    // `last_error` outlasts a successful retry, so it is a problem only in this state.
+    if row.state == ReportedState::Error {
+        problems.extend(row.last_error.clone());
+    }
+    if let Some(reasons) = &row.stopped_tables {
+        problems.push(format!("a table has stopped: {reasons}"));
+    }
+    if let Some(reasons) = &row.stopped_views {
+        problems.push(format!("a view has stopped: {reasons}"));
+    }
+    problems.extend(row.back_pressure.clone());
+
+    if problems.is_empty() {
+        return None;
+    }
+    Some(problems.join("; "))
 }
 
 /// Describes a fault of DuckDB 1.5 with native tables, unless its remedy is set. See

@@ -4,8 +4,8 @@
 //!   producer --struct--> column_values --> SQL row --> JSON object --serde--> struct --> reader
 //! ```
 //!
-//! A struct has a field for each column, in the table's order. An integer is an `i64`, as in SQL,
-//! and a column that may be NULL is an `Option`. A table without a row has no struct at all.
+//! A struct has a field for each column, under the column's name. An integer is an `i64`, as in
+//! SQL, and a column that may be NULL is an `Option`. A table without a row has no struct at all.
 //! Unknown members are refused, because a renamed column would otherwise be read as NULL.
 //!
 //! Declaring and filling the tables is left to the crates that have the data, and judging the rows

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A row of `maniac_status`.
+/// A row of `maniac_status`, without the column `problem`, which only sums up some of the others.
 ///
 /// Only a running mirror has counters, so nearly every column may be NULL. Times are microseconds
 /// since the Unix epoch, like DuckDB's TIMESTAMP.
