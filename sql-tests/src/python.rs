@@ -106,6 +106,7 @@ impl Host {
             .args(["-c", &format!("{CONNECT}{script}")])
             .current_dir(self.directory.path())
             .env("PYTHONPATH", root.join(".venv/hosts").join(version))
+            .env("TZ", "UTC")
             .env("MANIAC_LOG", "off")
             .env("DIST", &self.tools.dist)
             .env("DUCKLAKE", &self.tools.ducklake)
@@ -145,6 +146,8 @@ pub fn run_case(
         .arg(workspace_root().join("sql-tests/tests").join(program))
         .arg(Tools::find().sqlite_extension())
         .arg(case)
+        // In another zone, the result of an attach may have an extra row.
+        .env("TZ", "UTC")
         .envs(environment.iter().copied())
         .env("PYTHONPATH", module_path(environment))
         .current_dir(&directory)

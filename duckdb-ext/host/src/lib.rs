@@ -29,6 +29,7 @@ mod allocation;
 mod any_value;
 mod background;
 mod caller;
+mod caller_settings;
 mod catalog_cache;
 mod chunk;
 mod columns;

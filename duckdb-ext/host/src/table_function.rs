@@ -23,6 +23,7 @@ use super::Session;
 use super::allocation::{AllocationError, assign_string};
 use super::any_value::values_of;
 use super::caller::{Context, hold_workers};
+use super::caller_settings;
 use super::exit::watch;
 use super::internals::Caller;
 use super::owned::{LogicalType, take_text};
@@ -102,6 +103,8 @@ pub struct Args {
     named: Vec<(&'static str, Field)>,
     /// The connection that bound the call, if it can be inspected.
     pub caller: Option<Caller>,
+    /// The time zone that this connection had at the bind, if DuckDB reports one.
+    pub time_zone: Option<String>,
 }
 
 impl Args {
@@ -112,8 +115,11 @@ impl Args {
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
         // SAFETY: guaranteed by the caller.
         let caller = unsafe { Caller::of(info) };
+        // SAFETY: guaranteed by the caller.
+        let time_zone = unsafe { caller_settings::time_zone(info) };
         let mut args = Args {
             caller: Some(caller),
+            time_zone,
             ..Args::default()
         };
         for parameter in parameters {

@@ -53,13 +53,17 @@ pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: V
 
 /// Adds a row without a table for overdue work that has failed or has not ended in time.
 pub(crate) fn with_overdue_warning(rows: Rows, mirror: &Mirror, error: &Error) -> Rows {
-    let warning = Field::text(warn_of_overdue_work(mirror, error));
-    let row = vec![Field::Null, Field::Null, Field::Null, warning];
+    with_warning(rows, warn_of_overdue_work(mirror, error))
+}
+
+/// Adds a row without a table, for a warning about the whole mirror.
+pub(crate) fn with_warning(rows: Rows, warning: String) -> Rows {
+    let row = vec![Field::Null, Field::Null, Field::Null, Field::text(warning)];
     Box::new(rows.chain([Ok(row)]))
 }
 
-/// Returns the text of that warning. It is also logged, since a script rarely reads the result of
-/// an attach.
+/// Returns the warning about overdue work. It is also logged, since a script rarely reads the
+/// result of an attach.
 pub(crate) fn warn_of_overdue_work(mirror: &Mirror, error: &Error) -> String {
     tracing::error!(
         mirror = mirror.name.as_str(),

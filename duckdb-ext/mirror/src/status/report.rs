@@ -111,6 +111,8 @@ pub struct Report {
     pub altered_columns: Vec<AlteredColumn>,
     /// What the readers of the tables must know, in order of the tables' names.
     pub warnings: Vec<Warning>,
+    /// One of the columns that hold timestamps without a zone, as `table.column`, if there are any.
+    pub timestamp_column: Option<String>,
     /// Increases whenever the mirror's tables or columns may have changed.
     pub(crate) table_changes: u64,
     /// The source's views.
@@ -376,8 +378,10 @@ pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let lineage = Arc::new(mapper.lineage().clone());
     let reloads = applier.state().reloads.clone();
     let warnings = warnings::collect(applier);
+    let timestamp_column = warnings::first_timestamp_column(applier);
     move |report| {
         report.warnings = warnings;
+        report.timestamp_column = timestamp_column;
         report.table_changes += 1;
         TABLE_CHANGES.fetch_add(1, Ordering::SeqCst);
         report.altered_columns = altered_columns;

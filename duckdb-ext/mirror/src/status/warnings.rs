@@ -96,6 +96,20 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     warnings
 }
 
+/// Returns the first output column that holds timestamps without a zone, as `table.column`.
+/// Whether that deserves a warning depends on the reader's time zone, which a mirror does not know.
+pub(crate) fn first_timestamp_column(applier: &Applier) -> Option<String> {
+    const TYPES: [&str; 4] = ["TIMESTAMP", "TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS"];
+    for table in applier.state().tables.iter() {
+        for (column, data_type) in table.output_columns() {
+            if TYPES.iter().any(|name| data_type == *name) {
+                return Some(format!("{}.{column}", table.name));
+            }
+        }
+    }
+    None
+}
+
 /// Returns what a reader must know about a column. Each text continues a sentence that names it.
 fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<String> {
     // A mapping may omit the column, or replace it by a value of another type.

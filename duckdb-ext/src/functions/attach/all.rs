@@ -23,6 +23,7 @@ use super::plan::{Plan, resume_options};
 use super::shared_resources::SharedResources;
 use super::start::{self, Tenancy};
 use super::stored_set::{self, ExistingSet, KnownSets};
+use super::time_zone;
 use crate::functions::{access, tenants};
 use crate::instance::Instance;
 
@@ -56,7 +57,7 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     drop(attaching);
 
     let Some(wait) = wait else {
-        return Ok(tenants::rows(&[set]));
+        return Ok(report(args, set));
     };
     // This scan also brings the replica of a bucket or a cluster up to date.
     set.scan(Scan::Current)?;
@@ -64,7 +65,14 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let warnings = tenants::finish_overdue_work(&set, wait.timeout);
     tenants::check_stopped_tables(&set).map_err(with_wait_advice)?;
     let warnings = warnings.into_iter().map(Ok);
-    Ok(Box::new(tenants::rows(&[set]).chain(warnings)))
+    Ok(Box::new(report(args, set).chain(warnings)))
+}
+
+/// Returns a row for each tenant, and one more if the caller's time zone needs a warning.
+fn report(args: &Args, set: Arc<TenantSet>) -> Rows {
+    let warning = time_zone::warning(args, &tenants::mirrors(&set));
+    let warning_row = warning.map(|warning| Ok(tenants::warning_row(&set, warning)));
+    Box::new(tenants::rows(&[set]).chain(warning_row))
 }
 
 /// Everything that is needed to start a set of tenants.

@@ -20,6 +20,7 @@ mod running;
 mod shared_resources;
 mod start;
 mod stored_set;
+mod time_zone;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -51,6 +52,7 @@ pub(crate) static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Functi
     start: |instance, args| {
         attach(
             instance,
+            args,
             Call::read(instance, args, "the source or the name of the mirror")?,
         )
     },
@@ -65,7 +67,7 @@ pub(crate) static RESYNC: Function<Instance> = Function {
     start: resync,
 };
 
-fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
+fn attach(instance: &Arc<Instance>, args: &Args, call: Call) -> Result<Rows> {
     let plan = Plan::of_call(instance, call)?;
     let wait = plan.call.wait();
     instance.shutdown.guard_files()?;
@@ -89,6 +91,9 @@ fn attach(instance: &Arc<Instance>, call: Call) -> Result<Rows> {
         overdue::begin(mirror);
     }
     let mut rows = caught_up?;
+    if let Some(warning) = time_zone::warning(args, std::slice::from_ref(mirror)) {
+        rows = loaded_tables::with_warning(rows, warning);
+    }
     let Some(wait) = wait else {
         return Ok(rows);
     };
@@ -145,6 +150,7 @@ fn resync(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     arguments.call.wait = Some(false);
     attach(
         instance,
+        args,
         Call {
             first: mirror.attachment.source.clone(),
             arguments,

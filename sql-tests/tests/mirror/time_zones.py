@@ -1,0 +1,136 @@
+"""The manual's query of the last hour, in sessions of several time zones."""
+
+import os
+import re
+
+from cases import case, run_case
+from harness import DIST, ROOT, connect, maniac
+
+ZONES = ["UTC", "Europe/Berlin", "America/New_York"]
+ORDERS_PER_HOUR = 6
+
+
+def documented_query():
+    """Returns the query of the last hour, which the guide and the reference must both show."""
+    queries = set()
+    for page in "guides/duckdb.md", "reference/types.md":
+        text = (ROOT / "docs" / page).read_text()
+        queries.add(re.search(r"SELECT date_trunc\('minute', created_at\)[^;]*", text)[0])
+    (query,) = queries
+    return query
+
+
+def create_shop():
+    """Writes eight hours of orders. None is within five minutes of the edge of an hour's window."""
+    shop = connect("shop.maniac?vfs=maniac")
+    shop.execute("CREATE TABLE orders_facts(created_at DATETIME, total_amount REAL)")
+    shop.execute("CREATE TABLE notes(written DATE, note TEXT)")
+    shop.execute("""WITH ages(n) AS (SELECT 5 UNION ALL SELECT n + 10 FROM ages WHERE n < 480)
+        INSERT INTO orders_facts SELECT datetime('now', -n || ' minutes'), 20 FROM ages""")
+    shop.close()
+
+
+def open_duckdb(machine_zone):
+    # DuckDB reads the machine's zone once, so that must precede the import.
+    os.environ["TZ"] = machine_zone
+    import duckdb
+
+    db = duckdb.connect(config={"allow_unsigned_extensions": "true"})
+    db.execute(f"LOAD '{DIST}/maniac.duckdb_extension'")
+    return db
+
+
+def warnings(session, call):
+    rows = session.execute(f"SELECT warnings FROM {call} WHERE warnings NOT NULL").fetchall()
+    return [warning for (warning,) in rows]
+
+
+def count_orders(session, query):
+    return session.execute(f"SELECT coalesce(sum(orders), 0) FROM ({query})").fetchone()[0]
+
+
+def follow_the_advice():
+    create_shop()
+    query = documented_query()
+    converted = query.replace("now()", "(now() AT TIME ZONE 'UTC')")
+    attach = "maniac_attach('shop.maniac')"
+    # The machine is in a fourth zone, so only the caller's own setting gives the right warnings.
+    db = open_duckdb("Asia/Tokyo")
+    (warning,) = warnings(db, attach)
+    assert "the offset of Asia/Tokyo" in warning, warning
+
+    unadvised = {}
+    for zone in ZONES:
+        session = db.cursor()
+        session.execute(f"SET SESSION TimeZone = '{zone}'")
+        unadvised[zone] = count_orders(session, query)
+        assert count_orders(session, converted) == ORDERS_PER_HOUR, zone
+
+        if zone != "UTC":
+            (warning,) = warnings(session, attach)
+            assert all(part in warning for part in ("orders_facts.created_at", zone, "now()"))
+            session.execute(re.match("run ([^,]*),", warning)[1])
+        assert count_orders(session, query) == ORDERS_PER_HOUR, zone
+        assert warnings(session, attach) == [], zone
+
+    assert unadvised["UTC"] == ORDERS_PER_HOUR
+    assert unadvised["Europe/Berlin"] == 0
+    assert unadvised["America/New_York"] >= 4 * ORDERS_PER_HOUR
+    db.execute("CALL maniac_detach('shop')")
+
+
+@case(duckdb="1.5.5")
+def smoke_the_advice_corrects_the_last_hour():
+    follow_the_advice()
+
+
+@case(duckdb="1.5.6")
+def the_advice_corrects_the_last_hour_in_duckdb_1_5_6():
+    follow_the_advice()
+
+
+@case(duckdb="2.0.1")
+def the_advice_corrects_the_last_hour_in_duckdb_2():
+    follow_the_advice()
+
+
+@case(duckdb="1.5.5")
+def each_attach_warns_once_and_only_of_timestamps():
+    create_shop()
+    db = open_duckdb("Europe/Berlin")
+    notes = "maniac_attach('shop.maniac', schema := 'notes', tables := ['notes'])"
+    attaches = [
+        "maniac_attach('shop.maniac', schema := 'shop', wait := false)",
+        "maniac_resync('shop')",
+        "maniac_attach_all('*.maniac', schema := 'shops')",
+    ]
+
+    assert warnings(db, notes) == []
+    for attach in attaches:
+        (warning,) = warnings(db, attach)
+        assert "SET TimeZone = 'UTC'" in warning, attach
+    assert warnings(db, "maniac_status()") == []
+
+    # A mapping decides which columns the reader gets.
+    db.execute("CALL maniac_map('shop', 'orders_facts', exclude_columns := ['created_at'])")
+    assert warnings(db, attaches[0]) == []
+
+    db.execute("SET TimeZone = 'Etc/UTC'")
+    assert warnings(db, attaches[2]) == []
+    for name in "notes", "shop", "shops":
+        db.execute(f"CALL maniac_detach('{name}')")
+
+
+@case
+def the_command_queries_in_utc():
+    create_shop()
+    query = documented_query().replace("shop.", "")
+    os.environ["MANIAC_DUCKDB"] = str(ROOT / ".venv/tools/duckdb")
+    os.environ["TZ"] = "Europe/Berlin"
+
+    printed = maniac("query", "shop.maniac", f"SELECT sum(orders) FROM ({query})", "--csv")
+
+    assert printed.splitlines()[-1] == str(ORDERS_PER_HOUR), printed
+
+
+run_case(globals())
