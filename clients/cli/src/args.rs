@@ -37,7 +37,7 @@ fn examples(lines: &[&str]) -> String {
 
 /// Mirror SQLite into DuckDB or a lake as it commits, and give it history, branches and backups
 #[derive(Parser)]
-#[command(name = "maniac", version, help_template = help::template(), after_help = AFTER_HELP)]
+#[command(name = "maniac", version, help_template = help::template::<Command>(), after_help = AFTER_HELP)]
 pub(crate) struct Args {
     /// Print results and errors as JSON
     #[arg(long, global = true)]

@@ -4,8 +4,6 @@
 
 use clap::Subcommand;
 
-use crate::args::Command;
-
 /// The headings and their commands. The main job comes first.
 const GROUPS: [(&str, &[&str]); 8] = [
     (
@@ -30,9 +28,9 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Set up a shell", &["completions"]),
 ];
 
-/// Returns the template of the main help. Panics if a group names a command that does not exist.
-pub(crate) fn template() -> String {
-    let commands = Command::augment_subcommands(clap::Command::default());
+/// Returns the template of the main help. Panics if a group names a command that `C` lacks.
+pub(crate) fn template<C: Subcommand>() -> String {
+    let commands = C::augment_subcommands(clap::Command::default());
     let header = commands.get_styles().get_header();
     let literal = commands.get_styles().get_literal();
     let name_lengths = commands

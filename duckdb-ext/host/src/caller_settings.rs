@@ -11,9 +11,8 @@ use std::ffi::CStr;
 use std::sync::LazyLock;
 
 use libduckdb_sys as ffi;
-use maniac_model::field::Field;
 
-use super::table_function::{Kind, take_value};
+use super::owned::take_text;
 
 /// The release that the bindings were generated from. DuckDB made its function table stable in the
 /// next one.
@@ -46,20 +45,22 @@ pub(super) unsafe fn time_zone(info: ffi::duckdb_bind_info) -> Option<String> {
     }
     // SAFETY: the host has these functions, and the caller guarantees `info`. We own the context's
     // handle and the value, which is null for an unknown setting. The scope is optional.
-    let setting = unsafe {
+    unsafe {
         let mut context = std::ptr::null_mut();
         ffi::duckdb_table_function_get_client_context(info, &mut context);
-        let value = ffi::duckdb_client_context_get_config_option(
+        let mut value = ffi::duckdb_client_context_get_config_option(
             context,
             c"TimeZone".as_ptr(),
             std::ptr::null_mut(),
         );
         ffi::duckdb_destroy_client_context(&mut context);
-        take_value(value, Kind::Text)
-    };
-    match setting {
-        Field::Text(zone) => Some(zone),
-        _ => None,
+        let zone = if value.is_null() || ffi::duckdb_is_null_value(value) {
+            None
+        } else {
+            take_text(ffi::duckdb_get_varchar(value))
+        };
+        ffi::duckdb_destroy_value(&mut value);
+        zone
     }
 }
 

@@ -498,7 +498,7 @@ unsafe fn put(vector: ffi::duckdb_vector, row: usize, kind: Kind, field: &Field)
 ///
 /// # Safety
 /// `value` is null or a value that the caller owns.
-pub(super) unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Field {
+unsafe fn take_value(mut value: ffi::duckdb_value, kind: Kind) -> Field {
     if value.is_null() {
         return Field::Null;
     }
