@@ -300,7 +300,7 @@ if [ $level -ge 5 ]; then
     component gitea "Gitea, another such application; needs micromamba"
     component old_sqlite "SQLite $OLD_SQLITE_VERSION, which computes differently; needs micromamba"
     component actionlint "actionlint, which checks the workflows; needs micromamba"
-    component pytest "pytest and pytest-xdist"
+    component pytest "pytest, pytest-django and pytest-xdist"
     component dbt "dbt and dbt-duckdb"
     component node "Node, better-sqlite3 and DuckDB for Node"
     component runtimes "Bun and Deno"

@@ -141,7 +141,8 @@ class Wheel(Environment):
         log = self.sh("maniac log shop.maniac")
         hosts = f"{HOSTS / 'pytest'}:{HOSTS / 'orms'}"
         for options in "", "-n 2":
-            self.assertIn("4 passed", self.sh(f"python -m pytest {options}", PYTHONPATH=hosts))
+            command = f"DJANGO_SETTINGS_MODULE=settings python -m pytest {options}"
+            self.assertIn("4 passed", self.sh(command, PYTHONPATH=hosts))
         self.assertEqual(self.sh("maniac log shop.maniac"), log)
         for program, shown in examples(page, "python run"):
             self.assertEqual(self.python(program), shown)

@@ -375,6 +375,12 @@ fn smoke_mappings() {
     assert_eq!(run("docs/guides/mappings.md"), 5);
 }
 
+/// `tools/tests/test_packages.py` runs the page's Python, which needs the wheel.
+#[test]
+fn smoke_temporary_branches() {
+    assert_eq!(run("docs/guides/temporary-branches.md"), 0);
+}
+
 #[test]
 fn smoke_branches() {
     assert_eq!(run("docs/guides/branches.md"), 3);
