@@ -9,6 +9,7 @@ use std::sync::Arc;
 use maniac_base::{BranchId, Version};
 use maniac_connection::Process;
 use maniac_router::Router;
+use maniac_sql::ident;
 use maniac_sqlite_host::{Branch, Connection, HostError, Vfs};
 use maniac_store::Snapshot;
 use rusqlite::ffi;
@@ -44,14 +45,32 @@ pub(crate) fn schema_of(db: &Connection) -> VfsResult<String> {
         return Ok("main".into());
     }
     check_not_temporary(db)?;
-    let mut query = db.prepare("SELECT name FROM main.pragma_database_list")?;
-    let names: Vec<String> = query
-        .query_map((), |row| row.get(0))?
-        .collect::<Result<_, _>>()?;
-    names
+    schemas(db)?
         .into_iter()
         .find(|name| is_store(name))
         .ok_or_else(no_store)
+}
+
+fn schemas(db: &Connection) -> VfsResult<Vec<String>> {
+    let mut query = db.prepare("SELECT name FROM main.pragma_database_list")?;
+    let names = query.query_map((), |row| row.get(0))?;
+    Ok(names.collect::<Result<_, _>>()?)
+}
+
+/// Fails if the connection has attached a temporary branch that it is about to end. SQLite locks
+/// all attached databases for `BEGIN IMMEDIATE`, which would fail from then on.
+pub(crate) fn check_not_attached(db: &Connection, temporary: &str) -> VfsResult<()> {
+    for schema in schemas(db)? {
+        // SAFETY: the file is null or open, and a `Connection` is not shared between threads.
+        let attached = unsafe { temporary_branch_of(file_of(db, &schema)) };
+        if attached.as_deref() == Some(temporary) {
+            return Err(VfsError::input(format!(
+                "this connection has attached the temporary branch, which would end: first run DETACH {}",
+                ident(&schema)
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the name of the temporary branch that is the connection's `main`, if it is one.

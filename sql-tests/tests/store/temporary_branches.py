@@ -97,7 +97,7 @@ def smoke_commits_stay_out_of_the_store():
     assert not removed_files()
     fails_with(db, "COMMIT", "the connection that created it was closed")
     fails_with(db, "SELECT * FROM t", "has ended")
-    fails_to_open(name, "is a temporary branch that has ended")
+    fails_to_open(name, "until the creating connection is closed")
 
 
 @case
@@ -171,9 +171,10 @@ def smoke_no_function_changes_the_store():
         fails(lambda statement=statement: rows(db, statement), "is on a temporary branch")
     assert stored_files() == before
     fails(lambda: call(owner, "merge", name), "keep it first")
+    fails(lambda: rows(owner, "SELECT * FROM maniac_diff('main', ?)", name), "keep it first")
     assert "keep it first" in maniac("sql", "s.maniac", "--branch", name, "SELECT 1", code=4)
     shop("another")
-    fails_to_open(name, "cannot be used here", store="another")
+    fails_to_open(name, "another.maniac has no temporary branch", store="another")
 
 
 @case
@@ -188,8 +189,12 @@ def smoke_a_kept_branch_can_be_compared_mirrored_and_merged():
     fails(lambda: call(owner, "branch_keep", name, "main"), "exists already")
     fails(lambda: call(owner, "branch_keep", "main", name), "is not a temporary branch")
     db.execute("BEGIN IMMEDIATE")
+    owner.execute("PRAGMA busy_timeout = 10")
     fails(lambda: call(owner, "branch_keep", name, "kept"), "another connection is writing")
     db.execute("ROLLBACK")
+    owner.execute("ATTACH ? AS review", [f"file:s.maniac?vfs=maniac&branch={name}"])
+    fails(lambda: call(owner, "branch_keep", name, "kept"), 'DETACH "review"')
+    owner.execute('DETACH "review"')
 
     expected = dump(db)
     call(owner, "branch_keep", name, "kept")

@@ -7,7 +7,7 @@ use maniac_store::{
 };
 
 use super::call::Call;
-use crate::connection::{temporary_name, with_session};
+use crate::connection::{check_not_attached, temporary_name, with_session};
 use crate::errors::{VfsError, VfsResult};
 use crate::vfs::{Database, PROCESS};
 
@@ -100,6 +100,7 @@ pub(crate) fn branch_drop(call: &Call<'_>) -> VfsResult<String> {
     let name: String = call.get(0)?;
     let store = call.store()?;
     if name.starts_with(TEMPORARY_PREFIX) {
+        check_not_attached(call.db, &name)?;
         TemporaryBranch::find(&store, &name)?.end(Ending::Dropped);
     } else {
         call.check_writable()?;
@@ -159,6 +160,7 @@ pub(crate) fn branch_keep(call: &Call<'_>) -> VfsResult<i64> {
         )));
     }
     check_not_reserved(&name)?;
+    check_not_attached(call.db, &temporary)?;
     let temporary = TemporaryBranch::find(&call.store()?, &temporary)?;
     let timeout = call.db.busy_timeout_setting()?;
     let head = maniac_connection::keep_temporary(&PROCESS, &temporary, &name, timeout)?;

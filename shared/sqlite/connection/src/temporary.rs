@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_base::{BranchId, Kind, PageSource, Version};
-use maniac_store::{Ending, Snapshot, TemporaryBranch, TemporaryView};
+use maniac_store::{Ending, Snapshot, StoreError, TemporaryBranch, TemporaryView};
 
 use crate::committer::StoreCommitter;
 use crate::database::{Database, Target};
@@ -165,10 +165,10 @@ impl TemporaryDatabase {
 
 /// Turns a temporary branch into the ordinary branch `name`, which forks from its base and has all
 /// its changes in one transaction. Returns the head of that branch. `timeout` limits the wait for
-/// its write lock, which a node must request from its cluster.
+/// the write lock of each of the two.
 ///
 /// # Errors
-/// `Busy` while a transaction writes to the temporary branch, and the errors of
+/// `Busy` if a transaction keeps writing to the temporary branch, and the errors of
 /// [`maniac_store::Refs::create_branch_from_base`] and of a commit. After an error, the temporary
 /// branch is as before.
 pub fn keep_temporary(
@@ -179,8 +179,7 @@ pub fn keep_temporary(
 ) -> Result<Version, ConnectionError> {
     // Exclude other writers, whose commits would be lost with the temporary branch.
     let mut view = TemporaryView::open(temporary.clone())?;
-    view.begin()?;
-    view.start_writing()?;
+    wait_for_write_lock(&mut view, timeout)?;
     let content = view.with_pages(|pages| pages.clone().finish())?;
 
     let refs = temporary.store().refs();
@@ -200,6 +199,22 @@ pub fn keep_temporary(
             }
             Err(error)
         }
+    }
+}
+
+fn wait_for_write_lock(view: &mut TemporaryView, timeout: Duration) -> Result<(), StoreError> {
+    const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+    let mut time_left = timeout;
+    loop {
+        view.begin()?;
+        match view.start_writing() {
+            // A commit came between the two calls, so its writer may have finished.
+            Err(StoreError::TemporaryBranchStale { .. }) => continue,
+            Err(StoreError::Busy { .. }) if !time_left.is_zero() => (),
+            outcome => return outcome,
+        }
+        view.branch().store().disk().sleep(RETRY_INTERVAL);
+        time_left = time_left.saturating_sub(RETRY_INTERVAL);
     }
 }
 

@@ -20,9 +20,8 @@ use crate::index::{BranchState, Index};
 use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::retention::Retention;
-use crate::temporary::TEMPORARY_PREFIX;
 use crate::time_search::TimeSearch;
-use crate::version_ref::{VersionRef, time_text};
+use crate::version_ref::{TEMPORARY_PREFIX, VersionRef, time_text};
 
 /// An error message names at most this many branches.
 const MAX_LISTED_BRANCHES: usize = 50;

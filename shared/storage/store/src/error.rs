@@ -44,9 +44,9 @@ pub enum StoreError {
     BranchDropped { path: PathBuf, name: String },
     /// The name is that of a temporary branch, which does not exist or cannot be used here.
     #[error(
-        "\"{name}\" is a temporary branch that has ended, or cannot be used here. It exists only for SQLite's connections \
-         to {path} in the process that created it, until the creating connection closes. To compare, merge or mirror it, \
-         keep it first with maniac_branch_keep"
+        "{path} has no temporary branch \"{name}\" that can be used here. Such a branch exists only for SQLite's connections \
+         to its own store in the process that created it, until the creating connection is closed. To compare, merge or \
+         mirror it, keep it first with maniac_branch_keep"
     )]
     NoTemporaryBranch { path: PathBuf, name: String },
     /// The temporary branch has ended while a connection had it open.

@@ -148,9 +148,9 @@ pub use spill::SpillFile;
 pub use staging::check_staging;
 pub use status::{HistoryStatus, Status};
 pub use store::{Acknowledged, Cluster, Lease, OnWritten, Store};
-pub use temporary::{Ending, TEMPORARY_PREFIX, TemporaryBranch, TemporaryOwner, TemporaryView};
+pub use temporary::{Ending, TemporaryBranch, TemporaryOwner, TemporaryView};
 pub use time_search::TimeSearch;
 pub use upload_state::{
     DivergedCount, PossibleLoss, Remote, RemoteSetting, UploadProgress, UploadRecord, UploadState,
 };
-pub use version_ref::{VersionRef, time_text};
+pub use version_ref::{TEMPORARY_PREFIX, VersionRef, time_text};

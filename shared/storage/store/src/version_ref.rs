@@ -60,6 +60,10 @@ fn parse_time(text: &str) -> Option<i64> {
     Some(zoned.timestamp().as_millisecond())
 }
 
+/// Starts the name of every temporary branch. No other branch can have such a name, because it
+/// begins with the [`RESERVED_PREFIX`](crate::RESERVED_PREFIX).
+pub const TEMPORARY_PREFIX: &str = "maniac/temporary-";
+
 /// Validates the name of a new branch or tag, and returns the reason if it is invalid.
 pub(crate) fn check_new_name(name: &str) -> Result<(), &'static str> {
     check_name(name)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use maniac_base::{BranchId, Version};
 use maniac_sql::Name;
-use maniac_store::{RESERVED_PREFIX, Snapshot, Store, VersionRef};
+use maniac_store::{RESERVED_PREFIX, Snapshot, Store, TEMPORARY_PREFIX, VersionRef};
 
 use super::{Field, Relation, Row, Rows, Type};
 use crate::row_probe::RowProbe;
@@ -56,6 +56,10 @@ impl Point {
     /// `AmbiguousPoint` if the text also names a tag, or reads as a version or a time. An earlier
     /// release accepted such names for branches.
     pub fn named_branch(store: &Arc<Store>, text: &str) -> Result<Option<BranchId>, HistoryError> {
+        // The store's own lookup explains why a temporary branch cannot be used.
+        if text.starts_with(TEMPORARY_PREFIX) {
+            return Ok(Some(store.refs().branch(text)?.id));
+        }
         let branches = store.refs().all_branches()?;
         let Some(named) = branches.iter().find(|branch| branch.name == text) else {
             return Ok(None);

@@ -1,9 +1,9 @@
 //! Creates, finds and ends [`TemporaryBranch`]es. See docs/design/temporary-branches.md.
 
+mod ending;
 mod view;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, Weak};
 
 use maniac_base::{BranchId, Version};
@@ -15,12 +15,10 @@ use crate::erasure_marker::ErasureMarker;
 use crate::error::StoreError;
 use crate::snapshot::{Draft, Snapshot};
 use crate::store::Store;
+use crate::version_ref::TEMPORARY_PREFIX;
 
+pub use ending::Ending;
 pub use view::TemporaryView;
-
-/// Starts the name of every temporary branch. No other branch can have such a name, because it
-/// begins with the [`RESERVED_PREFIX`](crate::RESERVED_PREFIX).
-pub const TEMPORARY_PREFIX: &str = "maniac/temporary-";
 
 /// The temporary branches of this process that have an owner, by name.
 static BRANCHES: ProcessLocal<Mutex<BTreeMap<String, Arc<TemporaryBranch>>>> =
@@ -48,23 +46,6 @@ struct Live {
     has_writer: bool,
     /// The pages of each view. The end of the branch takes them, so that its files are closed.
     views: Vec<Weak<Mutex<Option<Draft>>>>,
-}
-
-/// The reason why a temporary branch has ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// Its [`TemporaryOwner`] is gone.
-    OwnerClosed,
-    /// A caller has dropped it by its name.
-    Dropped,
-    /// It has become the ordinary branch of this name.
-    Kept(String),
-    /// It kept erased data readable.
-    Erased,
-    /// It held disk space while less than `min_free` was left.
-    LowSpace,
-    /// Its store is no longer at its path.
-    StoreGone,
 }
 
 /// Keeps a temporary branch alive until it is dropped.
@@ -225,18 +206,5 @@ impl Drop for TemporaryOwner {
     fn drop(&mut self) {
         BRANCHES.lock().remove(&self.0.name);
         self.0.end(Ending::OwnerClosed);
-    }
-}
-
-impl fmt::Display for Ending {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Ending::OwnerClosed => f.write_str("the connection that created it was closed"),
-            Ending::Dropped => f.write_str("it was dropped"),
-            Ending::Kept(name) => write!(f, "it was kept as the branch \"{name}\""),
-            Ending::Erased => f.write_str("the store's history was erased"),
-            Ending::LowSpace => f.write_str("the store's disk had less than its min_free"),
-            Ending::StoreGone => f.write_str("its store was deleted, moved or replaced"),
-        }
     }
 }
