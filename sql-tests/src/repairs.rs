@@ -23,8 +23,20 @@ pub(crate) fn take_from(log: &Path) -> BTreeSet<String> {
 /// the form `database.schema.table`.
 #[track_caller]
 pub fn assert_repaired(names: &[&str]) {
-    let log = std::env::var_os(REPAIR_LOG).expect("Cargo runs tests in tools/forbid_repairs.sh");
-    let repaired = take_from(&PathBuf::from(log));
+    let repaired = take();
     let expected: BTreeSet<String> = names.iter().map(ToString::to_string).collect();
     assert_eq!(repaired, expected, "the repaired tables");
+}
+
+/// Like [`assert_repaired`], for a random input that causes some of these repairs or none.
+#[track_caller]
+pub fn allow_repairs(names: &[&str]) {
+    let mut unexpected = take();
+    unexpected.retain(|name| !names.contains(&name.as_str()));
+    assert!(unexpected.is_empty(), "also repaired: {unexpected:?}");
+}
+
+fn take() -> BTreeSet<String> {
+    let log = std::env::var_os(REPAIR_LOG).expect("Cargo runs tests in tools/forbid_repairs.sh");
+    take_from(&PathBuf::from(log))
 }

@@ -167,14 +167,13 @@ impl Mapping {
     }
 
     fn chooses(&self, column: &Column) -> bool {
-        let is_in = |names: &[String]| {
-            names.iter().any(|name| match name.strip_suffix('*') {
-                Some(start) => column.name.starts_with(start),
-                None => column.name == *name,
-            })
-        };
-        column.in_key
-            || ((self.columns.is_empty() || is_in(&self.columns)) && !is_in(&self.exclude))
+        let is_listed = self.columns.is_empty() || is_in(column, &self.columns);
+        column.in_key || (is_listed && !is_in(column, &self.exclude))
+    }
+
+    /// Returns true if the mapping excludes the column, or replaces it by an expression.
+    pub fn conceals(&self, column: &Column) -> bool {
+        is_in(column, &self.exclude) || self.computed.iter().any(|(name, _)| *name == column.name)
     }
 
     /// What the table is called in the mirror.
@@ -420,13 +419,31 @@ impl Mapping {
             .map(|fails| format!("(SELECT count(*) FROM {rows} WHERE {fails})"))
             .chain(["0".to_string()])
             .collect();
+        // An added column follows the computed ones if it is younger than the mapping, so only the
+        // other columns have a known order.
+        let layout = |query: &str| {
+            format!(
+                "(SELECT (count(*), list(column_name) FILTER (column_name NOT LIKE 'more%')) FROM (DESCRIBE {query}))"
+            )
+        };
+        let actual_layout = layout(&format!("FROM {there}"));
+        let expected_layout = layout(&expected);
         Some(format!(
-            "SELECT (SELECT count(*) FROM (FROM {there} EXCEPT ALL {expected})), \
+            "SELECT ({actual_layout} IS DISTINCT FROM {expected_layout})::INTEGER, \
+             (SELECT count(*) FROM (SELECT {names} FROM {there} EXCEPT ALL {expected})), \
              (SELECT count(*) FROM ({expected} EXCEPT ALL SELECT {names} FROM {there})), \
              ({rejects}) - ({})",
             failures.join(" + ")
         ))
     }
+}
+
+/// Returns true if one of the names, which may end with `*`, selects the column.
+fn is_in(column: &Column, names: &[String]) -> bool {
+    names.iter().any(|name| match name.strip_suffix('*') {
+        Some(start) => column.name.starts_with(start),
+        None => column.name == *name,
+    })
 }
 
 /// Returns the columns that a table has in SQLite, as a mirror's user sees them.

@@ -5,6 +5,7 @@
 //! commits each has.
 
 use maniac_sql_tests::dice::Dice;
+use maniac_sql_tests::repairs::allow_repairs;
 use maniac_sql_tests::{Expect, Kind, Session, Tools, number};
 
 /// The key of `clashing` has no type, so that 1 and '1' are equal in the mirror.
@@ -124,6 +125,13 @@ fn run(seed: u64, steps: u64) {
         let batches = batch_count(&mut duckdb).parse::<u64>().unwrap() - before;
         // Clashing keys and mismatches split a batch, and reload their table.
         assert!(round >= 2 || batches <= 2, "{batches} batches");
+        if round == 2 {
+            allow_repairs(&[
+                "memory.single.clashing",
+                "memory.batched.clashing",
+                "lake.laked.clashing",
+            ]);
+        }
         let faults = if round >= 2 {
             "errors"
         } else {

@@ -133,8 +133,8 @@ impl Case {
         }
     }
 
-    /// Waits for the head. The wait must fail exactly if one of the mappings no longer fits.
-    fn wait(&mut self, mirror: usize) {
+    /// Returns true if one of a mirror's mappings no longer fits.
+    fn has_stopped_table(&mut self, mirror: usize) -> bool {
         let mut has_stopped_table = false;
         for table in TABLES {
             let columns = self.columns_at(table, i64::MAX);
@@ -142,9 +142,13 @@ impl Case {
                 has_stopped_table |= !mapping.fits(&columns);
             }
         }
+        has_stopped_table
+    }
 
+    /// Waits for the head. The wait must fail exactly if a table has stopped.
+    fn wait(&mut self, mirror: usize) {
         let call = format!("CALL maniac_wait('{}')", MIRRORS[mirror].0);
-        if has_stopped_table {
+        if self.has_stopped_table(mirror) {
             let error = self.duckdb.run(&call).unwrap_err().to_string();
             assert!(error.contains("a table has stopped"), "{error}");
         } else {
@@ -157,7 +161,11 @@ impl Case {
     }
 
     fn attach_all(&mut self) {
-        for attach in self.attach.clone() {
+        for (mirror, mut attach) in self.attach.clone().into_iter().enumerate() {
+            // An attach that waits fails for a stopped table, and advises this option.
+            if self.has_stopped_table(mirror) {
+                attach.insert_str(attach.len() - ")".len(), ", wait := false");
+            }
             self.duck(&attach);
         }
     }
@@ -215,8 +223,13 @@ impl Case {
         let column = self.dice.pick(&columns).clone();
         let name = quote(&column.name);
         let number = self.alterations.len();
+        // A table that loses a concealed column withholds its new ones, which the model lacks.
+        let is_concealed = (0..MIRRORS.len())
+            .filter_map(|mirror| self.mappings.get(&(table, mirror)))
+            .any(|(mapping, _)| mapping.conceals(&column));
         let statement = match (self.dice.below(4), column.name.strip_suffix("_was")) {
             (0, _) => format!("ALTER TABLE {table} ADD COLUMN more_{number} INTEGER DEFAULT 3"),
+            _ if is_concealed => return,
             (1, _) if !column.in_key && columns.len() > 3 => {
                 format!("ALTER TABLE {table} DROP COLUMN {name}")
             }

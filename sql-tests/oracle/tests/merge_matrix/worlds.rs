@@ -100,6 +100,13 @@ pub fn autoincrement_table() -> World {
             ..PLAIN
         },
     );
+    // An UPDATE of a key leaves SQLite's counter behind, whereas a merge inserts the row, which
+    // raises it. Both give the same next id, but the two directions must be equal here.
+    for change in &mut world.changes {
+        if ["update key", "update to one key"].contains(&&*change.name) {
+            change.sql += "; UPDATE sqlite_sequence SET seq = max(seq, (SELECT max(id) FROM t))";
+        }
+    }
     let gone = "INSERT INTO t(id, a) VALUES ({n}00, 'gone'); DELETE FROM t WHERE a = 'gone'";
     world.changes.push(change("use a key up", gone));
     world.changes.push(change(
