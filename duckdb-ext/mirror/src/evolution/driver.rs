@@ -3,6 +3,7 @@
 //! A rollback treats the old table that is kept as the shadow, and swaps again.
 //! `Evolution::exchanged` is set once the first swap has happened.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
@@ -45,6 +46,9 @@ pub struct EvolutionStatus {
 pub struct Evolver {
     shadow: Option<Shadow>,
     failures: u32,
+    /// The numbers of the rollbacks whose kept table still has the version of its swap. Steps
+    /// advance that table without storing its version, so an earlier process's is filled again.
+    unstarted_rollbacks: BTreeSet<u64>,
     /// The background query that verifies the rows of a view's shadow.
     view_check: Option<PendingValue>,
 }
@@ -173,7 +177,9 @@ impl Evolver {
                     stage: Stage::Building,
                     ..evolution
                 };
-                self.commit(applier, &rollback, &|_| Ok(()))
+                self.commit(applier, &rollback, &|_| Ok(()))?;
+                self.unstarted_rollbacks.insert(rollback.number);
+                Ok(())
             }
             _ => Err(Error::input(format!(
                 "no old form of {table} is kept: give it that form with maniac_evolve"
@@ -313,8 +319,10 @@ impl Evolver {
             .filter(|shadow| shadow.table.name == evolution.shadow_name())
         {
             Some(shadow) => shadow,
-            // After a failure, the kept table is not trusted, and is filled again.
-            None => begin_shadow(&applier.context(), evolution, self.failures == 0)?,
+            None => {
+                let reuses_old = self.unstarted_rollbacks.remove(&evolution.number);
+                begin_shadow(&applier.context(), evolution, reuses_old)?
+            }
         };
 
         let input = shadow.prepare_step()?;
