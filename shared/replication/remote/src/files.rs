@@ -12,6 +12,8 @@ use crate::error::{RemoteError, io};
 
 /// The number of bytes that `checksum_of` reads at a time.
 const READ_BYTES: usize = 1 << 20;
+/// The number of attempts to remove a directory in which another process creates files.
+const MAX_REMOVALS: usize = 100;
 
 /// Returns the disk that the crate's entry points use. Simulations pass their own.
 pub(crate) fn host_disk() -> Arc<dyn Disk> {
@@ -38,8 +40,15 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
     ignore_missing(disk.remove(path)).map_err(io(path, "remove"))
 }
 
-/// Removes a directory and its contents if it exists.
+/// Removes a directory and its contents if it exists. A process that has a cached store open may
+/// create files in it meanwhile, so the removal is repeated until it finds none.
 pub(crate) fn remove_directory(disk: &dyn Disk, path: &Path) -> Result<(), RemoteError> {
+    for _ in 1..MAX_REMOVALS {
+        match ignore_missing(disk.remove_directory(path)) {
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => (),
+            removed => return removed.map_err(io(path, "remove")),
+        }
+    }
     ignore_missing(disk.remove_directory(path)).map_err(io(path, "remove"))
 }
 
@@ -85,4 +94,28 @@ pub(crate) fn checksum_of<E>(
         sum.with(slice);
     }
     Ok(sum.value())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_removed_while_files_are_created_in_it() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("cache");
+        for _ in 0..50 {
+            create_directories(&Os, &path).unwrap();
+            std::thread::scope(|scope| {
+                // Each file can defeat at most one attempt, so the last attempt must succeed.
+                scope.spawn(|| {
+                    let create = |n: usize| Os.open(&path.join(n.to_string()), Open::Replace);
+                    (1..MAX_REMOVALS).all(|n| create(n).is_ok())
+                });
+                while list(&Os, &path).unwrap().is_empty() {}
+                remove_directory(&Os, &path).unwrap();
+            });
+            assert!(Os.stat(&path).is_err());
+        }
+    }
 }
