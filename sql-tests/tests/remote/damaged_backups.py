@@ -155,6 +155,10 @@ def trial(name):
 
     # The next start repairs the backup, or refuses and names a remedy that works.
     refusal = start(disk)
+    if "move that store away" in refusal.stderr:
+        # Without its file SOURCE, the store looks like one to which the application has moved.
+        (disk.path / STORE).rename(disk.path / "old.maniac")
+        refusal = start(disk)
     if refusal.returncode:
         if "maniac follow --replace" in refusal.stderr:
             remedy = attempt(disk, "follow", "app.db", "--replace", "--once")

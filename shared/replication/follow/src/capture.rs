@@ -78,7 +78,7 @@ fn check_in_place(store: &Store) -> Result<(), FollowError> {
 fn not_followed(store: &Store, file: &Path) -> FollowError {
     let reason = format!(
         "{} has data, and follows no file. If the application has moved to that store, name the store \
-         instead of the file. Otherwise choose another store",
+         instead of the file. Otherwise move that store away, or choose another one",
         store.path().display()
     );
     FollowError::refused(file, reason)
