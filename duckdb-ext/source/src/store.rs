@@ -13,6 +13,7 @@ use maniac_cluster::{ClusterUrl, ReplicaStart, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
 use maniac_follow::FileCapture;
+use maniac_follow::default_store;
 use maniac_history::relations;
 use maniac_history::{Bookmark, HistoryError, Stream};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
@@ -449,13 +450,20 @@ fn not_opened(error: StoreError) -> Error {
                 Ok(dir) if !path.is_absolute() => format!(" in {}", dir.display()),
                 _ => String::new(),
             };
+            // Do not advise creating a store there: the path may be that of an application's file.
+            let beside = default_store(&path);
+            let advice = if Store::is_at(&beside) {
+                format!(
+                    "its store {} exists, so put the file back",
+                    beside.display()
+                )
+            } else {
+                "check the path".to_owned()
+            };
             Error::with_kind(
                 Kind::NotFound,
                 format!(
-                    "there is no store at {}{}: check the path. A store is made by opening it in SQLite: \
-                 .open 'file:{}?vfs=maniac'",
-                    path.display(),
-                    here,
+                    "there is no store or SQLite file at {}{here}: {advice}",
                     path.display()
                 ),
             )
