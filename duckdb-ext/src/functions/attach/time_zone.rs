@@ -36,8 +36,8 @@ pub(super) fn warning(args: &Args, mirrors: &[Arc<Mirror>]) -> Option<String> {
         .find_map(|mirror| mirror.report().timestamp_column)?;
     // DuckDB's shell may show only the beginning of a long text, so the remedy comes first.
     Some(format!(
-        "run SET TimeZone = 'UTC', or comparisons with now() are off by the offset of {zone}. \
-         SQLite's times are usually in UTC, but timestamps such as {column} have no zone, so this \
-         session reads them as local times"
+        "run SET TimeZone = 'UTC', unless the application writes local times. Timestamps such as \
+         {column} have no zone, so this session reads them as local times. If they are in UTC, as \
+         SQLite's own are, comparisons with now() are off by the offset of {zone}"
     ))
 }
