@@ -12,8 +12,7 @@ use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
 use maniac_cluster::{ClusterUrl, ReplicaStart, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;
-use maniac_follow::FileCapture;
-use maniac_follow::default_store;
+use maniac_follow::{FileCapture, default_store};
 use maniac_history::relations;
 use maniac_history::{Bookmark, HistoryError, Stream};
 use maniac_store::{KeyChoice, LogError, Snapshot, Store, StoreError};
@@ -454,7 +453,7 @@ fn not_opened(error: StoreError) -> Error {
             let beside = default_store(&path);
             let advice = if Store::is_at(&beside) {
                 format!(
-                    "its store {} exists, so put the file back",
+                    "put the file back, or name its store {} if the application has moved there",
                     beside.display()
                 )
             } else {
