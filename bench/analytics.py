@@ -108,6 +108,11 @@ def report_controls(in_sqlite):
             duck.execute(f"USE {database}")
             report_tables(duck, control, in_sqlite)
 
+        # A mirror deletes these statistics. DuckLake caches them, so the lake is attached again.
+        duck.execute("""DELETE FROM __ducklake_metadata_lake.main.ducklake_table_column_stats;
+            USE control; DETACH lake; ATTACH 'ducklake:control.ducklake' AS lake; USE lake""")
+        report_tables(duck, "plain DuckLake without statistics", in_sqlite)
+
 
 def report_queries(duck):
     with contextlib.closing(sqlite3.connect("shop.db")) as plain:
@@ -118,6 +123,7 @@ def report_queries(duck):
 
 The tables have {FACTS:,} facts and {CUSTOMERS:,} customers, and nothing writes to them. SQLite reads a
 cached plain file. Plain DuckDB and plain DuckLake have copies of it from `CREATE TABLE AS`, without Maniac.
+The plain lake is measured again without its table-wide column statistics, which a mirror's lake lacks.
 Times are medians of {SQLITE_RUNS} runs in SQLite and of {DUCKDB_RUNS} in DuckDB, and the results agree.
 
 | tables | query | SQLite, ms | DuckDB, ms | speed |\n|---|---|--:|--:|--:|""")
