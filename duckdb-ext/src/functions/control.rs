@@ -14,6 +14,7 @@ use maniac_model::error::{Error, Result};
 
 use super::progress::ProgressLine;
 use super::tenants;
+use super::time_zone::version_argument;
 use super::wait_options::{DEFAULT_TIMEOUT, WaitOptions};
 use crate::instance::Instance;
 
@@ -181,7 +182,7 @@ fn wait(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         timeout,
         allows_stale: args.flag("allow_stale"),
     };
-    let at = args.text("version");
+    let at = version_argument(args, "version")?;
     if let Some(set) = tenant_set(instance, args) {
         if at.is_some() {
             return Err(Error::input(

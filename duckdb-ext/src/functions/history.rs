@@ -16,6 +16,7 @@ use maniac_source::{LocalSource, StoreRelation};
 use maniac_store::Store;
 
 use super::store_args::StoreArgs;
+use super::time_zone::version_argument;
 use crate::instance::Instance;
 
 const STORE: Parameter = Parameter::Positional("store", Kind::Text);
@@ -47,8 +48,8 @@ pub(crate) static CHANGES: Function<Instance> = relation_function!(
     &[STORE, FROM_VERSION, TO_VERSION, BRANCH, KEYFILE],
     |instance, args| {
         let of = ChangesOf {
-            from: args.text("from_version").map(Point::Text),
-            to: args.text("to_version").map(Point::Text),
+            from: version_argument(args, "from_version")?.map(Point::Text),
+            to: version_argument(args, "to_version")?.map(Point::Text),
             ..ChangesOf::default()
         };
         read(instance, args, |store, branch| {
@@ -77,8 +78,8 @@ pub(crate) static EVENTS: Function<Instance> = relation_function!(
         let location = StoreArgs::resolve(instance, args)?.location;
         let is_remote = maniac_base::SourceKind::of(&location).is_remote();
         let of = EventsOf {
-            from: args.text("from_version").map(Point::Text),
-            to: args.text("to_version").map(Point::Text),
+            from: version_argument(args, "from_version")?.map(Point::Text),
+            to: version_argument(args, "to_version")?.map(Point::Text),
             name: args.text("name"),
             url: is_remote.then_some(location),
             tables: args.text("tables"),
@@ -105,12 +106,12 @@ pub(crate) static DIFF: Function<Instance> = relation_function!(
         KEYFILE
     ],
     |instance, args| {
-        let Some(from) = args.text("from_version").map(Point::Text) else {
+        let Some(from) = version_argument(args, "from_version")?.map(Point::Text) else {
             return Err(Error::input(
                 "from_version is required: give a branch, version, time or tag",
             ));
         };
-        let to = args.text("to_version").map(Point::Text);
+        let to = version_argument(args, "to_version")?.map(Point::Text);
         let table = args.text("table_name").map(Name::from);
         read(instance, args, |store, branch| {
             let to = match to {

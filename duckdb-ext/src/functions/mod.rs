@@ -29,6 +29,7 @@ mod stored_status;
 mod tenants;
 mod tiers;
 mod time_travel;
+mod time_zone;
 mod transaction;
 mod verify;
 mod views;

@@ -11,6 +11,7 @@ use maniac_model::sql::Name;
 
 use super::fill::{Destination, Filler};
 use super::store_args::StoreArgs;
+use super::time_zone::version_argument;
 use crate::instance::Instance;
 
 pub(crate) static SCAN: ScanFunction<Instance> = ScanFunction {
@@ -44,7 +45,7 @@ fn scan(instance: &Arc<Instance>, args: &Args) -> Result<ScanPlan> {
     let source = maniac_source::open(&location, &branch, keyfile.as_deref(), None)?;
     // Keep the store open for the next query, because reopening it must rebuild its page index.
     instance.keep_open(&source);
-    let at = match args.text("at") {
+    let at = match version_argument(args, "at")? {
         Some(version_ref) => Some(source.resolve(&version_ref)?),
         None => None,
     };

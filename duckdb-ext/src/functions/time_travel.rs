@@ -12,6 +12,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 use maniac_sink::{history, own_snapshot_filter};
 
+use super::time_zone::version_argument;
 use crate::instance::Instance;
 
 pub(crate) static QUERY_AT: QueryFunction<Instance> = QueryFunction {
@@ -87,9 +88,8 @@ fn has_no_commit_between(mirror: &Mirror, applied: Version, version: Version) ->
 fn query_at(instance: &Arc<Instance>, args: &Args) -> Result<Box<dyn BoundQuery>> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let sql = args.text_at(1, "the query")?;
-    let version_ref = args
-        .text("at")
-        .ok_or_else(|| Error::input("at is required: give a version, a time in UTC or a tag"))?;
+    let version_ref = version_argument(args, "at")?
+        .ok_or_else(|| Error::input("at is required: give a version, a time or a tag"))?;
     let at = mirror.source.resolve(&version_ref)?;
     Ok(Box::new(PastQuery {
         sessions: instance.sessions.clone(),

@@ -2,6 +2,7 @@
 
 import os
 import re
+import time
 
 from cases import case, run_case
 from harness import DIST, ROOT, connect, maniac
@@ -69,7 +70,7 @@ def follow_the_advice():
         if zone != "UTC":
             (warning,) = warnings(session, attach)
             assert all(part in warning for part in ("orders_facts.created_at", zone, "now()"))
-            session.execute(re.match("run ([^,]*),", warning)[1])
+            session.execute(re.match("run (.*?) on each", warning)[1])
         assert count_orders(session, query) == ORDERS_PER_HOUR, zone
         assert warnings(session, attach) == [], zone
 
@@ -119,6 +120,87 @@ def each_attach_warns_once_and_only_of_timestamps():
     assert warnings(db, attaches[2]) == []
     for name in "notes", "shop", "shops":
         db.execute(f"CALL maniac_detach('{name}')")
+
+
+@case(duckdb="1.5.5")
+def smoke_the_advice_for_local_times_holds_in_views_and_in_the_past():
+    create_shop()
+    shop = connect("shop.maniac?vfs=maniac")
+    # Tokyo has no summer time, so its clocks are always nine hours ahead.
+    shop.execute("UPDATE orders_facts SET created_at = datetime(created_at, '+9 hours')")
+    shop.execute("SELECT maniac_tag('local')")
+    shop.close()
+    db = open_duckdb("Asia/Tokyo")
+    (warning,) = warnings(db, "maniac_attach('shop.maniac')")
+    clock = re.search(r"compare them with (\(.*?'\))", warning)[1]
+    query = (
+        f"SELECT count(*) AS orders FROM orders_facts WHERE created_at > {clock} - INTERVAL 1 HOUR"
+    )
+
+    db.execute(f"CALL maniac_view('shop', 'live', $${query}$$)")
+    db.execute(f"CALL maniac_view('shop', 'stored', $${query}$$, refresh := '1 minute')")
+    db.execute("USE shop")
+    past = f"FROM maniac_query_at('shop', $${query}$$, at := 'local')"
+    for zone in "Asia/Tokyo", *ZONES:
+        db.execute(f"SET TimeZone = '{zone}'")
+        for reader in query, "FROM live", "FROM stored", past:
+            assert count_orders(db, reader) == ORDERS_PER_HOUR, (zone, reader)
+    db.execute("CALL maniac_detach('shop')")
+
+
+@case(duckdb="1.5.5")
+def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
+    create_shop()
+    db = open_duckdb("Asia/Tokyo")
+    db.execute("CALL maniac_attach('shop.maniac')")
+    local_time, utc_time = db.execute(
+        "SELECT localtimestamp::VARCHAR, (now() AT TIME ZONE 'UTC')::VARCHAR"
+    ).fetchone()
+    scan = "maniac_scan('shop.maniac', 'orders_facts', at := {})"
+    calls = [
+        scan,
+        "maniac_query_at('shop', 'FROM orders_facts', at := {})",
+        "maniac_wait('shop', version := {})",
+        "maniac_changes('shop.maniac', from_version := {})",
+        "maniac_changes('shop.maniac', to_version := {})",
+        "maniac_events('shop.maniac', from_version := {})",
+        "maniac_events('shop.maniac', to_version := {})",
+        "maniac_diff('shop.maniac', from_version := {})",
+        "maniac_diff('shop.maniac', from_version := 1, to_version := {})",
+    ]
+
+    def count_rows(call, at):
+        return db.execute(f"SELECT count(*) FROM {call.format(at)}").fetchone()[0]
+
+    def refusal(call, at):
+        import duckdb
+
+        try:
+            count_rows(call, at)
+        except duckdb.Error as error:
+            assert "without a zone, and this session's zone is Asia/Tokyo" in str(error), error
+            return str(error)
+        raise AssertionError(f"{call.format(at)} was accepted")
+
+    for call in calls:
+        for at in f"'{utc_time}'", f"TIMESTAMP '{utc_time}'", "DATE '2001-01-01'":
+            refusal(call, at)
+
+    # Both remedies select the version that was current before the orders were deleted.
+    time.sleep(0.01)
+    shop = connect("shop.maniac?vfs=maniac")
+    (orders,) = shop.execute("SELECT count(*) FROM orders_facts").fetchone()
+    shop.execute("DELETE FROM orders_facts")
+    shop.close()
+    as_local = re.search("write (.*) for local", refusal(scan, f"'{local_time}'"))[1]
+    as_utc = re.search(", or (.*) for UTC", refusal(scan, f"'{utc_time}'"))[1]
+    assert count_rows(scan, as_local) == orders
+    assert count_rows(scan, as_utc) == orders
+    assert count_rows(scan, "'0 seconds ago'") == 0
+
+    db.execute("SET TimeZone = 'UTC'")
+    assert count_rows(scan, f"'{utc_time}'") == orders
+    db.execute("CALL maniac_detach('shop')")
 
 
 @case

@@ -23,8 +23,7 @@ use super::plan::{Plan, resume_options};
 use super::shared_resources::SharedResources;
 use super::start::{self, Tenancy};
 use super::stored_set::{self, ExistingSet, KnownSets};
-use super::time_zone;
-use crate::functions::{access, tenants};
+use crate::functions::{access, tenants, time_zone};
 use crate::instance::Instance;
 
 static PARAMETERS: LazyLock<Vec<Parameter>> =

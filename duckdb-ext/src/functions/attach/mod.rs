@@ -20,7 +20,6 @@ mod running;
 mod shared_resources;
 mod start;
 mod stored_set;
-mod time_zone;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -37,7 +36,7 @@ use self::plan::Plan;
 use self::start::Loaded;
 use super::progress::ProgressLine;
 use super::wait_options::WaitOptions;
-use super::{loaded_tables, tiers};
+use super::{loaded_tables, tiers, time_zone};
 use crate::instance::Instance;
 
 static PARAMETERS: LazyLock<Vec<Parameter>> =
