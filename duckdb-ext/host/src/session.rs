@@ -24,7 +24,7 @@ use super::exit;
 use super::handles::{Handle, HandleRegistry};
 use super::internals::References;
 use super::owned::{Query, Statement};
-use maniac_model::error::{DatabaseCause, Error, Result};
+use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 use maniac_model::sql::{AsSql, Sql, SqlPart, sql};
 
 /// The only statement that may start while the process exits.
@@ -499,8 +499,16 @@ impl Statement {
     }
 }
 
+/// While the process exits, every failure is an interrupt. The exit refuses or interrupts the
+/// statement, which DuckLake can report under another class, and no caller may blame the data.
 fn statement_error(sql: &str, message: &str) -> Error {
-    database_error(message, &shorten(sql))
+    let mut error = database_error(message, &shorten(sql));
+    if exit::is_awaited()
+        && let Error::Database { class, .. } = &mut error
+    {
+        *class = ErrorClass::Interrupt;
+    }
+    error
 }
 
 /// Copies an error message of DuckDB.

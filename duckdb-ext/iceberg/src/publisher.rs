@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::Version;
+use maniac_base::{Kind, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::now_ms;
 use maniac_sink::{Connection, FilePins, TransactionEnd, state};
@@ -154,19 +154,27 @@ impl Publisher {
                 ),
             )
         });
-        self.listing.update(|status| {
-let Err(error) = &outcome else {
-status.error = None;
-return;
-};
-// Only the first of consecutive failures is logged as an error.
-if status.error.is_none() {
-tracing::error!(kind = ?error.kind(), "publishing to Iceberg has stopped; see maniac_status()");
-}
-status.error = Some((error.kind(), error.to_string()));
-status.errors += 1;
-        });
+        match &outcome {
+            Ok(()) => self.listing.update(|status| status.error = None),
+            // The exit of the process is no failure, and the next attach publishes again.
+            Err(error) if error.kind() == Kind::Interrupted => {}
+            Err(error) => self.record_failure(error),
+        }
         outcome
+    }
+
+    fn record_failure(&self, error: &Error) {
+        self.listing.update(|status| {
+            // Only the first of consecutive failures is logged as an error.
+            if status.error.is_none() {
+                tracing::error!(
+                    kind = ?error.kind(),
+                    "publishing to Iceberg has stopped; see maniac_status()"
+                );
+            }
+            status.error = Some((error.kind(), error.to_string()));
+            status.errors += 1;
+        });
     }
 
     /// Reads the committed state, and discards the files of interrupted publications.

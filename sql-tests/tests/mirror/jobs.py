@@ -135,6 +135,34 @@ def smoke_a_file_that_is_attached_later_is_checkpointed():
 
 
 @case
+def an_exit_during_a_publication_prints_no_error():
+    """Cron mails whatever a job prints, although the next attach completes the work."""
+    app = create()
+    tables = [f"t{number}" for number in range(40)]
+    app.executescript("".join(f"CREATE TABLE {table}(v INTEGER);" for table in tables))
+    options = "lake := 'lake', iceberg := true, maintenance_interval := '1 second'"
+    attach = f"{LOAD}; {LAKE}; CALL maniac_attach('app.db', {options})"
+
+    def count_manifests():
+        return len(list(pathlib.Path().rglob("*.avro")))
+
+    pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    with subprocess.Popen([SHELL, *FLAGS], text=True, **pipes) as shell:
+        print(f"{attach}; SELECT 'attached';", file=shell.stdin, flush=True)
+        assert "attached\n" in iter(shell.stdout.readline, ""), shell.stderr.read()
+        before = count_manifests()
+        inserts = "".join(f"INSERT INTO {table} VALUES (1);" for table in tables)
+        app.executescript(f"BEGIN; {inserts} COMMIT")
+        # The shell exits once the first of the tables has its new Iceberg files.
+        eventually(lambda: count_manifests() > before, interval=0.001)
+        _, errors = shell.communicate()
+    assert (shell.returncode, errors) == (0, ""), (shell.returncode, errors)
+
+    is_published = "SELECT iceberg_version = committed_version FROM maniac_status()"
+    assert job(f"{attach}; {is_published}") == "true"
+
+
+@case
 def an_exit_beside_another_extension_does_not_crash():
     """Under load, LOAD often runs on a worker thread, so that only the late hook exists."""
 

@@ -410,8 +410,9 @@ impl TenantSet {
             // A resync can fail before it has stopped the mirror, which then stays attached.
             Err(_) if tenant.has_running_mirror() => {}
             Err(error) => {
-                // Log only the first of consecutive failures.
-                if !matches!(tenant.mirror, TenantMirror::Failed(..)) {
+                // Log only the first of consecutive failures, and not one that an exit has caused.
+                let is_first = !matches!(tenant.mirror, TenantMirror::Failed(..));
+                if is_first && error.kind() != Kind::Interrupted {
                     tracing::error!(
                         reason = error.without_values(),
                         mirror = tenant.mirror_name.as_str(),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use maniac_base::Version;
+use maniac_base::{Kind, Version};
 use maniac_disk::os::{lower_thread_priority, thread_cpu_time};
 use maniac_disk::threads;
 use maniac_duckdb_host::busy;
@@ -855,6 +855,8 @@ impl Worker {
             }),
             // An error that needs the user, such as a takeover, stops the batches too.
             Err(error) if error.is_final() => return Err(error.into()),
+            // An interrupt, as at the exit of the process, is no failure of the maintenance.
+            Err(error) if error.kind() == Kind::Interrupted => return Err(error.into()),
             Err(error) => {
                 tracing::error!(kind = ?error.kind(), "scheduled maintenance failed");
                 self.mirror.update(|report| {
