@@ -252,6 +252,8 @@ fn a_node_continues_when_its_disk_has_room_again_in_a_namespace() {
 
     // With room again, it catches up and commits.
     nodes[2].session.run(".shell rm filler").unwrap();
+    // After a long outage, a read fails instead of waiting for the node's next restart.
+    nodes[2].comes_to("SELECT count(*) = 31 FROM t");
     let mut keys: BTreeSet<usize> = (0..=30).collect();
     agree(&mut nodes, &keys);
     nodes[2].insert(31);
