@@ -348,7 +348,12 @@ fn a_node_that_has_missed_the_moves_of_the_others_finds_them_by_join() {
     nodes[2].session.kill().unwrap();
 
     for (index, id) in [(0, 1), (1, 2), (2, 3)] {
-        let join = (id == 3).then(|| nodes[0].address.clone());
+        // Any running member will do, so name the one that does not lead.
+        let mut join = None;
+        if id == 3 {
+            let follower = 1 - leader(&mut nodes[..2]);
+            join = Some(nodes[follower].address.clone());
+        }
         if id < 3 {
             nodes[index].session.kill().unwrap();
         }

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use crate::admin::Admin;
 use crate::membership::MemberRecord;
-use crate::transport::{ChangeKind, ChangeRequest, Peers, identify};
+use crate::transport::{ChangeKind, ChangeRequest, PEER_TIMEOUT, Peers, identify};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A node that has not moved is in no hurry, and may ask throughout a long outage.
@@ -47,7 +47,8 @@ async fn seek_admission(admin: &Admin) {
 }
 
 /// Asks until the leader confirms the record. This node's own log may be too old to show whether
-/// that is needed, and may name no leader, so it asks all members, and the address in `join`.
+/// that is needed, and may name no leader, so it asks all members, also those that the node at
+/// `join` knows.
 async fn seek_update(admin: &Admin, wanted: &MemberRecord) {
     let proposer = &admin.proposer;
     loop {
@@ -62,7 +63,14 @@ async fn seek_update(admin: &Admin, wanted: &MemberRecord) {
         let others = proposer.nodes().into_iter().filter(|node| !node.is_here);
         let mut addresses = BTreeSet::from_iter(others.map(|node| node.address));
         addresses.insert(wanted.address.clone());
-        addresses.extend(admin.config.join.clone());
+        if let Some(join) = &admin.config.join {
+            match addresses_known_at(&proposer.peers, join).await {
+                Ok(known) => addresses.extend(known),
+                Err(status) => tracing::debug!(join, reason = status.message(), "no answer"),
+            }
+            // That node's log may not have its own new address yet.
+            addresses.insert(join.clone());
+        }
         for address in addresses {
             let request = request(admin, ChangeKind::Update);
             match ask(&proposer.peers, &address, request).await {
@@ -75,6 +83,14 @@ async fn seek_update(admin: &Admin, wanted: &MemberRecord) {
             }
         }
     }
+}
+
+/// Returns the addresses of all members, as the node at `address` knows them. Only the leader
+/// accepts a change from another node, and it may have moved since this node last ran.
+async fn addresses_known_at(peers: &Peers, address: &str) -> Result<Vec<String>, Status> {
+    let member = identify(address, peers.tls.as_ref()).await?;
+    let nodes = peers.at(member.node, address)?.nodes(PEER_TIMEOUT).await?;
+    Ok(nodes.into_iter().map(|node| node.address).collect())
 }
 
 fn request(admin: &Admin, kind: ChangeKind) -> ChangeRequest {
