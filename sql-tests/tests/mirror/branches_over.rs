@@ -106,6 +106,17 @@ impl Case {
         case
     }
 
+    /// Attaches the branch's mirror before the branches differ. A later attach may copy every
+    /// table, and would then not test the tables that stand on others.
+    fn attach_at_the_fork(&mut self) {
+        self.attach(1);
+        self.check(1, false);
+        assert!(
+            self.standing > 0,
+            "the branch's mirror has copied every table"
+        );
+    }
+
     /// Takes `steps` random steps, and then checks both mirrors at their heads and in the past.
     fn run(&mut self, steps: u64) {
         for _ in 0..steps {
@@ -384,7 +395,13 @@ fn a_branch_over_another_is_sqlites_at_every_version() {
             .tempdir()
             .unwrap();
         let mut case = Case::new(seed, directory.path());
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| case.run(steps))) {
+        let run = || {
+            if !seed.is_multiple_of(4) {
+                case.attach_at_the_fork();
+            }
+            case.run(steps);
+        };
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
             println!("{}", case.log.text());
             let message = panic
                 .downcast::<String>()
@@ -405,5 +422,4 @@ fn a_branch_over_another_is_sqlites_at_every_version() {
         "{statements} statements, {compared} values compared, {standing} tables that stood on others"
     );
     assert!(compared > 0);
-    assert!(standing > 0 || cases == 1);
 }
