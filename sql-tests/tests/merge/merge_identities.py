@@ -415,6 +415,40 @@ def reused_ids_without_log():
 
 
 @case
+def a_reversed_move_without_log():
+    """A reset gives a row its earlier id again, and the other branch changes it under the later one."""
+    setup = """CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, name, done);
+        SELECT maniac_merge_rule('t', 'renumber')"""
+    results = {
+        "DELETE FROM t WHERE id = 2": [],
+        "UPDATE t SET done = 1 WHERE id = 2": [("dev", 1)],
+    }
+    for change, is_id_free, into_main in itertools.product(results, [False, True], [False, True]):
+        print(change, is_id_free, into_main)
+        main, dev = branches(setup, "dev")
+        main.execute("INSERT INTO t(name) VALUES ('main')")
+        dev.execute("INSERT INTO t(name) VALUES ('dev')")
+        before_the_move = call(dev, "head")
+        assert call(dev, "merge", "main")["renumbered"] == {"t": {"1": 2}}
+        if is_id_free:
+            dev.execute("DELETE FROM t WHERE id = 1")
+        call(main, "merge", "dev")
+        call(dev, "reset", before_the_move)
+        main.execute(change)
+        main.executescript("SELECT maniac_retain(0); SELECT maniac_gc(); SELECT maniac_gc()")
+        target, source = (main, "dev") if into_main else (dev, "main")
+
+        for policy in "renumber", "ours", "theirs":
+            request = [target, "merge", source, policy]
+            fails(lambda request=request: call(*request), "may have restored row 2")
+        assert call(target, "merge", source, "t=ids not reused, theirs, dry run")
+
+        dev.execute("UPDATE t SET id = 2")
+        call(target, "merge", source, "t=ids not reused")
+        assert rows(target, "SELECT name, done FROM t") == results[change]
+
+
+@case
 def incomplete_index():
     """An external-content index without triggers is a conflict, and either policy rebuilds it."""
     for module, policy in ("fts4", "ours"), ("fts5", "theirs"):

@@ -146,7 +146,73 @@ pub(crate) fn add_conflicts(
             }
         }
     }
+    for side in Side::BOTH {
+        refuse_reversed_moves(base, sides, side, plan)?;
+    }
     refuse_double_restorations(base, sides, plan)
+}
+
+/// Refuses the merge if `side` may have restored a row under an id that it had before it moved, and
+/// the other side has updated or deleted that row. Without the log, the restored row looks like a
+/// new one, so the other side's change would miss it.
+fn refuse_reversed_moves(
+    base: &Node,
+    sides: &Pair<Node>,
+    side: Side,
+    plan: &mut MergePlan,
+) -> Result<()> {
+    let restorer = &sides[side].snapshot;
+    // A merge of bases has no log, and only a side with the ledger can have restored such a row.
+    if !sides[side].sides.is_empty() || !ledger::exists(restorer)? {
+        return Ok(());
+    }
+    let older = Ledger::open(&[&base.snapshot])?;
+    let newer = Ledger::open(&[restorer])?;
+
+    for table in tables_with_ids(&*schema_of(&base.snapshot)?) {
+        let table = &table.name;
+        let has_restored = !newer.since(&older, RESTORED, table)?.is_empty();
+        if !has_restored
+            || !plan.rules.may_reuse_ids(table)
+            || !is_history_incomplete(base, restorer)?
+        {
+            continue;
+        }
+
+        let (own_changes, _) = changes(&base.snapshot, restorer)?;
+        let written = ids_with(&own_changes, table, &[Op::Insert, Op::Update])?;
+        let deleted = ids_with(&own_changes, table, &[Op::Delete])?;
+        let possibly_moved = &deleted & &newer.related_ids(table, &written)?;
+
+        let (other_changes, _) = changes(&base.snapshot, &sides[side.other()].snapshot)?;
+        let changed = ids_with(&other_changes, table, &[Op::Update, Op::Delete])?;
+        for id in possibly_moved.intersection(&changed) {
+            let reason = format!(
+                "{} may have restored row {id} of \"{table}\" under an earlier id, which the pruned log no longer shows \
+                 (if so, first give it the id {id} again there; if not, give the rule {table}={})",
+                side_name(side),
+                Rule::IdsNotReused
+            );
+            plan.refusals.push(Conflict::of_undo(reason));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the ids of a table's rows that have a change of one of these kinds.
+fn ids_with(changes: &Spool, table: &str, ops: &[Op]) -> Result<BTreeSet<i64>> {
+    let mut ids = BTreeSet::new();
+    for &op in ops {
+        ids.extend(changed_ids(changes, table, op)?);
+    }
+    Ok(ids)
+}
+
+fn side_name(side: Side) -> &'static str {
+    match side {
+        Side::Ours => "this side",
+        Side::Theirs => "the other side",
+    }
 }
 
 /// Refuses the merge for each table to which both sides have restored rows that the base lacks.
@@ -221,9 +287,8 @@ pub(crate) fn add_conflicts_of_undo(
     let (later, _) = changes(base, ours)?;
     for table in tables_with_ids(&*schema_of(theirs)?) {
         let writes_rows = |changes: &Spool| {
-            let inserted = changed_ids(changes, &table.name, Op::Insert)?;
-            let updated = changed_ids(changes, &table.name, Op::Update)?;
-            Result::Ok(!inserted.is_empty() || !updated.is_empty())
+            let written = ids_with(changes, &table.name, &[Op::Insert, Op::Update])?;
+            Result::Ok(!written.is_empty())
         };
         if writes_rows(&restored)? && writes_rows(&later)? {
             refuse_possible_duplicates(&table.name, plan);
@@ -285,10 +350,7 @@ fn refuse_doubtful_rows<'i>(
         let reason = format!(
             "{} may have deleted row {id} of \"{table}\" and reused its id, which the pruned log no longer shows \
              (if the two are one row, give the rule {table}={}; if not, first give one of them another id)",
-            match side {
-                Side::Ours => "this side",
-                Side::Theirs => "the other side",
-            },
+            side_name(side),
             Rule::IdsNotReused
         );
         plan.refusals.push(Conflict {
