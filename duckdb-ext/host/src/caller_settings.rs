@@ -1,4 +1,4 @@
-//! Reads a setting of the connection that binds a call.
+//! Reads a setting of the connection that calls a function.
 //!
 //! The extension's own connections cannot see another connection's `SET`. The functions that can
 //! are not in the version of the C API that the extension asks for, so this module calls them only
@@ -12,7 +12,8 @@ use std::sync::LazyLock;
 
 use libduckdb_sys as ffi;
 
-use super::owned::take_text;
+use super::owned::{ScalarFunction, take_text};
+use super::table_function::{contain, destroy};
 
 /// The release that the bindings were generated from. DuckDB made its function table stable in the
 /// next one.
@@ -43,11 +44,63 @@ pub(super) unsafe fn time_zone(info: ffi::duckdb_bind_info) -> Option<String> {
     if !*HAS_KNOWN_TABLE {
         return None;
     }
-    // SAFETY: the host has these functions, and the caller guarantees `info`. We own the context's
-    // handle and the value, which is null for an unknown setting. The scope is optional.
+    // SAFETY: the host has this function, and the caller guarantees `info`.
     unsafe {
         let mut context = std::ptr::null_mut();
         ffi::duckdb_table_function_get_client_context(info, &mut context);
+        take_time_zone(context)
+    }
+}
+
+/// Makes each execution of a scalar function save its caller's `TimeZone` for `saved_time_zone`.
+pub(super) fn save_time_zone(scalar: &ScalarFunction) {
+    if *HAS_KNOWN_TABLE {
+        // SAFETY: the host has this function, and the guard keeps `scalar` alive.
+        unsafe { ffi::duckdb_scalar_function_set_init(scalar.0, Some(init_scalar)) };
+    }
+}
+
+unsafe extern "C" fn init_scalar(info: ffi::duckdb_init_info) {
+    // SAFETY: the host has these functions, and frees the state with the given destructor.
+    unsafe {
+        contain(info, ffi::duckdb_scalar_function_init_set_error, || {
+            let mut context = std::ptr::null_mut();
+            ffi::duckdb_scalar_function_init_get_client_context(info, &mut context);
+            if let Some(zone) = take_time_zone(context) {
+                let state = Box::into_raw(Box::new(zone));
+                ffi::duckdb_scalar_function_init_set_state(
+                    info,
+                    state.cast(),
+                    Some(destroy::<String>),
+                );
+            }
+            Ok(())
+        });
+    }
+}
+
+/// Like `time_zone`, for a scalar function.
+///
+/// # Safety
+/// `info` belongs to a running call of a function that was passed to `save_time_zone`.
+pub(super) unsafe fn saved_time_zone(info: ffi::duckdb_function_info) -> Option<String> {
+    if !*HAS_KNOWN_TABLE {
+        return None;
+    }
+    // SAFETY: the state is null, or the string that `init_scalar` has saved.
+    unsafe {
+        let state = ffi::duckdb_scalar_function_get_state(info);
+        state.cast::<String>().as_ref().cloned()
+    }
+}
+
+/// Returns the `TimeZone` of a context, and destroys its handle.
+///
+/// # Safety
+/// The host's function table is known, and the caller owns `context`.
+unsafe fn take_time_zone(mut context: ffi::duckdb_client_context) -> Option<String> {
+    // SAFETY: we own the value, which is null for an unknown setting. The scope is optional.
+    unsafe {
         let mut value = ffi::duckdb_client_context_get_config_option(
             context,
             c"TimeZone".as_ptr(),

@@ -86,7 +86,7 @@ pub use handles::{Handle, HandleRegistry};
 pub use hold_function::bind_hold;
 pub use internals::Caller;
 pub use list_function::register_list_function;
-pub use lookup_function::{LookupFunction, register_lookup};
+pub use lookup_function::{Lookup, LookupFunction, register_lookup};
 pub use query_function::{BoundQuery, Fetch, QueryFunction, QueryResult, register_query};
 pub use range_check::register_range_check;
 pub use result_values::query_values;

@@ -8,6 +8,7 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::caller::Context;
+use super::caller_settings::{save_time_zone, saved_time_zone};
 use super::owned::LogicalType;
 use super::scalar_function::{Arguments, Scalar, create, write_number};
 use super::session::bytes_of;
@@ -23,8 +24,18 @@ pub struct LookupFunction<C: 'static> {
     pub description: &'static str,
     /// The names of the two arguments.
     pub parameters: [&'static str; 2],
-    /// Computes the result. The point in time is passed as text.
-    pub find: fn(&Arc<C>, &str, &str) -> Result<i64>,
+    /// Computes the result.
+    pub find: fn(&Arc<C>, &Lookup<'_>) -> Result<i64>,
+}
+
+/// The arguments of one row.
+pub struct Lookup<'a> {
+    /// The first argument.
+    pub name: &'a str,
+    /// The point in time as text. A `TIMESTAMPTZ` is in UTC, and ends with `Z`.
+    pub point: &'a str,
+    /// The time zone of the calling connection, if DuckDB reports one.
+    pub time_zone: Option<&'a str>,
 }
 
 /// The accepted types of the point in time, the function's second argument.
@@ -67,6 +78,7 @@ pub fn register_lookup<C: Context>(
             // The result depends on more than the arguments, so DuckDB must not fold it to a
             // constant.
             ffi::duckdb_scalar_function_set_volatile(scalar.0);
+            save_time_zone(&scalar);
             ffi::duckdb_add_scalar_function_to_set(set, scalar.0);
         }
         let state = ffi::duckdb_register_scalar_function_set(session.raw(), set);
@@ -78,20 +90,31 @@ pub fn register_lookup<C: Context>(
 impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
     unsafe fn compute(&self, arguments: &Arguments, output: ffi::duckdb_vector) -> Result<()> {
         // SAFETY: the arguments are a VARCHAR and one of `POINT_TYPES`, and NULLs are not read.
+        // `register_lookup` has called `save_time_zone`.
         unsafe {
             let point_type = LogicalType(ffi::duckdb_vector_get_column_type(arguments.vector(1)));
             let kind = ffi::duckdb_get_type_id(point_type.0);
+            let time_zone = saved_time_zone(arguments.info);
             let find = |row: usize| {
                 let text =
                     |index| String::from_utf8_lossy(bytes_of(arguments.strings(index).add(row)));
+                // Both kinds of timestamp are stored as microseconds since 1970.
+                let time = || {
+                    timestamp_text(arguments.integers(1)[row])
+                        .ok_or_else(|| Error::input("the time is out of range"))
+                };
                 let point = match kind {
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_VARCHAR => text(1).into_owned(),
                     ffi::DUCKDB_TYPE_DUCKDB_TYPE_BIGINT => arguments.integers(1)[row].to_string(),
-                    // Both kinds of timestamp are stored as microseconds since 1970.
-                    _ => timestamp_text(arguments.integers(1)[row])
-                        .ok_or_else(|| Error::input("the time is out of range"))?,
+                    ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ => time()? + "Z",
+                    _ => time()?,
                 };
-                (self.function.find)(&self.context, &text(0), &point)
+                let lookup = Lookup {
+                    name: &text(0),
+                    point: &point,
+                    time_zone: time_zone.as_deref(),
+                };
+                (self.function.find)(&self.context, &lookup)
             };
             for row in 0..arguments.rows {
                 // A NULL in either argument gives a NULL result.

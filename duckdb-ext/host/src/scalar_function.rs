@@ -27,6 +27,7 @@ pub(super) trait Scalar: Send + Sync + 'static {
 /// The argument vectors of one call. They have at least one row.
 pub(super) struct Arguments {
     chunk: ffi::duckdb_data_chunk,
+    pub info: ffi::duckdb_function_info,
     pub rows: usize,
 }
 
@@ -139,7 +140,7 @@ unsafe extern "C" fn call<T: Scalar>(
             let body = &*ffi::duckdb_scalar_function_get_extra_info(info).cast::<T>();
             match ffi::duckdb_data_chunk_get_size(chunk) as usize {
                 0 => Ok(()),
-                rows => body.compute(&Arguments { chunk, rows }, output),
+                rows => body.compute(&Arguments { chunk, info, rows }, output),
             }
         });
     }

@@ -6,13 +6,15 @@
 use std::sync::Arc;
 
 use maniac_base::{Presence, Version};
-use maniac_duckdb_host::{Args, BoundQuery, Kind, LookupFunction, Parameter, QueryFunction};
+use maniac_duckdb_host::{
+    Args, BoundQuery, Kind, Lookup, LookupFunction, Parameter, QueryFunction,
+};
 use maniac_mirror::{Mirror, PastQuery};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 use maniac_sink::{history, own_snapshot_filter};
 
-use super::time_zone::version_argument;
+use super::time_zone::{refuse_ambiguous_time, version_argument};
 use crate::instance::Instance;
 
 pub(crate) static QUERY_AT: QueryFunction<Instance> = QueryFunction {
@@ -38,25 +40,28 @@ pub(crate) static AT_OR_BEFORE: LookupFunction<Instance> = LookupFunction {
     name: "maniac_at_or_before",
     description: "Returns the newest DuckLake snapshot at or before a version, time or tag.",
     parameters: ["mirror", "at"],
-    find: |instance, name, at| {
-        let mirror = instance.mirror(name)?;
-        let version = resolve(&mirror, at)?;
+    find: |instance, lookup| {
+        let mirror = instance.mirror(lookup.name)?;
+        let version = resolve(&mirror, lookup)?;
         let (snapshot, _) = snapshot_of(instance, &mirror, version.0 as i64)?;
         Ok(snapshot)
     },
 };
 
 /// A past number is not resolved, because the lake may have versions that the store has pruned.
-fn resolve(mirror: &Mirror, at: &str) -> Result<Version> {
+fn resolve(mirror: &Mirror, lookup: &Lookup<'_>) -> Result<Version> {
+    let at = lookup.point;
+    refuse_ambiguous_time("at", at, lookup.time_zone)?;
     match at.parse() {
         Ok(version) if Version(version) <= mirror.source.head()? => Ok(Version(version)),
         _ => mirror.source.resolve(at),
     }
 }
 
-fn exact_snapshot(instance: &Arc<Instance>, name: &str, at: &str) -> Result<i64> {
+fn exact_snapshot(instance: &Arc<Instance>, lookup: &Lookup<'_>) -> Result<i64> {
+    let name = lookup.name;
     let mirror = instance.mirror(name)?;
-    let version = resolve(&mirror, at)?;
+    let version = resolve(&mirror, lookup)?;
     let (snapshot, applied) = snapshot_of(instance, &mirror, version.0 as i64)?;
     let applied = Version(applied as u64);
     if applied != version && !has_no_commit_between(&mirror, applied, version)? {

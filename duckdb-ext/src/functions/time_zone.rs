@@ -27,8 +27,8 @@ const UTC_NAMES: [&str; 10] = [
 ];
 
 /// Returns the caller's time zone, if it is known and is not UTC.
-fn local_zone(args: &Args) -> Option<&str> {
-    let zone = args.time_zone.as_deref()?;
+fn local_zone(caller_zone: Option<&str>) -> Option<&str> {
+    let zone = caller_zone?;
     let name = zone.strip_prefix("Etc/").unwrap_or(zone);
     if UTC_NAMES.iter().any(|utc| utc.eq_ignore_ascii_case(name)) {
         return None;
@@ -39,7 +39,7 @@ fn local_zone(args: &Args) -> Option<&str> {
 /// Returns the warning of an attach if the caller is known not to be in UTC, and one of these
 /// mirrors has timestamps without a zone.
 pub(super) fn warning(args: &Args, mirrors: &[Arc<Mirror>]) -> Option<String> {
-    let zone = local_zone(args)?;
+    let zone = local_zone(args.time_zone.as_deref())?;
     let column = mirrors
         .iter()
         .find_map(|mirror| mirror.report().timestamp_column)?;
@@ -56,21 +56,32 @@ pub(super) fn warning(args: &Args, mirrors: &[Arc<Mirror>]) -> Option<String> {
 /// Returns a named argument that is a version, a time or a tag, or `None` if it is omitted or NULL.
 ///
 /// # Errors
-/// Refuses a time without a zone if the caller is known not to be in UTC. The store would read it
-/// as UTC and DuckDB as a local time, and each of those may be what the caller means.
+/// Fails as `refuse_ambiguous_time` does.
 pub(super) fn version_argument(args: &Args, name: &str) -> Result<Option<String>> {
     let Some(text) = args.text(name) else {
         return Ok(None);
     };
-    if let Some(zone) = local_zone(args)
-        && let Some(time) = time_without_zone(&text)
+    refuse_ambiguous_time(name, &text, args.time_zone.as_deref())?;
+    Ok(Some(text))
+}
+
+/// Refuses the argument `name` if it is a time without a zone, and the caller is known not to be in
+/// UTC. The store would read it as UTC and DuckDB as a local time, and the caller may mean either.
+pub(super) fn refuse_ambiguous_time(
+    name: &str,
+    text: &str,
+    caller_zone: Option<&str>,
+) -> Result<()> {
+    if let Some(zone) = local_zone(caller_zone)
+        && let Some(time) = time_without_zone(text)
     {
+        // The remedy names the zone, because the attach advises setting the session to UTC.
         return Err(Error::input(format!(
             "{name} is a time without a zone, and this session's zone is {zone}: write \
-             TIMESTAMPTZ '{time}' for local time, or '{time}Z' for UTC"
+             TIMESTAMPTZ '{time} {zone}' for local time, or '{time}Z' for UTC"
         )));
     }
-    Ok(Some(text))
+    Ok(())
 }
 
 fn time_without_zone(text: &str) -> Option<DateTime> {

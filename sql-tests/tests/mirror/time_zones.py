@@ -46,6 +46,16 @@ def warnings(session, call):
     return [warning for (warning,) in rows]
 
 
+def error_of(session, query):
+    import duckdb
+
+    try:
+        session.execute(query).fetchall()
+    except duckdb.Error as error:
+        return str(error)
+    raise AssertionError(f"{query} was accepted")
+
+
 def count_orders(session, query):
     return session.execute(f"SELECT coalesce(sum(orders), 0) FROM ({query})").fetchone()[0]
 
@@ -70,6 +80,9 @@ def follow_the_advice():
         if zone != "UTC":
             (warning,) = warnings(session, attach)
             assert all(part in warning for part in ("orders_facts.created_at", zone, "now()"))
+            # A scalar function gets the zone from other functions of the C API than the attach.
+            lookup = "SELECT maniac_at('shop', '2001-01-01')"
+            assert f"this session's zone is {zone}" in error_of(session, lookup)
             session.execute(re.match("run (.*?) on each", warning)[1])
         assert count_orders(session, query) == ORDERS_PER_HOUR, zone
         assert warnings(session, attach) == [], zone
@@ -152,13 +165,18 @@ def smoke_the_advice_for_local_times_holds_in_views_and_in_the_past():
 def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
     create_shop()
     db = open_duckdb("Asia/Tokyo")
-    db.execute("CALL maniac_attach('shop.maniac')")
+    db.execute(f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'")
+    db.execute("ATTACH 'ducklake:lake.ducklake' AS lake")
+    db.execute("CALL maniac_attach('shop.maniac', lake := 'lake')")
     local_time, utc_time = db.execute(
         "SELECT localtimestamp::VARCHAR, (now() AT TIME ZONE 'UTC')::VARCHAR"
     ).fetchone()
     scan = "maniac_scan('shop.maniac', 'orders_facts', at := {})"
+    snapshot = "lake.shop.orders_facts AT (VERSION => maniac_at('shop', {}))"
     calls = [
         scan,
+        snapshot,
+        "(SELECT 1 WHERE maniac_at_or_before('shop', {}) > 0)",
         "maniac_query_at('shop', 'FROM orders_facts', at := {})",
         "maniac_wait('shop', version := {})",
         "maniac_changes('shop.maniac', from_version := {})",
@@ -173,14 +191,9 @@ def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
         return db.execute(f"SELECT count(*) FROM {call.format(at)}").fetchone()[0]
 
     def refusal(call, at):
-        import duckdb
-
-        try:
-            count_rows(call, at)
-        except duckdb.Error as error:
-            assert "without a zone, and this session's zone is Asia/Tokyo" in str(error), error
-            return str(error)
-        raise AssertionError(f"{call.format(at)} was accepted")
+        error = error_of(db, f"SELECT count(*) FROM {call.format(at)}")
+        assert "without a zone, and this session's zone is Asia/Tokyo" in error, error
+        return error
 
     for call in calls:
         for at in f"'{utc_time}'", f"TIMESTAMP '{utc_time}'", "DATE '2001-01-01'":
@@ -194,12 +207,17 @@ def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
     shop.close()
     as_local = re.search("write (.*) for local", refusal(scan, f"'{local_time}'"))[1]
     as_utc = re.search(", or (.*) for UTC", refusal(scan, f"'{utc_time}'"))[1]
-    assert count_rows(scan, as_local) == orders
-    assert count_rows(scan, as_utc) == orders
-    assert count_rows(scan, "'0 seconds ago'") == 0
+    db.execute("CALL maniac_wait('shop')")
+    for call in scan, snapshot:
+        assert count_rows(call, as_local) == orders
+        assert count_rows(call, as_utc) == orders
+        assert count_rows(call, "'0 seconds ago'") == 0
 
+    # The remedies keep their meaning if the user also follows the advice of the attach.
     db.execute("SET TimeZone = 'UTC'")
-    assert count_rows(scan, f"'{utc_time}'") == orders
+    for call in scan, snapshot:
+        for at in as_local, as_utc, f"'{utc_time}'":
+            assert count_rows(call, at) == orders
     db.execute("CALL maniac_detach('shop')")
 
 
