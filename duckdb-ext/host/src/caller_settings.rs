@@ -12,14 +12,14 @@ use std::sync::LazyLock;
 
 use libduckdb_sys as ffi;
 
-use super::owned::{ScalarFunction, take_text};
-use super::table_function::{contain, destroy};
+use super::owned::take_text;
 
 /// The release that the bindings were generated from. DuckDB made its function table stable in the
 /// next one.
 const OLDEST_KNOWN_TABLE: [u32; 3] = [1, 5, 5];
 
-static HAS_KNOWN_TABLE: LazyLock<bool> = LazyLock::new(|| {
+/// True if the host has the functions that report a setting.
+pub(super) static HAS_KNOWN_TABLE: LazyLock<bool> = LazyLock::new(|| {
     // SAFETY: DuckDB returns a static C string.
     let version = unsafe { CStr::from_ptr(ffi::duckdb_library_version()) };
     has_known_table(&version.to_string_lossy())
@@ -52,53 +52,11 @@ pub(super) unsafe fn time_zone(info: ffi::duckdb_bind_info) -> Option<String> {
     }
 }
 
-/// Makes each execution of a scalar function save its caller's `TimeZone` for `saved_time_zone`.
-pub(super) fn save_time_zone(scalar: &ScalarFunction) {
-    if *HAS_KNOWN_TABLE {
-        // SAFETY: the host has this function, and the guard keeps `scalar` alive.
-        unsafe { ffi::duckdb_scalar_function_set_init(scalar.0, Some(init_scalar)) };
-    }
-}
-
-unsafe extern "C" fn init_scalar(info: ffi::duckdb_init_info) {
-    // SAFETY: the host has these functions, and frees the state with the given destructor.
-    unsafe {
-        contain(info, ffi::duckdb_scalar_function_init_set_error, || {
-            let mut context = std::ptr::null_mut();
-            ffi::duckdb_scalar_function_init_get_client_context(info, &mut context);
-            if let Some(zone) = take_time_zone(context) {
-                let state = Box::into_raw(Box::new(zone));
-                ffi::duckdb_scalar_function_init_set_state(
-                    info,
-                    state.cast(),
-                    Some(destroy::<String>),
-                );
-            }
-            Ok(())
-        });
-    }
-}
-
-/// Like `time_zone`, for a scalar function.
-///
-/// # Safety
-/// `info` belongs to a running call of a function that was passed to `save_time_zone`.
-pub(super) unsafe fn saved_time_zone(info: ffi::duckdb_function_info) -> Option<String> {
-    if !*HAS_KNOWN_TABLE {
-        return None;
-    }
-    // SAFETY: the state is null, or the string that `init_scalar` has saved.
-    unsafe {
-        let state = ffi::duckdb_scalar_function_get_state(info);
-        state.cast::<String>().as_ref().cloned()
-    }
-}
-
 /// Returns the `TimeZone` of a context, and destroys its handle.
 ///
 /// # Safety
 /// The host's function table is known, and the caller owns `context`.
-unsafe fn take_time_zone(mut context: ffi::duckdb_client_context) -> Option<String> {
+pub(super) unsafe fn take_time_zone(mut context: ffi::duckdb_client_context) -> Option<String> {
     // SAFETY: we own the value, which is null for an unknown setting. The scope is optional.
     unsafe {
         let mut value = ffi::duckdb_client_context_get_config_option(

@@ -54,6 +54,7 @@ mod result_values;
 mod row;
 mod row_function;
 mod scalar_function;
+mod scalar_time_zone;
 mod scan_function;
 mod session;
 pub mod sessions;

@@ -8,9 +8,9 @@ use libduckdb_sys as ffi;
 
 use super::Session;
 use super::caller::Context;
-use super::caller_settings::{save_time_zone, saved_time_zone};
 use super::owned::LogicalType;
 use super::scalar_function::{Arguments, Scalar, create, write_number};
+use super::scalar_time_zone::{save_time_zone, saved_time_zone};
 use super::session::bytes_of;
 use super::table_function::{Kind, Registered, c_string, check_registered, logical_type};
 use maniac_model::error::{Error, Result};
