@@ -30,8 +30,8 @@ pub struct LookupFunction<C: 'static> {
 
 /// The arguments of one row.
 pub struct Lookup<'a> {
-    /// The first argument.
-    pub name: &'a str,
+    /// The name of the mirror.
+    pub mirror: &'a str,
     /// The point in time as text. A `TIMESTAMPTZ` is in UTC, and ends with `Z`.
     pub point: &'a str,
     /// The time zone of the calling connection, if DuckDB reports one.
@@ -110,7 +110,7 @@ impl<C: Context> Scalar for Registered<LookupFunction<C>, C> {
                     _ => time()?,
                 };
                 let lookup = Lookup {
-                    name: &text(0),
+                    mirror: &text(0),
                     point: &point,
                     time_zone: time_zone.as_deref(),
                 };

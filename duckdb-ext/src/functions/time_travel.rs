@@ -41,7 +41,7 @@ pub(crate) static AT_OR_BEFORE: LookupFunction<Instance> = LookupFunction {
     description: "Returns the newest DuckLake snapshot at or before a version, time or tag.",
     parameters: ["mirror", "at"],
     find: |instance, lookup| {
-        let mirror = instance.mirror(lookup.name)?;
+        let mirror = instance.mirror(lookup.mirror)?;
         let version = resolve(&mirror, lookup)?;
         let (snapshot, _) = snapshot_of(instance, &mirror, version.0 as i64)?;
         Ok(snapshot)
@@ -59,7 +59,7 @@ fn resolve(mirror: &Mirror, lookup: &Lookup<'_>) -> Result<Version> {
 }
 
 fn exact_snapshot(instance: &Arc<Instance>, lookup: &Lookup<'_>) -> Result<i64> {
-    let name = lookup.name;
+    let name = lookup.mirror;
     let mirror = instance.mirror(name)?;
     let version = resolve(&mirror, lookup)?;
     let (snapshot, applied) = snapshot_of(instance, &mirror, version.0 as i64)?;

@@ -441,7 +441,8 @@ def a_reversed_move_without_log():
         for policy in "renumber", "ours", "theirs":
             request = [target, "merge", source, policy]
             fails(lambda request=request: call(*request), "may have restored row 2")
-        assert call(target, "merge", source, "t=ids not reused, theirs, dry run")
+        # The rule alone lifts the refusal, so this call must not raise an error.
+        call(target, "merge", source, "t=ids not reused, theirs, dry run")
 
         dev.execute("UPDATE t SET id = 2")
         call(target, "merge", source, "t=ids not reused")

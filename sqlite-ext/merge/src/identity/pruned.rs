@@ -189,7 +189,7 @@ fn refuse_reversed_moves(
         for id in possibly_moved.intersection(&changed) {
             let reason = format!(
                 "{} may have restored row {id} of \"{table}\" under an earlier id, which the pruned log no longer shows \
-                 (if so, first give it the id {id} again there; if not, give the rule {table}={})",
+                 (if so, first give it the id {id} again there; in either case, then give the rule {table}={})",
                 side_name(side),
                 Rule::IdsNotReused
             );
