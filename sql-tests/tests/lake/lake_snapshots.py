@@ -103,6 +103,18 @@ class Shop:
         version = self.app.execute("SELECT maniac_head()").fetchone()[0]
         self.past[version] = answers
 
+    def current_files(self):
+        """Returns the paths of the data files and delete files of the lake's newest snapshot."""
+        tables = self.duck(
+            "SELECT schema_name, table_name FROM duckdb_tables() WHERE database_name = 'lake'"
+        )
+        paths = set()
+        for schema, table in tables:
+            listed = f"ducklake_list_files('lake', '{table}', schema => '{schema}')"
+            for row in self.duck(f"SELECT data_file, delete_file FROM {listed}"):
+                paths.update(path.removeprefix("file://") for path in row if path)
+        return paths
+
     def change_rows(self):
         """Deletes the ends of columns, and writes files without bounds."""
         values = rng.choice([None, rng.randint(-99, 99)]), rng.choice(TEXTS)
@@ -288,12 +300,16 @@ def history(catalog, options=""):
             consume()
 
     # The second deletion replaces delete files, which running queries may still need.
+    recent_files = set()
     for condition in "id % 2", "id % 6 = 0 OR id <= 40":
         shop.commit(f"DELETE FROM t WHERE {condition}")
         shop.duck(sync)
+        recent_files |= shop.current_files()
     done = {row[0] for row in shop.duck(MAINTAIN)}
     assert "rewrite" in done, done
-    assert "clean" not in done, done
+    replaced_files = recent_files - shop.current_files()
+    assert any("delete" in os.path.basename(path) for path in replaced_files), replaced_files
+    assert [path for path in replaced_files if not os.path.exists(path)] == []
 
     assert shop.duck("SELECT errors, repaired_tables, last_error FROM maniac_status()") == [
         (0, 0, None)
