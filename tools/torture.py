@@ -129,7 +129,7 @@ SUITES = {
     "past": tests("torture", "past::", CASES=6),
     "linearizable": tests("torture", "linearizable::", ROUNDS=8),
     "cluster_incidents": sql("cluster_incidents::random_", max_scale=16, ROUNDS=3),
-    "cluster_slow_links": sql("cluster_services::the_defaults_"),
+    "cluster_slow_links": sql("cluster_services::slow_links_"),
     "cluster_soak": sql("cluster_soak::", max_scale=32, MINUTES=2),
     "faults": tests("torture", "faults::", STRIDE=4),
     "big": Suite(

@@ -336,13 +336,15 @@ def a_cluster_changes_its_key_and_erases_its_history():
     assert all("key" in problem(name) for name in NAMES)
 
 
-@case(torture="it takes several minutes; `make torture` runs it")
-def the_defaults_work_on_slow_links_in_a_network():
-    """At 200 ms and 4 Mbit/s: a checkpoint, a failover, a large commit and a backlog."""
+def catch_up_on_slow_links(small_commit, **options):
+    """At 200 ms and 4 Mbit/s: a checkpoint, a failover, a large commit and a backlog.
+
+    `small_commit` takes a member and a statement. Returns whether the leader survived the backlog.
+    """
     network = Network()
     network.round_trip.value = 0.2
     network.rate.value = 4e6
-    cluster = seeded("randomblob(4e6)", network=network).start().await_health()
+    cluster = seeded("randomblob(4e6)", network=network, **options).start().await_health()
 
     # The leader dies, and both survivors make a large commit.
     lagging = cluster.leader()
@@ -352,15 +354,28 @@ def the_defaults_work_on_slow_links_in_a_network():
     for key, name in (2, leader), (3, follower):
         query(name, f"INSERT INTO t VALUES ({key}, randomblob(5e6))")
 
-    # It catches up while commits continue, and causes no election.
+    # It catches up while commits continue.
     cluster.start(lagging)
     await_problem(lagging, "has not caught up")
     last_key = 3
     while problem(lagging):
         last_key += 1
-        query(leader, f"INSERT INTO t VALUES ({last_key}, 0)")
+        small_commit(leader, f"INSERT OR IGNORE INTO t VALUES ({last_key}, 0)")
     have(*range(1, last_key + 1))
-    assert cluster.leader() == leader
+    return cluster.leader() == leader
+
+
+@case(torture="it takes several minutes; `make torture` runs it")
+def slow_links_let_a_node_catch_up_with_the_defaults_in_a_network():
+    """TCP's slow start overflows the link's queue, which can cause an election or a timeout."""
+    catch_up_on_slow_links(commit)
+
+
+@case(torture="it takes several minutes; `make torture` runs it")
+def slow_links_cause_no_election_with_the_advised_timeouts_in_a_network():
+    """A large entry takes ten seconds, so heartbeats that waited behind it would be too late."""
+    advice = {"election_timeout": "1.5 s", "cluster_settings": 'timeout = "15 s"'}
+    assert catch_up_on_slow_links(query, **advice), "the leader has changed"
 
 
 if __name__ == "__main__":
