@@ -142,6 +142,8 @@ fn cause(message: &str) -> Option<DatabaseCause> {
         DatabaseCause::SnapshotTaken
     } else if has("violates primary key constraint") {
         DatabaseCause::DuplicateKey
+    } else if has(": database is locked") {
+        DatabaseCause::CatalogLocked
     } else if has("Cannot CHECKPOINT") {
         DatabaseCause::CheckpointBlocked
     } else if has("has been locked") {
@@ -235,6 +237,7 @@ mod tests {
                 "Exceeded the maximum retry count of 0 set: Duplicate key \"snapshot_id: 6\"",
                 SnapshotTaken,
             ),
+            ("Invalid Error: database is locked", CatalogLocked),
             (
                 "Catalog Error: Table with name t does not exist!",
                 MissingObject,

@@ -133,6 +133,8 @@ pub enum DatabaseCause {
     /// A commit to a lake failed because another client committed first. It can be repeated at
     /// once.
     SnapshotTaken,
+    /// Another writer of a catalog in SQLite has prevented a write that is not a lake's commit.
+    CatalogLocked,
     /// A transaction was rolled back because DuckLake reloaded its schema. It can be repeated at
     /// once.
     SchemaReloaded,

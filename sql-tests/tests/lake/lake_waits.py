@@ -6,6 +6,7 @@ import itertools
 import os
 import random
 import signal
+import sqlite3
 import subprocess
 import threading
 import unittest.mock
@@ -133,6 +134,28 @@ def a_silent_catalog_is_reported():
     eventually(lambda: shop.duck(ATTACH))
     shop.converges()
     eventually(lambda: shop.get("/healthz")[0] == 200)
+
+
+@case
+def maintenance_waits_for_another_writer_of_a_catalog_in_sqlite():
+    """The lock is that of any client during its commit."""
+    app = open_store()
+    app.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, n INTEGER)")
+    duck = DuckDB("sqlite:catalog.sqlite")
+    duck("CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0)")
+    for key in range(10):
+        app.execute("INSERT INTO t VALUES (?, 0)", [key])
+        duck("CALL maniac_wait('shop')")
+    other = sqlite3.connect("catalog.sqlite", isolation_level=None, check_same_thread=False)
+
+    # A writer that never ends starves the step.
+    expire = "CALL maniac_maintain('shop', step := 'expire', older_than := 0)"
+    other.execute("BEGIN IMMEDIATE")
+    refused(duck, expire, "another writer of the lake")
+
+    threading.Timer(0.5, other.execute, ["ROLLBACK"]).start()
+    assert [row[0] for row in duck(expire)] == ["expire"]
+    assert duck("SELECT count(*) FROM lake.shop.t") == [(10,)]
 
 
 @case

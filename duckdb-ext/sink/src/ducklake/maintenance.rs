@@ -13,6 +13,7 @@ use maniac_model::config::TierRules;
 use super::cold::move_file;
 use super::compaction::{self, Compaction, MANY_FILES};
 use super::connection::LakeConnection;
+use super::contention::Contention;
 use super::expiry::Expiry;
 use super::file_pins::FilePins;
 use super::file_size::FileSizes;
@@ -25,7 +26,7 @@ use crate::tiered::{DataFile, TierLink};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
 };
-use maniac_model::error::{Error, Result};
+use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, Pairs, REJECTS_TABLE, Tables};
 use maniac_model::source::now_ms;
 use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
@@ -191,13 +192,9 @@ impl MaintenanceRun<'_> {
 
     /// Runs one step, and adds the names of the mirror and of the step to its error.
     fn step(&mut self, step: MaintenanceStep) -> Result<()> {
-        let outcome = match step {
-            MaintenanceStep::Rewrite => self.compact(step),
-            MaintenanceStep::Merge => self.merge(),
-            MaintenanceStep::Move => self.move_old(),
-            MaintenanceStep::Expire => self.expire(),
-            MaintenanceStep::Clean => self.clean(),
-        };
+        let mut contention = Contention::default();
+        let outcome = self.repeat_while_locked(step, &mut contention);
+        contention.record_end(&self.lake.connection);
         outcome.map_err(|error| {
             tracing::warn!(%step, kind = ?error.kind(), "maintenance step failed");
             let mirror = self.lake.connection.target.display_name();
@@ -207,6 +204,32 @@ impl MaintenanceRun<'_> {
                 _ => Error::with_kind(error.kind(), message),
             }
         })
+    }
+
+    /// Runs a step until no other writer's lock interrupts it, or until it is starved.
+    ///
+    /// SQLite does not let a transaction that has read the catalog wait for the write lock. Each
+    /// attempt plans from the catalog again, so it does only the work that remains.
+    fn repeat_while_locked(
+        &mut self,
+        step: MaintenanceStep,
+        contention: &mut Contention,
+    ) -> Result<()> {
+        loop {
+            let outcome = match step {
+                MaintenanceStep::Rewrite => self.compact(step),
+                MaintenanceStep::Merge => self.merge(),
+                MaintenanceStep::Move => self.move_old(),
+                MaintenanceStep::Expire => self.expire(),
+                MaintenanceStep::Clean => self.clean(),
+            };
+            let cause = outcome.as_ref().err().and_then(Error::database_cause);
+            if cause != Some(&DatabaseCause::CatalogLocked) {
+                return outcome;
+            }
+            contention.record_loss(&self.lake.connection)?;
+            contention.begin_attempt(&self.lake.connection)?;
+        }
     }
 
     /// Runs the step `rewrite` or `merge` in each table.
