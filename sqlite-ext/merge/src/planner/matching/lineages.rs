@@ -73,14 +73,26 @@ impl Lineage {
             .any(|table| matches!(table.kind, TableKind::Virtual { .. }))
     }
 
-    /// Returns our name of the table, or else theirs or the base's. Its shadow tables have this
-    /// as their [`Lineage::owner`].
+    /// Returns our name of the table, or else theirs or the base's.
     pub(crate) fn current_name(&self) -> Option<&Name> {
         self.any().map(|table| &table.name)
     }
 
     pub(crate) fn is_shadow(&self) -> bool {
         self.owner().is_some()
+    }
+
+    /// Returns true if this is a shadow table of `virtual_table`. The names are compared on a side
+    /// that has the shadow table, because the other side may have renamed the virtual table.
+    pub(crate) fn is_shadow_of(&self, virtual_table: &Lineage) -> bool {
+        let side = match self.ours {
+            Some(_) => Side::Ours,
+            None => Side::Theirs,
+        };
+        match (self.side(side), virtual_table.side(side)) {
+            (Some(_), Some(present)) => self.owner() == Some(&present.table.name),
+            _ => false,
+        }
     }
 
     /// Returns the name of the virtual table, if this is a shadow table.

@@ -8,7 +8,7 @@
 //! | recreated | recreated with the same text | the rows of both |
 //! | any other change | any other change | a conflict |
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use maniac_sql::Name;
 use maniac_sqlite_format::{Encoding, Schema, Table, TableKind, same_statement};
@@ -575,17 +575,14 @@ fn resolve(lineage: &Lineage, policy: Policy) -> Decision {
 
 /// Makes shadow tables follow their virtual table if it is created, dropped or in conflict.
 fn shadows(lineages: &[Lineage], decisions: &mut [Decision]) {
-    let mut owners: HashMap<&Name, Decision> = HashMap::new();
+    let mut owners: Vec<(&Lineage, Decision)> = Vec::new();
     for (lineage, decision) in lineages.iter().zip(&*decisions) {
-        if lineage.is_virtual()
-            && (decision.drop || decision.make || decision.resolved)
-            && let Some(name) = lineage.current_name()
-        {
-            owners.insert(name, decision.clone());
+        if lineage.is_virtual() && (decision.drop || decision.make || decision.resolved) {
+            owners.push((lineage, decision.clone()));
         }
     }
     for (lineage, decision) in lineages.iter().zip(decisions) {
-        let Some(owner) = lineage.owner().and_then(|owner| owners.get(owner)) else {
+        let Some((_, owner)) = owners.iter().find(|(owner, _)| lineage.is_shadow_of(owner)) else {
             continue;
         };
         // A virtual table that is dropped or created takes their shadow tables. Otherwise our side
