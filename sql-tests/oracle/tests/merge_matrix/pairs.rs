@@ -386,6 +386,18 @@ impl Matrix<'_> {
                 if *policy != "abort" && query(&db, refused, ()).unwrap().concat() != ["0"] {
                     values.clear();
                 }
+                // A changed row without a key may have moved. Its conflict says that a policy may
+                // keep it, even against the winner's deletion.
+                let unmatched =
+                    "SELECT 1 FROM maniac_conflicts WHERE reason LIKE '%may keep both versions%'";
+                if !query(&db, unmatched, ()).unwrap().is_empty() {
+                    values.retain(|fault| {
+                        !fault.strip_prefix("back: ").is_some_and(|value| {
+                            left_side.has_changed_row(&self.base, value)
+                                && right_side.has_changed_row(&self.base, value)
+                        })
+                    });
+                }
                 // A foreign key can delete or restore a row, whose values must then be listed.
                 let listed = "SELECT new, current FROM maniac_conflicts WHERE kind = 'foreign key'";
                 let listed = query(&db, listed, ()).unwrap().concat().concat();

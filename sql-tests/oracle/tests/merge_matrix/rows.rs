@@ -60,6 +60,13 @@ pub struct Side<'m> {
     pub replaces: bool,
 }
 
+impl Side<'_> {
+    /// Returns true if this side has changed or deleted the row that `value` belongs to.
+    pub fn has_changed_row(&self, base: &Values, value: &str) -> bool {
+        base.row(value) != self.values.row(value)
+    }
+}
+
 /// What is missing of the values that one side added and the other did not touch, and what is back
 /// although one side removed it.
 pub fn faults(
@@ -84,7 +91,7 @@ pub fn faults(
             .difference(&base.0)
             .filter(|value| !merged.0.contains(*value))
         {
-            let touched = base.row(value) != other.values.row(value);
+            let touched = other.has_changed_row(base, value);
             let dropped = base.has_column(value) && !other.values.has_column(value);
             // A column that both sides added, each in its own way, is the winner's.
             let new_column = !base.has_column(value) && !base.row(value).is_empty();
@@ -100,7 +107,7 @@ pub fn faults(
             .difference(&side.values.0)
             .filter(|value| merged.0.contains(*value))
         {
-            let touched = base.row(value) != other.values.row(value);
+            let touched = other.has_changed_row(base, value);
             let dropped = base.has_column(value) && !side.values.has_column(value);
             if !(settled && (touched || dropped || replaced)) {
                 faults.push(format!("back: {value}"));
