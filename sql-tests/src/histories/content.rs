@@ -476,8 +476,8 @@ pub fn strays(duckdb: &mut Session, schema: &str, shown: &Shown) -> Result<Vec<S
         literal(name)
     ))?;
     let mut listed: Vec<String> = listed.iter().flatten().map(plain).collect();
-    // This table exists only once it is needed, and its rows are compared elsewhere.
-    listed.retain(|name| name != "_maniac_rejects");
+    // These tables exist only once they are needed. The rejected values are compared elsewhere.
+    listed.retain(|name| name != "_maniac_rejects" && name != "_maniac_comparisons");
     let state_tables = ["_maniac_state", "_maniac_columns"].map(String::from);
     let mut expected: Vec<String> = shown
         .tables
