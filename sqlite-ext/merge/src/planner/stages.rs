@@ -504,10 +504,9 @@ impl<'s> Decided<'s> {
                 content.insert(n, table.clone());
             }
         }
-        // Documents can have moved only if the base is a draft, or has reached this side by a
-        // merge, since that renumbers them.
-        let may_have_moved =
-            !content.is_empty() && (base.is_draft() || snapshot.merge_of(base).is_some());
+        // Only a merge renumbers documents, and a draft is the result of one.
+        let may_have_moved = !content.is_empty()
+            && (base.is_draft() || rowid_moves::has_passed_a_merge(base, snapshot));
         rowid_moves::Documents {
             may_have_moved,
             content,

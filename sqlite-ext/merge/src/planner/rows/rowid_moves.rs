@@ -12,8 +12,8 @@
 //! deleted and inserted, which is a conflict if the other side has changed it too.
 //!
 //! A merge also renumbers full-text documents. An application may choose their rowids, so they
-//! count as moved only on a side that has received the ancestor through a merge. Such a move is
-//! reported as a conflict.
+//! count as moved only on a side that has received the ancestor through a merge, even if it had the
+//! ancestor before. Such a move is reported as a conflict.
 //!
 //! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side
@@ -29,7 +29,7 @@ use maniac_sqlite_format::{
     Database, FormatError, KeyForm, RecordFields, RowLayout, Selection, Table, TableKind,
     full_payload,
 };
-use maniac_store::Snapshot;
+use maniac_store::{Parents, Snapshot};
 
 use crate::error::MergeError;
 use crate::planner::matching::lineages::{Lineage, SideTable};
@@ -121,6 +121,16 @@ struct RowUpdate {
     rowid: i64,
     old: Vec<u8>,
     new: Vec<u8>,
+}
+
+/// Returns true if a path from `base` to `side` merges `base` into a branch that lacked it. That
+/// merge may have renumbered the documents of `base`, and later merges pass the new rowids on.
+pub(crate) fn has_passed_a_merge(base: &Snapshot, side: &Snapshot) -> bool {
+    let graph = side.paths_from(base);
+    graph.values().any(|parents| match parents {
+        Parents::Merge([target, _]) => !graph.contains_key(target),
+        Parents::Commits(_) | Parents::None => false,
+    })
 }
 
 /// Takes the moves out of both sides' changes.
