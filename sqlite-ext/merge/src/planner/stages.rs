@@ -506,7 +506,7 @@ impl<'s> Decided<'s> {
         }
         // Only a merge renumbers documents, and a draft is the result of one.
         let may_have_moved = !content.is_empty()
-            && (base.is_draft() || rowid_moves::has_passed_a_merge(base, snapshot));
+            && (base.is_draft() || rowid_moves::has_merge_between(base, snapshot));
         rowid_moves::Documents {
             may_have_moved,
             content,

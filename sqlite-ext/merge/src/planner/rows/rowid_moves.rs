@@ -12,8 +12,8 @@
 //! deleted and inserted, which is a conflict if the other side has changed it too.
 //!
 //! A merge also renumbers full-text documents. An application may choose their rowids, so they
-//! count as moved only on a side that has received the ancestor through a merge, even if it had the
-//! ancestor before. Such a move is reported as a conflict.
+//! count as moved only on a side that has had a merge since the ancestor. Such a move is reported
+//! as a conflict.
 //!
 //! If both sides changed such a table, their changes are expressed in the ancestor's rowids, and
 //! new rows get unused rowids. The merged changes are then translated to the rowids of the side
@@ -96,7 +96,7 @@ pub(crate) struct MergeSide<'m> {
 pub(crate) struct Documents {
     /// The shadow table that stores the documents, by the index of the lineage.
     pub content: HashMap<usize, Arc<Table>>,
-    /// True if the side has received the ancestor through a merge.
+    /// True if the side has had a merge since the ancestor.
     pub may_have_moved: bool,
 }
 
@@ -123,14 +123,12 @@ struct RowUpdate {
     new: Vec<u8>,
 }
 
-/// Returns true if a path from `base` to `side` merges `base` into a branch that lacked it. That
-/// merge may have renumbered the documents of `base`, and later merges pass the new rowids on.
-pub(crate) fn has_passed_a_merge(base: &Snapshot, side: &Snapshot) -> bool {
-    let graph = side.paths_from(base);
-    graph.values().any(|parents| match parents {
-        Parents::Merge([target, _]) => !graph.contains_key(target),
-        Parents::Commits(_) | Parents::None => false,
-    })
+/// Returns true if a merge lies between `base` and `side`. It may have renumbered the documents of
+/// `base`, or have passed on the rowids that they got in an earlier merge.
+pub(crate) fn has_merge_between(base: &Snapshot, side: &Snapshot) -> bool {
+    side.paths_from(base)
+        .values()
+        .any(|parents| matches!(parents, Parents::Merge(_)))
 }
 
 /// Takes the moves out of both sides' changes.
