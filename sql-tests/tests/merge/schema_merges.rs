@@ -63,7 +63,7 @@ fn column(session: &mut Session, sql: &str) -> Vec<String> {
 /// Returns the names of the application's ordinary tables.
 fn tables(session: &mut Session) -> Vec<String> {
     let query = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
-               AND name NOT LIKE 'docs%' ORDER BY name";
+               AND name NOT LIKE 'docs%' AND name <> 'maniac_changed_ids' ORDER BY name";
     column(session, query)
 }
 
