@@ -105,6 +105,23 @@ def round_trip():
 
 
 @case
+def an_upgrade_is_pushed_after_pruning():
+    """The oldest segment of the log can begin before the oldest checkpoint."""
+    hub = publish()
+    device = clone("device")
+    call(device, "retain", 0)
+    call(device, "gc")
+    device.execute("ALTER TABLE notes ADD c DEFAULT 0")
+    device.execute("INSERT INTO notes(token) VALUES ('later')")
+    # Unlike a garbage collection, this checkpoint does not end the segment.
+    call(device, "checkpoint")
+
+    assert call(device, "push")["pushed"]
+    call(hub, "pull", "merge schemas")
+    assert_same(hub, device)
+
+
+@case
 def errors():
     """Wrong, corrupt and missing origins are refused with a message that names the cause."""
     hub = publish()

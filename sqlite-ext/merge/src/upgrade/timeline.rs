@@ -58,8 +58,7 @@ impl Timeline {
         let merge = head.merge_of(base);
         let mut from = base.clone();
         let since = merge.map_or(base.version(), |version| Version(version.0 - 1));
-        // The log may begin later, if its start has been pruned.
-        let kept = since.max(head.store().log().start().map_err(StoreError::from)?);
+        let kept = retained_since(head, since)?;
         // With `local`, the pruned entries are not read from the store's bucket.
         for entry in head
             .store()
@@ -216,6 +215,21 @@ impl TimelineBuilder {
             last.phase = Phase::Mixed;
         }
         Ok(())
+    }
+}
+
+/// Returns the first version from `since` on whose following commits can be read.
+fn retained_since(head: &Snapshot, since: Version) -> Result<Version> {
+    let store = head.store();
+    let start = since.max(store.log().start().map_err(StoreError::from)?);
+    let first = store
+        .entries(head.branch(), start)
+        .and_then(|entries| entries.local().up_to(head.version()).next().transpose());
+    match first {
+        // The log is pruned in whole segments, so it can begin before the oldest checkpoint.
+        Err(StoreError::HistoryPruned { oldest, .. }) => Ok(oldest),
+        Err(error) => Err(error.into()),
+        Ok(_) => Ok(start),
     }
 }
 
