@@ -212,6 +212,27 @@ def an_undo_restores_a_user_beside_a_new_one():
         maniac(*command, code=CONFLICT)
 
 
+@case
+def an_undo_does_not_restore_a_replaced_row_that_is_back():
+    """The undone versions have reused the row's id, so the undo would restore it by an update."""
+    main = open_store("s")
+    main.executescript("""CREATE TABLE t(id INTEGER PRIMARY KEY, name, note);
+        INSERT INTO t(name) VALUES ('old');
+        SELECT maniac_branch_create('dev')""")
+    before = call(main, "head")
+    main.executescript("DELETE FROM t; INSERT INTO t(name) VALUES ('new')")
+    undo = ["revert", "s.maniac", f"{before}..{call(main, 'head')}"]
+    open_store("s", "dev").execute("UPDATE t SET note = 'keep'")
+    call(main, "merge", "dev", "renumber, theirs")
+
+    names = "SELECT id, name FROM t"
+    assert rows(main, names) == [(1, "new"), (2, "old")]
+    assert "is back already, with the id 2" in words(maniac(*undo, code=CONFLICT))
+    assert rows(main, names) == [(1, "new"), (2, "old")]
+    maniac(*undo, "--force")
+    assert rows(main, names) == [(1, "old"), (2, "old")]
+
+
 # In the random histories, each row has a tag that never changes. Each value begins with the tag of
 # its row, and each order has the tag of its user, so a row that is taken for another one shows.
 TAGGED = """

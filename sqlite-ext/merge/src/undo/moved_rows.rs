@@ -176,11 +176,14 @@ pub(crate) fn prevent_duplicates(returned: &[Renumbered], plan: &mut MergePlan) 
     if returned.is_empty() {
         return Ok(());
     }
-    // The undo restores the rows that it inserts, and those whose ids are taken.
+    // The undo restores the rows that it inserts, those whose ids are taken, and those that it
+    // writes over the rows which have replaced them.
     let mut restored = BTreeSet::from_iter(plan.reused_ids.iter().cloned());
     for table in BTreeSet::from_iter(returned.iter().map(|row| &row.table)) {
-        let inserted = changed_ids(&plan.changes, table, Op::Insert)?;
-        restored.extend(inserted.into_iter().map(|id| (table.clone(), id)));
+        for op in [Op::Insert, Op::Update] {
+            let ids = changed_ids(&plan.changes, table, op)?;
+            restored.extend(ids.into_iter().map(|id| (table.clone(), id)));
+        }
     }
 
     let mut present = BTreeSet::new();
