@@ -195,6 +195,18 @@ def a_node_with_a_full_disk_leads_only_as_the_last_resort_in_a_namespace():
 
 
 @case
+def a_node_whose_disk_has_just_filled_is_not_given_the_lead_in_a_namespace():
+    """The leader probes each node once a second, so its last answer may still say that it is fit."""
+    site = on_small_disks()
+    site.lead("a")
+    for name in "bcb":
+        with full_disk(name, 2 * MB):
+            eventually(lambda name=name: "disk is full" in problem(name), interval=0.01)
+            assert "unfit" in maniac("cluster", "transfer-leader", store("a"), name, code=1)
+        site.await_health()
+
+
+@case
 def a_node_with_a_stalled_disk_is_reported_and_does_not_lead():
     site = Site().found()
     for victim in "ab":

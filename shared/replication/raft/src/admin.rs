@@ -18,8 +18,8 @@ use crate::config::{Config, cluster_error, misconfigured};
 use crate::membership::MemberRecord;
 use crate::runtime::wait;
 use crate::transport::{
-    ChangeKind, ChangeRequest, Leasing, MemberState, NO_LEADER, PEER_TIMEOUT, Proposer, Raft,
-    own_row,
+    ChangeKind, ChangeRequest, Leasing, MemberState, NO_LEADER, PEER_TIMEOUT, Peers, Proposer,
+    Raft, own_row,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -56,6 +56,13 @@ fn has_responded(node: &MemberState, since: Instant) -> bool {
         || node
             .silent_ms
             .is_some_and(|ms| u128::from(ms) < since.elapsed().as_millis())
+}
+
+/// Asks a member for its own state. Returns `None` if it does not answer.
+async fn fetch_report(peers: Peers, member: MemberState) -> Option<MemberState> {
+    let peer = peers.at(member.id, &member.address).ok()?;
+    let view = peer.nodes(PEER_TIMEOUT).await.ok()?;
+    own_row(&view).cloned()
 }
 
 fn no_such_node(id: u64) -> StoreError {
@@ -123,12 +130,11 @@ impl Admin {
             .nodes()
             .into_iter()
             .filter(|node| node.role == "follower");
-        let id_if_healthy = |MemberState { id, address, .. }| {
+        let id_if_healthy = |member| {
             let peers = self.proposer.peers.clone();
             async move {
-                let peer = peers.at(id, &address).ok()?;
-                let view = peer.nodes(PEER_TIMEOUT).await.ok()?;
-                own_row(&view)?.problem.is_none().then_some(id)
+                let report = fetch_report(peers, member).await?;
+                report.problem.is_none().then_some(report.id)
             }
         };
         let answers = FuturesUnordered::from_iter(followers.map(id_if_healthy));
@@ -460,6 +466,13 @@ impl Admin {
         })
     }
 
+    /// Asks a member whether it is fit. Its answer to the last probe may be outdated or missing.
+    fn confirms_fitness(&self, member: MemberState) -> bool {
+        let request = fetch_report(self.proposer.peers.clone(), member);
+        let report = wait(&self.handle, request).ok().flatten();
+        report.is_some_and(|report| report.unfitness.is_none())
+    }
+
     /// Transfers leadership to node `to` and waits until it is elected.
     ///
     /// # Errors
@@ -484,20 +497,26 @@ impl Admin {
 
         // Wait until the successor answers, is fit, and has everything that is committed.
         self.check_leads()?;
-        let unfitness = || self.proposer.reachability.report_of(to)?.unfitness;
         let started = Instant::now();
         let head = Some(self.proposer.store.head().0);
         let is_ready = |node: &MemberState| {
             node.id == to && has_responded(node, started) && node.version >= head
         };
         let deadline = started + self.config.timeout().max(PEER_TIMEOUT);
-        if !poll_until(deadline, || {
-            self.nodes().iter().any(is_ready) && unfitness().is_none()
-        }) {
-            return Err(cluster_error(match unfitness() {
-                Some(reason) => format!("node {to} is unfit to lead, and reports: {reason}"),
-                None => format!("node {to} does not answer, or is far behind: see maniac_cluster"),
-            }));
+        let can_lead = || {
+            let successor = self.nodes().into_iter().find(is_ready);
+            successor.is_some_and(|successor| self.confirms_fitness(successor))
+        };
+        if !poll_until(deadline, can_lead) {
+            let report = self.proposer.reachability.report_of(to);
+            return Err(cluster_error(
+                match report.and_then(|report| report.unfitness) {
+                    Some(reason) => format!("node {to} is unfit to lead, and reports: {reason}"),
+                    None => {
+                        format!("node {to} does not answer, or is far behind: see maniac_cluster")
+                    }
+                },
+            ));
         }
 
         tracing::info!(node = self.config.id, to, "transferring leadership");
