@@ -63,7 +63,7 @@ fn column(session: &mut Session, sql: &str) -> Vec<String> {
 /// Returns the names of the application's ordinary tables.
 fn tables(session: &mut Session) -> Vec<String> {
     let query = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
-               AND name NOT LIKE 'docs%' AND name <> 'maniac_changed_ids' ORDER BY name";
+               AND name NOT LIKE 'docs%' ORDER BY name";
     column(session, query)
 }
 
@@ -251,10 +251,12 @@ fn state(session: &mut Session) -> Vec<String> {
                 .map(|row| format!("{table}: column {}", row.join(" "))),
         );
 
-        let values: Vec<String> = names
-            .iter()
-            .map(|name| format!("quote({})", quote(name)))
-            .collect();
+        // An event ends with the branch and the version of its merge, so only its kind is compared.
+        let value = |name: &String| match (&table[..], &name[..]) {
+            ("maniac_changed_ids", "event") => "substr(event, 1, instr(event, '/'))".to_owned(),
+            _ => format!("quote({})", quote(name)),
+        };
+        let values: Vec<String> = names.iter().map(value).collect();
         let rows = format!(
             "SELECT {} FROM {} ORDER BY 1",
             values.join(" || ' ' || "),
