@@ -504,9 +504,10 @@ impl<'s> Decided<'s> {
                 content.insert(n, table.clone());
             }
         }
-        // Only a merge renumbers documents, and a draft is the result of one.
-        let may_have_moved = !content.is_empty()
-            && (base.is_draft() || rowid_moves::has_merge_between(base, snapshot));
+        // Only a merge renumbers documents, or passes on the rowids of an earlier one. A draft is
+        // the result of a merge.
+        let may_have_moved =
+            !content.is_empty() && (base.is_draft() || snapshot.has_merge_since(base));
         rowid_moves::Documents {
             may_have_moved,
             content,

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_changeset::Op;
-use maniac_store::{Parents, Snapshot};
+use maniac_store::Snapshot;
 
 use crate::conflict::{Conflict, Kind};
 use crate::error::Result;
@@ -60,11 +60,7 @@ pub(crate) fn with_later_ids(
 
 /// Returns true if no merge, undo or reset lies between two versions.
 fn has_only_writes(from: &Snapshot, to: &Snapshot) -> Result<bool> {
-    let graph = to.paths_from(from);
-    let has_merges = graph
-        .values()
-        .any(|parents| matches!(parents, Parents::Merge(_)));
-    Ok(!has_merges && restored_versions(from, to)?.is_empty())
+    Ok(!to.has_merge_since(from) && restored_versions(from, to)?.is_empty())
 }
 
 /// Returns the rows that the undone versions have deleted, and that a later merge, undo or reset

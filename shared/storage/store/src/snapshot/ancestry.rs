@@ -131,6 +131,13 @@ impl Snapshot {
             .paths(ancestor.point(), self.point())
     }
 
+    /// Returns true if any path from `ancestor` to this snapshot has a merge.
+    pub fn has_merge_since(&self, ancestor: &Snapshot) -> bool {
+        self.paths_from(ancestor)
+            .values()
+            .any(|parents| matches!(parents, Parents::Merge(_)))
+    }
+
     /// Returns true if this snapshot includes the changes of `other`, by forks or by merges.
     pub fn includes(&self, other: &Snapshot) -> bool {
         self.store

@@ -29,7 +29,7 @@ use maniac_sqlite_format::{
     Database, FormatError, KeyForm, RecordFields, RowLayout, Selection, Table, TableKind,
     full_payload,
 };
-use maniac_store::{Parents, Snapshot};
+use maniac_store::Snapshot;
 
 use crate::error::MergeError;
 use crate::planner::matching::lineages::{Lineage, SideTable};
@@ -121,14 +121,6 @@ struct RowUpdate {
     rowid: i64,
     old: Vec<u8>,
     new: Vec<u8>,
-}
-
-/// Returns true if a merge lies between `base` and `side`. It may have renumbered the documents of
-/// `base`, or have passed on the rowids that they got in an earlier merge.
-pub(crate) fn has_merge_between(base: &Snapshot, side: &Snapshot) -> bool {
-    side.paths_from(base)
-        .values()
-        .any(|parents| matches!(parents, Parents::Merge(_)))
 }
 
 /// Takes the moves out of both sides' changes.
