@@ -164,7 +164,7 @@ def each_migration_runs_once_and_each_request_sees_the_last_one():
     assert query("a", "SELECT name FROM maniac_branches") == [("main",)]
 
 
-@case
+@case(torture="it is a control without a cluster")
 def one_plain_file():
     """On a plain SQLite file, each migration runs at least once."""
     with contextlib.closing(connect("plain.db")) as db:

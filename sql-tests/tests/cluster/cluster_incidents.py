@@ -365,7 +365,7 @@ def a_healthy_cluster_logs_no_errors():
         assert not re.search(r"\bERROR\b", site.log(name)), site.log(name)
 
 
-@case
+@case(torture="random, and slow")
 def random_incidents_lose_nothing_in_a_namespace():
     """While a majority is fit, commits resume. An unfit node is reported. A mirror keeps its rows.
 

@@ -155,7 +155,7 @@ def merges_spill_their_changes(options=""):
     assert db.execute("SELECT * FROM t").fetchall() == before
 
 
-@case
+@case(torture="it repeats another case")
 def encrypted_merges_spill_their_changes():
     with open("key", "w") as key:
         key.write("ab" * 32)

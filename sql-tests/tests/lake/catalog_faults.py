@@ -189,7 +189,7 @@ def random_statements_are_cut():
     assert shop.server.sql("SELECT count(*) FROM ducklake_inlined_data_tables") == "0"
 
 
-@case
+@case(torture="random, and slow")
 def random_statements_are_silenced():
     """The server's timeouts end a connection on which nothing arrives."""
     server = Postgres()

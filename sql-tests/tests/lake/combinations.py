@@ -596,7 +596,7 @@ def smoke_a_sample():
     main("sample")
 
 
-@case(server="s3")
+@case(server="s3", torture="slow")
 def all_pairs_part_1():
     main("pairs:1/8")
 

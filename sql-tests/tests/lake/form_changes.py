@@ -371,6 +371,11 @@ def smoke_a_sample():
 
 
 @case
+def some_pairs():
+    main("pairs:1/16")
+
+
+@case(torture="slow")
 def all_pairs_part_1():
     main("pairs:1/4")
 

@@ -506,7 +506,7 @@ def random_histories_equal_sqlite():
     history("")
 
 
-@case(python="venv")
+@case(python="venv", torture="it repeats another case")
 def random_tiered_histories_equal_sqlite():
     history(", tiered := true, flush_interval := '1 hour', hot_for := '1 second'")
 

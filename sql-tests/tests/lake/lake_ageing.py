@@ -112,7 +112,7 @@ class Lake:
         assert self.duck("SELECT errors, repaired_tables FROM maniac_status()") == [(0, 0)]
 
 
-@case
+@case(torture="random, and slow")
 def random_snapshots_are_thinned_as_documented():
     """Exactly the documented snapshots stay, whenever maintenance runs."""
     lake = Lake(t=10)

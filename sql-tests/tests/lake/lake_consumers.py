@@ -136,7 +136,7 @@ def smoke_consumer_with_ambiguous_keys():
         assert by_amount.refusals == refusals, statement
 
 
-@case
+@case(torture="random, and slow")
 def random_compactions_and_pauses_keep_the_consumer_right():
     """The guide's poll needs no old snapshot, and no full copy, whichever client compacts."""
     rng = random.Random(int(os.environ.get("MANIAC_SEED", 1)))

@@ -139,7 +139,7 @@ def the_index_is_kept_only_with_a_proof():
     shop.assert_equal()
 
 
-@case
+@case(torture="it measures a cost, and is slow")
 def a_backlog_builds_no_index():
     """The first batch after an attach compares the keys, and the next one builds the index."""
     shop = Shop(300_000, has_text_keys=True)
@@ -155,7 +155,7 @@ def a_backlog_builds_no_index():
     shop.assert_equal()
 
 
-@case
+@case(torture="it measures a cost, and is slow")
 def a_history_is_not_read():
     """Once it is indexed, closing versions reads less than a twentieth of a history."""
     shop = Shop(300_000, has_text_keys=True)
@@ -332,7 +332,7 @@ def large_transactions_with_text_keys():
     large_transactions(has_text_keys=True)
 
 
-@case
+@case(torture="it repeats another case")
 def large_transactions_with_tiers():
     large_transactions(has_text_keys=True, options=TIERS)
 
@@ -409,7 +409,7 @@ def tiers_reload_integer_keys_from_the_lake():
     tiers_reload_from_the_lake(has_text_keys=False)
 
 
-@case
+@case(torture="it repeats another case")
 def tiers_reload_text_keys_from_the_lake():
     tiers_reload_from_the_lake(has_text_keys=True)
 

@@ -52,7 +52,7 @@ def default_size():
     assert 48 <= second <= largest <= 66, files(duck)
 
 
-@case
+@case(torture="it measures a cost, and is slow")
 def sizes_of_the_user():
     """Each way to set a size overrides the default, before the attach and afterwards."""
     of_lake = "CALL lake.set_option('target_file_size', '1MB')"

@@ -344,7 +344,7 @@ def smoke_short_history(lake_options="", settings="SELECT 1"):
     shop.check(facts_from=facts_from).kill()
 
 
-@case
+@case(torture="it repeats another case")
 def options_of_attach():
     """No option of ATTACH makes a snapshot wrong."""
     for option in (
@@ -367,7 +367,7 @@ OPTION_GROUPS = (
 )
 
 
-@case
+@case(torture="it repeats another case")
 def options_of_the_lake():
     """No option of `set_option` makes a snapshot wrong."""
     for group in OPTION_GROUPS:
@@ -392,12 +392,12 @@ def options_that_are_set_later():
     shop.check()
 
 
-@case
+@case(torture="it repeats another case")
 def random_history_in_duckdb():
     history("lake.ducklake")
 
 
-@case
+@case(torture="it repeats another case")
 def random_history_in_sqlite():
     history(SQLITE)
 
@@ -407,7 +407,7 @@ def random_history_in_postgres():
     history(Postgres().catalog)
 
 
-@case
+@case(torture="it repeats another case")
 def random_history_with_tiers_in_sqlite():
     history(SQLITE, ", tiered := true")
 

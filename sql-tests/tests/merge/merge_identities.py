@@ -51,7 +51,7 @@ def assert_indexed(db):
     )
 
 
-@case
+@case(torture="random, and slow")
 def graphs():
     """Branches write and merge at random. The model of a branch is the set of writes that it includes."""
     seen = collections.Counter()

@@ -548,7 +548,7 @@ def random_histories(has_devices):
     assert all(seen[name] for name in kinds)
 
 
-@case
+@case(torture="random, and slow")
 def random_branches_keep_each_row_apart():
     """Random merges, undos and resets of branches agree with the oracle."""
     random_histories(has_devices=False)

@@ -124,7 +124,7 @@ def write(db, rng, key):
     db.execute(rng.choice(statements))
 
 
-@case
+@case(torture="random, and slow")
 def devices():
     """Three devices write at random, and every index is right after each pull."""
     for seed in range(SEED * 100, SEED * 100 + 2 * SCALE):

@@ -216,12 +216,12 @@ def random_nights_of_a_file():
     main("file")
 
 
-@case(MANIAC_NIGHTS="10")
+@case(MANIAC_NIGHTS="10", torture="random, and slow")
 def random_nights_of_a_lake():
     main("lake")
 
 
-@case(MANIAC_NIGHTS="10")
+@case(MANIAC_NIGHTS="10", torture="random, and slow")
 def random_nights_of_tiers():
     main("tiers")
 

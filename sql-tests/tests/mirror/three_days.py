@@ -335,7 +335,7 @@ def smoke_a_tiered_mirror_resumes_with_its_options():
     check_cell(Store, Tiers)
 
 
-@case
+@case(torture="it repeats another case")
 def each_target_resumes_from_a_store():
     check_all_targets(Store)
 
@@ -345,7 +345,7 @@ def each_target_resumes_from_a_plain_file():
     check_all_targets(File)
 
 
-@case
+@case(torture="it repeats another case")
 def each_target_resumes_from_a_bucket():
     check_all_targets(Bucket)
 

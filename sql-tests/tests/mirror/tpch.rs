@@ -103,6 +103,7 @@ fn assert_decimals(duckdb: &mut Session, when: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_queries_answer_as_duckdbs_own_tables_do() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();
