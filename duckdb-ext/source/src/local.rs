@@ -493,12 +493,7 @@ impl Source for LocalSource {
 
     /// Returns true for a local store, and in case of an error.
     fn is_cached(&self, version: Version) -> bool {
-        !self.identity.kind().is_remote()
-            || self
-                .store()
-                .refs()
-                .has_version(self.branch, version)
-                .unwrap_or(true)
+        !self.identity.kind().is_remote() || self.replica_has_version(version).unwrap_or(true)
     }
 
     fn fetch_history(&self) -> Result<()> {
@@ -519,6 +514,24 @@ impl Source for LocalSource {
 }
 
 impl LocalSource {
+    /// Returns true if the replica of a remote source has this version on its disk.
+    fn replica_has_version(&self, version: Version) -> Result<bool> {
+        let store = self.store();
+        if self.identity.kind() == SourceKind::Cluster {
+            // A replica publishes a received checkpoint before it removes the log that this
+            // replaces. Until then, its history looks complete. It holds the append lock for both
+            // steps, so wait for that lock.
+            store
+                .log()
+                .with_appends_blocked(|| Ok::<_, StoreError>(()))
+                .map_err(of_store)?;
+        }
+        store
+            .refs()
+            .has_version(self.branch, version)
+            .map_err(of_store)
+    }
+
     /// Returns the snapshot of any branch of this store, or `None` if it has been pruned.
     fn retained_snapshot(&self, of: &Identity, at: Version) -> Result<Option<Snapshot>> {
         let snapshot = self.store().snapshot(BranchId(of.branch_id), at);

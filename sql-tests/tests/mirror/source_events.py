@@ -437,6 +437,27 @@ def a_url_serves_its_retained_history():
 
 
 @case
+def a_history_is_complete_although_a_new_replica_is_slow():
+    """The mirror resumes while its replica still has the log that a checkpoint replaces."""
+    program = ROOT / "sql-tests/support/slow_unlink.c"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "slow_unlink.so", program], check=True)
+    with contextlib.closing(Cluster("main")) as source:
+        os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
+        os.environ["LD_PRELOAD"] = os.path.abspath("slow_unlink.so")
+        with contextlib.closing(RestartedMirror(source)) as mirror:
+            mirror.rows()
+            source.write(
+                "INSERT INTO t VALUES (9, 1); DELETE FROM t WHERE id = 9; SELECT maniac_checkpoint()"
+            )
+
+            shutil.rmtree("cache")
+
+            assert mirror.rows() == source.rows(), vars(mirror)
+            assert mirror.deleted == ["1"], vars(mirror)
+            assert mirror.warnings == "NULL", vars(mirror)
+
+
+@case
 def events_of_a_switched_link():
     """When a symbolic link is switched to another store, its consumers refuse to continue."""
     for name in "one", "two":
