@@ -85,7 +85,7 @@ fn check_the_past(duckdb: &mut Session) -> usize {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "it is slow; `make torture` runs it"]
 fn a_maintained_lake_keeps_its_past_and_its_present() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();

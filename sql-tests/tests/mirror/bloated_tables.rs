@@ -10,7 +10,7 @@ const TOLERATED: i64 = 500_000;
 const TOLERATED_DELETED: i64 = (4 << 20) / 17;
 
 #[test]
-#[ignore = "it measures a cost, and is slow"]
+#[ignore = "it measures a cost, and is slow; `make torture` runs it"]
 fn a_table_whose_rows_change_again_and_again_is_reloaded() {
     let directory = tempfile::tempdir().unwrap();
     let tools = Tools::find();

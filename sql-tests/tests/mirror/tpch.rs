@@ -103,7 +103,7 @@ fn assert_decimals(duckdb: &mut Session, when: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "it is slow; `make torture` runs it"]
 fn the_queries_answer_as_duckdbs_own_tables_do() {
     let tools = Tools::find();
     let directory = tempfile::tempdir().unwrap();

@@ -216,7 +216,7 @@ fn leaders_send_only_what_has_changed(key: &'static str, settings: &str) {
 }
 
 #[test]
-#[ignore = "it measures a cost, and is slow"]
+#[ignore = "it measures a cost, and is slow; `make torture` runs it"]
 fn a_new_leader_sends_no_page_that_is_there() {
     leaders_send_only_what_has_changed("", "SELECT maniac_retain('1 day')");
 }
@@ -231,7 +231,7 @@ fn a_new_leader_of_an_encrypted_store_without_retention_resends_no_page() {
 }
 
 #[test]
-#[ignore = "it measures a cost, and is slow"]
+#[ignore = "it measures a cost, and is slow; `make torture` runs it"]
 fn a_leader_that_has_forgotten_the_buckets_checkpoint_compares_all_pages() {
     let mut cluster = Cluster::new("", "SELECT maniac_retain(0)");
     cluster.change_rows("");
