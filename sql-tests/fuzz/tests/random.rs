@@ -91,8 +91,3 @@ fn changesets() {
 fn changesets_that_are_applied() {
     try_many("apply", 300, maniac_fuzz::apply);
 }
-
-#[test]
-fn a_manifest_with_a_huge_live_size_does_not_overflow() {
-    maniac_fuzz::catalog(&[0x32, 0x1b, 0x93, 0x60, 0x55, 0x6f]);
-}

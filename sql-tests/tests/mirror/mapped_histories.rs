@@ -528,10 +528,3 @@ fn a_mapped_table_is_its_query_over_sqlite_at_each_version() {
     println!("{all} tables compared, {mapped} of them mapped, {stopped} of these stopped");
     assert!(mapped > 0);
 }
-
-/// In this history, DuckDB is killed while a rollback brings a lake's old table up to date.
-#[test]
-fn an_interrupted_rollback_needs_no_repair() {
-    let directory = tempfile::tempdir().unwrap();
-    Case::new(1002, directory.path()).run(8);
-}

@@ -6,6 +6,7 @@ mod checkpoints;
 mod copy_progress;
 mod history_batches;
 mod host_features;
+mod interrupted_rollbacks;
 mod late_keys;
 mod located_keys;
 mod many_readers;

@@ -28,17 +28,3 @@ fn retained_versions_never_change() {
     }
     println!("{done} steps");
 }
-
-/// A version gets a tag while the process still reads it by a checkpoint that has gone, whose packs
-/// were re-encrypted since.
-#[test]
-fn a_version_is_kept_from_packs_that_were_reencrypted() {
-    run_past(620, 300).unwrap();
-}
-
-/// One branch has a chunk that another one's builds on, and nothing else needs the pack with its
-/// other pages.
-#[test]
-fn a_pack_stays_for_a_chunk_that_is_also_a_base() {
-    run_past(978, 300).unwrap();
-}

@@ -501,11 +501,49 @@ fn a_chunk_that_is_also_a_base_needs_all_its_pages() {
     .unwrap();
 
     let pack_set = pack_set.with([1, 2, 3]);
+    let mut packs_of_bases = Vec::new();
+    let mut note_base = |visit| {
+        if let Visit::BaseChunk { address, .. } = visit {
+            packs_of_bases.push(address.pack());
+        }
+        true
+    };
+    branch.walk(&pack_set, &mut note_base).unwrap();
+    assert_eq!(
+        packs_of_bases,
+        [2],
+        "the branch's chunk builds on the other"
+    );
+
     assert_eq!(assert_needs_what_is_live(&pack_set, &[branch]), [2, 3]);
     assert_eq!(
         assert_needs_what_is_live(&pack_set, &[branch, base]),
         [1, 2, 3]
     );
+}
+
+/// A process still reads a version through a removed checkpoint, whose pack was re-encrypted since.
+#[test]
+fn a_version_is_kept_from_packs_that_were_reencrypted() {
+    let dir = tempfile::tempdir().unwrap();
+    let old_packs = packs(dir.path(), []).with_keys(keys(true));
+    let pages: Vec<(u32, Vec<u8>)> = (1..=200).map(|no| (no, fill(no, 1, true))).collect();
+    let (removed, _) = write(&old_packs, 1, &Root::EMPTY, 200, &pages, PLAIN).unwrap();
+    let old_packs = old_packs.with([1]);
+    let changed = [(7, fill(7, 2, true))];
+    let (newest, _) = write(&old_packs, 2, &removed, 200, &changed, PLAIN).unwrap();
+    // A read opens the pack, so the set keeps the old file.
+    old_packs.page(&removed, PageNo(1)).unwrap();
+
+    let new_packs = reencrypted(dir.path(), &[1, 2], &[newest]);
+    assert!(
+        newest.differing(&removed, &new_packs).is_err(),
+        "the new file of pack 1 lacks the removed tree"
+    );
+
+    for both in [new_packs.and(&old_packs), old_packs.and(&new_packs)] {
+        assert_eq!(newest.differing(&removed, &both).unwrap(), [PageNo(7)]);
+    }
 }
 
 /// A database may come back to what it was when the pages of that time are gone.

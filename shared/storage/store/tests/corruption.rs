@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::common::{at, commit, fills};
-use maniac_base::{BranchId, Version};
+use maniac_base::{BranchId, Version, checksum};
 use maniac_store::{FsckIssue, KeyChoice, Limits, OpenOptions, Retention, Store, fsck};
 
 /// Opens a store whose segments end after 1,000 bytes.
@@ -199,6 +199,31 @@ fn a_corrupt_manifest_is_replaced_by_its_copy() {
         assert_eq!(store.rebuilder().rebuild().unwrap(), 1);
         assert_eq!(issues_of(&path), []);
     }
+}
+
+#[test]
+fn a_manifest_with_a_huge_live_size_does_not_overflow() {
+    // The place of the live size in a manifest, as docs/format.md gives it.
+    const LIVE_BYTES: std::ops::Range<usize> = 88..96;
+    let dir = tempfile::tempdir().unwrap();
+    let path = store(&dir, Retention::Versions(2));
+    let newest_manifest = || files(&path, "catalog").pop().unwrap();
+    let edited = newest_manifest();
+    let mut bytes = std::fs::read(&edited).unwrap();
+    bytes[LIVE_BYTES].copy_from_slice(&u64::MAX.to_le_bytes());
+    let (content, sum) = bytes.split_last_chunk_mut().unwrap();
+    *sum = checksum(content).to_le_bytes();
+    std::fs::write(&edited, bytes).unwrap();
+
+    let store = small(&path);
+    store.checkpointer().run().unwrap().unwrap();
+
+    // The next manifest has inherited the size, so its checkpoint has computed with it.
+    assert_ne!(newest_manifest(), edited);
+    let next = std::fs::read(newest_manifest()).unwrap();
+    assert_eq!(next[LIVE_BYTES], u64::MAX.to_le_bytes());
+    store.garbage_collector().collect().unwrap();
+    assert_eq!(at(&store, BranchId::MAIN, store.head().0), LAST);
 }
 
 #[test]
