@@ -14,6 +14,8 @@ LIBRARIES    := -p maniac-sqlite -p maniac-duckdb -p maniac-client
 LINK_DUCKDB  := ln -sfn ../.venv/tools dist/duckdb && ln -sf ../duckdb/duckdb dist/bin/duckdb
 HEADERGEN    := cargo run --locked --manifest-path tools/headergen/Cargo.toml -- $(CURDIR)/clients/c
 MINUTES      := 30
+ORACLES      := mirror_histories lake_triples schema_merges merge_graphs
+NEW_SEED      = $(shell $(PYTHON) -c 'import random; print(random.randrange(1, 10**9))')
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
 # ONLY also takes the paths of tests, which become parts of their names.
@@ -33,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Property tests have the same cases in every run. `make torture` draws new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help setup build release optimized-sqlite optimized-duckdb dist manual demo demo-trino slt test test-hosts test-dist test-arm test-musl test-macos soak verify lint check fix header header-check proto proto-check proto-generate bench bench-full torture clean deny-tool
+.PHONY: help setup build release optimized-sqlite optimized-duckdb dist manual demo demo-trino slt test test-hosts setup-hosts oracles test-dist test-arm test-musl test-macos soak verify lint check fix header header-check proto proto-check proto-generate bench bench-full torture clean deny-tool
 # Cargo and nextest run their own jobs in parallel.
 .NOTPARALLEL:
 
@@ -41,6 +43,10 @@ help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1|/p' Makefile | awk -F'|' '{ printf "  make %-16s %s\n", $$1, $$2 }'
 
 setup: setup-test-hosts ## install what all tiers of tests need; DRY_RUN=1 only lists it
+
+# A numbered shard needs none of the third-party programs.
+setup-hosts: setup-$(if $(filter-out programs,$(SHARD)),shard,test-hosts)
+	@:
 
 setup-%:
 	@tools/setup.sh $*
@@ -87,8 +93,11 @@ slt: setup-slt build ## run one .slt file: make slt FILE=merge/columns
 test: setup-test build ## run the unit tests, the .slt files and a smoke test of each feature, without root; ONLY=lake selects some
 	@tools/test.sh test '$(SELECTION)'
 
-test-hosts: setup build ## run the other tests, with servers and other languages; ONLY=lake selects from both tiers
-	@tools/test.sh test-hosts '$(SELECTION)'
+test-hosts: setup-hosts build ## run the other tests, with servers and other languages; ONLY=lake selects from both tiers, and SHARD=1 a part
+	@SHARD='$(SHARD)' tools/test.sh test-hosts '$(SELECTION)'
+
+oracles: setup-shard build ## compare a mirror, a lake and merges with SQLite once, with a new seed
+	@$(PYTHON) tools/torture.py --minutes '$(MINUTES)' --seed '$(or $(SEED),$(NEW_SEED))' $(ORACLES)
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
 	cd tools && MANIAC_PACKAGES=$(CURDIR)/dist/packages/$(TARGET) ./forbid_repairs.sh ../$(PYTHON) -m unittest -v tests.test_packages
@@ -106,9 +115,10 @@ test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portab
 
 verify: check test-hosts test ## run the checks and both tiers of tests
 
-lint: setup-check header-check ## check the format, the lints and the C header
+lint: setup-check header-check ## check the format, the lints, the types of Python and the C header
 	.venv/bin/ruff check
 	.venv/bin/ruff format --check
+	.venv/bin/mypy --config-file .config/mypy.ini
 	@for w in $(WORKSPACES); do echo "fmt $$w"; cargo fmt --manifest-path $$w --all -- --check || exit 1; done
 	@for w in $(WORKSPACES); do echo "clippy $$w"; (cd $$(dirname $$w) && cargo clippy --workspace --all-targets --locked -- -D warnings) || exit 1; done
 

@@ -6,7 +6,8 @@
 #   demo        sqlite3, openssl, DuckLake and the demo's data
 #   slt         cargo-nextest
 #   test        more Python packages, and nothing that needs root
-#   test-hosts  other languages, other versions of DuckDB, servers and a browser
+#   shard       PostgreSQL and other versions of DuckDB, for a numbered shard of `make test-hosts`
+#   test-hosts  other languages, applications, further servers and a browser
 #   test-dist   Zig and mdBook
 #
 # The other targets are one of these levels, with the tools that they need. `dist` takes the name
@@ -35,7 +36,8 @@ build) level=1 ;;
 demo | check | dist | manual | trino | spark | consumers | suites) level=2 ;;
 slt | test-arm | test-musl) level=3 ;;
 test | test-macos) level=4 ;;
-test-hosts | test-dist | soak | bench | wagtail | programs | fuse) level=5 ;;
+shard) level=5 ;;
+test-hosts | test-dist | soak | bench | wagtail | programs | fuse) level=6 ;;
 *) echo "usage: tools/setup.sh NAME, where NAME is a make target such as build, demo or test" >&2 && exit 2 ;;
 esac
 system=$(uname -s)
@@ -147,6 +149,7 @@ install_quack() {
 }
 
 install_ruff() { pip "ruff==$RUFF_VERSION"; }
+install_mypy() { pip -r tools/requirements/mypy.txt; }
 install_actionlint() { conda_host actionlint "actionlint=$ACTIONLINT_VERSION"; }
 install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
 install_newest_shell() {
@@ -273,6 +276,13 @@ fi
 if [ $level -ge 5 ]; then
     package libsqlite3-dev test -e /usr/include/sqlite3.h
     package postgresql ls /usr/lib/postgresql/*/bin/postgres
+    package curl command -v curl
+    package faketime command -v faketime
+    package iproute2 command -v ip
+    component newest_shell "the newest shell of DuckDB (${OTHER_DUCKDB_VERSIONS##* })"
+    component other_duckdbs "DuckDB for Python ($OTHER_DUCKDB_VERSIONS)"
+fi
+if [ $level -ge 6 ]; then
     package "php-cli php-sqlite3" php -r "new SQLite3(':memory:'); new PDO('sqlite::memory:');"
     package "ruby ruby-sqlite3" sh -c "ruby -rsqlite3 -e '' || /usr/bin/ruby -rsqlite3 -e ''"
     package ruby-activerecord /usr/bin/ruby -ractive_record -e ''
@@ -282,15 +292,10 @@ if [ $level -ge 5 ]; then
     package libxerial-sqlite-jdbc-java test -e /usr/share/java/sqlite-jdbc.jar
     package golang-go command -v go
     package golang-github-mattn-go-sqlite3-dev test -d /usr/share/gocode/src/github.com/mattn/go-sqlite3
-    package curl command -v curl
     package prometheus sh -c "command -v prometheus && command -v promtool"
     package "chromium chromium-driver" command -v chromedriver
     package fossil command -v fossil
-    package faketime command -v faketime
     package nats-server env PATH="$PATH:/usr/sbin" nats-server -v
-    package iproute2 command -v ip
-    component newest_shell "the newest shell of DuckDB (${OTHER_DUCKDB_VERSIONS##* })"
-    component other_duckdbs "DuckDB for Python ($OTHER_DUCKDB_VERSIONS)"
     component events "clients for Kafka and NATS"
     component gdal "GDAL, which writes GeoPackages"
     component lake_readers "two readers of DuckLake that are not DuckDB"
@@ -322,7 +327,10 @@ case $1 in wagtail) component wagtail "Wagtail, a Django application with many m
 case $1 in programs) component programs "Trac, Isso, Optuna and Roundup, whose mistakes are undone" ;; esac
 case $1 in suites) component suites "the test suites of APSW and Django" ;; esac
 case $1 in fuse) package bindfs command -v bindfs ;; esac
-case $1 in check) component ruff "ruff $RUFF_VERSION" ;; esac
+if [ "$1" = check ]; then
+    component ruff "ruff $RUFF_VERSION"
+    component mypy "mypy"
+fi
 case $1 in dist | test-dist | test-macos) component dist "Zig and cargo-zigbuild" ;; esac
 if [ "$1" = dist ]; then
     target=${2:-}

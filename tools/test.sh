@@ -4,8 +4,10 @@
 #   test.sh slt FILE           one .slt file, by its path or as folder/name
 #   test.sh test [ONLY]        the first tier
 #   test.sh test-hosts [ONLY]  the second tier; with ONLY, the matching tests of both tiers
+#   test.sh shards             lists the shards of the second tier
 #
-# ONLY is a list of words. Each is the folder of a crate, or a part of the tests' names.
+# ONLY is a list of words. Each is the folder of a crate, or a part of the tests' names. With SHARD
+# set, test-hosts runs only that shard.
 set -u
 cd "$(dirname "$0")/.." || exit
 root=$PWD
@@ -13,6 +15,22 @@ root=$PWD
 # The unit tests, the .slt files in the default configuration, which are named folder/file, and the
 # other tests that are named smoke_*.
 FIRST_TIER='not kind(test) | test(/^[^\/]+\/[^\/]+$/) | test(/(^|::)smoke_/)'
+
+# The tests that need more than `setup.sh shard` installs. They are the shard `programs`, together
+# with the packages and the workflows. nextest divides all others among the numbered shards.
+PROGRAMS='test(/^(cluster::cluster_deploys|follow::followed_programs|merge::undo_programs)::/)
+  | test(/^languages::(frameworks|node_duckdb|orms|plain_names|virtual_tables)::/)
+  | test(/^command::(dashboard::.*chromium|monitoring::(promtool_|real_prometheus))/)
+  | test(/^history::(typed_)?events::.*(kafka|nats)/)
+  | test(/^lake::(iceberg_rules::pyiceberg_|lake_snapshots::ducklake_)/)
+  | test(/^merge::(migrations::scripts_of_django|undo::the_oldest_sqlite)/)
+  | test(/^mirror::(geopackages::|jobs::node_)/)
+  | test(/^(remote::ownership::pocketbase_|store::forks::gunicorn)/)
+  | test(/^views::(routed_reports|routing)::(django_|node|sqlalchemy_)/)'
+NUMBERED_SHARDS=6
+
+shards() { seq $NUMBERED_SHARDS && echo programs; }
+[ "$1" != shards ] || { shards; exit; }
 
 # A test takes two of these slots, or one if it mostly waits for servers (.config/nextest.toml).
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc 2>/dev/null || sysctl -n hw.ncpu) * 3))}"
@@ -29,7 +47,12 @@ if [ "$1" = slt ]; then
     exit
 fi
 
-tier=$1 only=${2:-} start=$(date +%s)
+tier=$1 only=${2:-} shard="" partition="" start=$(date +%s)
+[ "$tier" = test ] || shard=${SHARD:-}
+if [ -n "$shard" ] && { [ -n "$only" ] || ! shards | grep -qxF -- "$shard"; }; then
+    echo "SHARD must be one of $(shards | xargs), and cannot be combined with ONLY." >&2
+    exit 2
+fi
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 : >"$logs/skipped"
@@ -49,6 +72,10 @@ else
     unshare -rm mount -t tmpfs tmpfs /tmp 2>/dev/null || skip in_a_namespace "\`unshare -rm\` is not permitted"
     unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
 fi
+case $shard in
+programs) suites=root runnable="$runnable & ($PROGRAMS)" ;;
+?*) others="" runnable="$runnable & not ($PROGRAMS)" partition="slice:$shard/$NUMBERED_SHARDS" ;;
+esac
 # A Python case names the variable with its outside data. Without that, it counts as skipped too.
 for variable in $(sed -n 's/^@case(.*needs="\([A-Z_]*\)".*/\1/p' sql-tests/tests/*/*.py sql-tests/tests/*/*/*.py | sort -u); do
     [ "$tier" = test ] || printenv "$variable" >/dev/null ||
@@ -85,7 +112,7 @@ workspace() {
         [ -n "$only" ] || [ $# -eq 0 ] || selected="not ($FIRST_TIER)"
         set --
     fi
-    nextest "$@" -E "($selected) & ($runnable)" ${only:+--no-tests=pass}
+    nextest "$@" -E "($selected) & ($runnable)" ${only:+--no-tests=pass} ${partition:+--partition "$partition"}
 }
 
 enter_clients() { cd clients && export MANIAC_LIB_DIR="$root/dist"; }
@@ -137,9 +164,9 @@ for name in $suites; do
     printf '%-7s %-9s %s\n' $verdict "$name" "$(result "$logs/$name.log")"
 done
 cat "$logs/skipped"
-echo "Tests of other tiers${only:+, and those that ONLY does not select,} count as skipped. See docs/design/testing.md."
+echo "Tests of other tiers${shard:+ and shards}${only:+, and those that ONLY does not select,} count as skipped. See docs/design/testing.md."
 seconds=$(($(date +%s) - start))
-echo "make $tier compiled and ran its tests in $((seconds / 60)) min $((seconds % 60)) s."
+echo "make $tier${shard:+ SHARD=$shard} compiled and ran its tests in $((seconds / 60)) min $((seconds % 60)) s."
 
 # A misspelled word must not pass because another word has selected tests.
 [ $status -ne 0 ] || for word in $only; do

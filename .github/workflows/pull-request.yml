@@ -26,11 +26,23 @@ jobs:
 
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
-      - run: .ci/run
+      - run: make test oracles
+
+  shards:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4, 5, 6, programs]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: make test-hosts SHARD=${{ matrix.shard }}
 
   macos:
     runs-on: macos-15
