@@ -15,12 +15,18 @@ LINK_DUCKDB  := ln -sfn ../.venv/tools dist/duckdb && ln -sf ../duckdb/duckdb di
 HEADERGEN    := cargo run --locked --manifest-path tools/headergen/Cargo.toml -- $(CURDIR)/clients/c
 MINUTES      := 30
 ORACLES      := mirror_histories lake_triples schema_merges merge_graphs
-NEW_SEED      = $(shell $(PYTHON) -c 'import random; print(random.randrange(1, 10**9))')
+NEW_SEED      = $(shell python3 -c 'import random; print(random.randrange(1, 10**9))')
 DENY         := cargo-deny
 DENY_VERSION := 0.20.2
 # ONLY also takes the paths of tests, which become parts of their names.
 test_name     = $(if $(filter sql-tests/tests/%,$1),$(subst /,::,$(1:sql-tests/tests/%=%)),$(1:sql-tests/slt/%=%))
 SELECTION     = $(foreach word,$(patsubst %.rs,%,$(patsubst %.slt,%,$(ONLY:%/=%))),$(call test_name,$(word)))
+
+# Refuse a wrong shard before anything is installed or built.
+SHARDS       := $(shell tools/test.sh shards)
+ifneq ($(filter-out $(SHARDS),$(SHARD))$(word 2,$(SHARD) $(if $(SHARD),$(ONLY))),)
+$(error SHARD must be one of $(SHARDS), and cannot be combined with ONLY)
+endif
 
 export LIBRARY_PATH := $(if $(LIBRARY_PATH),$(LIBRARY_PATH):)$(CURDIR)/.venv/lib
 export PATH := $(CURDIR)/.venv/cargo/bin:$(PATH)
@@ -96,7 +102,7 @@ test: setup-test build ## run the unit tests, the .slt files and a smoke test of
 test-hosts: setup-hosts build ## run the other tests, with servers and other languages; ONLY=lake selects from both tiers, and SHARD=1 a part
 	@SHARD='$(SHARD)' tools/test.sh test-hosts '$(SELECTION)'
 
-oracles: setup-shard build ## compare a mirror, a lake and merges with SQLite once, with a new seed
+oracles: setup-shard build ## compare a mirror, a lake and merges with SQLite once, with a new seed or SEED
 	@$(PYTHON) tools/torture.py --minutes '$(MINUTES)' --seed '$(or $(SEED),$(NEW_SEED))' $(ORACLES)
 
 test-dist: setup-test-dist dist manual ## install each package in an empty environment, and run the manual's examples
@@ -113,7 +119,7 @@ test-musl: setup-test-musl build ## build the packages and the image for musl, a
 test-macos: setup-test-macos ## on Linux: compile for macOS, and test its portable code paths
 	tools/portable.sh
 
-verify: check test-hosts test ## run the checks and both tiers of tests
+verify: check test-hosts oracles test ## run the checks, both tiers of tests and the oracles
 
 lint: setup-check header-check ## check the format, the lints, the types of Python and the C header
 	.venv/bin/ruff check

@@ -49,10 +49,6 @@ fi
 
 tier=$1 only=${2:-} shard="" partition="" start=$(date +%s)
 [ "$tier" = test ] || shard=${SHARD:-}
-if [ -n "$shard" ] && { [ -n "$only" ] || ! shards | grep -qxF -- "$shard"; }; then
-    echo "SHARD must be one of $(shards | xargs), and cannot be combined with ONLY." >&2
-    exit 2
-fi
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 : >"$logs/skipped"
@@ -73,8 +69,8 @@ else
     unshare -nm true 2>/dev/null || skip in_a_network "this user cannot create network namespaces"
 fi
 case $shard in
-programs) suites=root runnable="$runnable & ($PROGRAMS)" ;;
-?*) others="" runnable="$runnable & not ($PROGRAMS)" partition="slice:$shard/$NUMBERED_SHARDS" ;;
+programs) suites=root ;;
+?*) others="" partition="slice:$shard/$NUMBERED_SHARDS" ;;
 esac
 # A Python case names the variable with its outside data. Without that, it counts as skipped too.
 for variable in $(sed -n 's/^@case(.*needs="\([A-Z_]*\)".*/\1/p' sql-tests/tests/*/*.py sql-tests/tests/*/*/*.py | sort -u); do
@@ -115,6 +111,14 @@ workspace() {
     nextest "$@" -E "($selected) & ($runnable)" ${only:+--no-tests=pass} ${partition:+--partition "$partition"}
 }
 
+# Only the root workspace has tests of third-party programs.
+narrow_to_shard() {
+    case $shard in
+    programs) runnable="$runnable & ($PROGRAMS)" ;;
+    ?*) runnable="$runnable & not ($PROGRAMS)" ;;
+    esac
+}
+
 enter_clients() { cd clients && export MANIAC_LIB_DIR="$root/dist"; }
 
 suite() (
@@ -124,7 +128,7 @@ suite() (
     packages) cd tools && ./forbid_repairs.sh ../.venv/bin/python -m unittest -q tests.test_packages ;;
     workflows) .venv/hosts/actionlint/bin/actionlint .github/workflows/*.yml ;;
     doctests) cargo test --locked --workspace --doc && enter_clients && cargo test --locked --workspace --doc ;;
-    root) workspace --lib --test '*' ;;
+    root) narrow_to_shard && workspace --lib --test '*' ;;
     clients) enter_clients && workspace --lib --bins --test tour ;;
     # The tests preload a library that they do not link.
     torture) cd sql-tests/torture && cargo build --locked -p maniac-faults && workspace ;;
