@@ -2,7 +2,7 @@
 # In DuckDB 1.5.5 and 1.5.6, a prepared query without parameters keeps the column statistics of the
 # time when it was prepared. It then misses rows outside the old range, and cuts longer texts.
 # Disabling the optimizer statistics_propagation avoids both. 2.0.1 is right either way.
-# Maniac's handling: the column duckdb_warning of maniac_status, and docs/guides/duckdb.md.
+# Maniac's handling: duckdb-ext/sink/src/workarounds/prepared_queries.rs.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

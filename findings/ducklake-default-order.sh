@@ -1,7 +1,7 @@
 #!/bin/sh
 # With SET GLOBAL default_order = 'DESC', DuckLake 1.5.5 reverses the columns of a table, even if
 # the session sorts in ascending order. An INSERT by position then swaps its values.
-# Maniac's handling: duckdb-ext/sink/src/ducklake/settings.rs.
+# Maniac's handling: duckdb-ext/sink/src/workarounds/default_order.rs.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

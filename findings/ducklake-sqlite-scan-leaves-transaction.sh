@@ -2,7 +2,7 @@
 # With DuckLake 1.5.5 and a catalog in SQLite, a transaction does not keep its view of the catalog if
 # DuckDB has several threads. After another connection has extended a file's list of deleted rows,
 # the transaction finds no list, and the rows that were deleted before it began come back.
-# Maniac's handling: duckdb-ext/sink/src/ducklake/sqlite_catalog.rs, and docs/guides/lakes.md.
+# Maniac's handling: duckdb-ext/sink/src/workarounds/sqlite_scans.rs.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use libduckdb_sys as ffi;
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
-use maniac_duckdb_host::{HandleRegistry, Session};
+use maniac_duckdb_host::{Fault, HandleRegistry, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 
@@ -64,12 +64,8 @@ fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()>
 
 /// Applies the settings now, because `lock_configuration` may forbid it by a session's first use.
 fn apply_fixed_settings(sessions: &[Session]) -> Result<()> {
-    let version = match sessions.first() {
-        Some(session) => session.value("SELECT system.main.version()")?,
-        None => None,
-    };
     let mut settings = FIXED_SETTINGS.to_vec();
-    if version.is_some_and(|version| version.starts_with("v1.")) {
+    if Fault::PrintsDeprecatedLambdas.is_present() {
         settings.push(LAMBDA_SETTING);
     }
 

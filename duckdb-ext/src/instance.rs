@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Deref;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use maniac_disk::threads;
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, Sessions};
 use maniac_duckdb_host::{
     Context, Finalizer, HandleRegistry, Prepared, Session, WorkersHeld, are_statements_forbidden,
-    busy, drop_unless_exiting,
+    busy, drop_unless_exiting, on_shell_close,
 };
 use maniac_mirror::Mirror;
 use maniac_mirror::stored::{Directory, Listing};
@@ -121,10 +122,19 @@ impl Instance {
             attach_ended: Condvar::new(),
         });
         let weak = Arc::downgrade(&instance);
+        let (report_close, shell_closes) = mpsc::channel();
         threads::spawn("maniac-reaper", move || {
-            reap(reaper, &weak, own_connections)
+            reap(reaper, &weak, own_connections, &shell_closes)
         })
         .map_err(|error| Error::with_kind(Kind::Unavailable, error))?;
+
+        // The shell must wait for the reaper, because no statement may run after its close.
+        let shutdown = instance.shutdown.clone();
+        on_shell_close(move || {
+            if report_close.send(()).is_ok() {
+                shutdown.wait_until_closed();
+            }
+        });
         Ok(instance)
     }
 
@@ -338,18 +348,32 @@ fn is_alone(poll: &Result<Option<String>>, own_connections: usize) -> bool {
 
 /// Waits until only the extension's connections remain, and closes them. They would otherwise keep
 /// the database file locked, and reopening it in this process would hang.
-fn reap(session: Session, instance: &Weak<Instance>, own_connections: usize) {
+fn reap(
+    session: Session,
+    instance: &Weak<Instance>,
+    own_connections: usize,
+    shell_closes: &Receiver<()>,
+) {
     let mut polls_alone = 0;
     let mut polls = 0u32;
     let mut count_query: Option<Prepared<'_>> = None;
     let (sessions, shutdown) = loop {
-        thread::sleep(REAPER_PERIOD);
+        let shell_close = shell_closes.recv_timeout(REAPER_PERIOD);
+        // Other hosts never report a close, so their channel has no sender and does not wait.
+        if shell_close == Err(RecvTimeoutError::Disconnected) {
+            thread::sleep(REAPER_PERIOD);
+        }
         let Some(instance) = instance.upgrade() else {
             return;
         };
         // The host is exiting, and waits for the instance to close.
         if are_statements_forbidden() {
             instance.suspend();
+            break (instance.sessions.clone(), instance.shutdown.clone());
+        }
+        if shell_close.is_ok() {
+            instance.suspend();
+            instance.shutdown.checkpoint_all();
             break (instance.sessions.clone(), instance.shutdown.clone());
         }
         polls = polls.wrapping_add(1);

@@ -5,12 +5,14 @@
 //! opened the same file by then. DuckDB's own checkpoint would overwrite that instance's commits,
 //! so it is disabled. The one here runs only on a file that no other instance can have opened.
 //!
-//! The shell of DuckDB 2.0 cannot run statements at its exit. There, the extension closes its
-//! connections in time instead, and DuckDB runs its own checkpoint.
+//! The shell of DuckDB 2.0 cannot run statements at its exit, so it reports its close before. If
+//! it has only loaded the extension, there is no such report. The extension then closes its
+//! connections at the exit, and DuckDB runs its own checkpoint.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use maniac_disk::os::ReopenGuard;
 use maniac_duckdb_host::{Finalizer, Row, Session, busy, finalize_at_exit};
@@ -19,6 +21,8 @@ use maniac_model::sql::{ident, literal, sql};
 use parking_lot::{Condvar, Mutex};
 
 const DISABLE: &str = "PRAGMA disable_checkpoint_on_shutdown";
+/// How long a host that is ending waits for the close, which needs the mirrors' batches to end.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The last connection of an instance, and the guards of its files.
 pub(crate) struct Shutdown {
@@ -116,6 +120,13 @@ impl Shutdown {
         self.closed.notify_all();
     }
 
+    /// Waits until another thread has called [`Shutdown::close`], or for `CLOSE_TIMEOUT`.
+    pub(crate) fn wait_until_closed(&self) {
+        let is_open = |is_closed: &mut bool| !*is_closed;
+        self.closed
+            .wait_while_for(&mut self.is_closed.lock(), is_open, CLOSE_TIMEOUT);
+    }
+
     fn close_connection(&self) {
         let mut slot = self.open.lock();
         let Some(_busy) = busy() else {
@@ -147,8 +158,7 @@ impl Finalizer for Shutdown {
     fn finalize(&self) {
         if self.is_in_new_shell {
             // The reaper closes the instance as soon as statements are forbidden.
-            self.closed
-                .wait_while(&mut self.is_closed.lock(), |is_closed| !*is_closed);
+            self.wait_until_closed();
         } else if let Some(mut open) = self.open.lock().take() {
             open.checkpoint(|_| true);
             // Closing the connection could destroy the instance after its host has ended.

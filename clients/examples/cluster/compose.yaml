@@ -5,7 +5,7 @@ x-service: &service
     dockerfile_inline: |
       FROM python:3.12-slim
       COPY *.whl /tmp/
-      RUN pip install /tmp/*.whl duckdb-cli==1.5.5 && duckdb -c "INSTALL ducklake; INSTALL postgres"
+      RUN pip install /tmp/*.whl duckdb-cli==2.0.0 && duckdb -c "INSTALL ducklake; INSTALL postgres"
   init: true
   restart: unless-stopped
 

@@ -10,7 +10,7 @@ def main() -> None:
     """Replaces this process by the native program in the package."""
     program = pathlib.Path(__file__).parent / "bin" / "maniac"
 
-    # The extra `duckdb` installs DuckDB's shell in an environment that need not be in PATH, so
+    # An extra installs DuckDB's shell in an environment that need not be in PATH, so
     # tell the program where the shell is.
     package = importlib.util.find_spec("duckdb_cli")
     if package and package.origin:

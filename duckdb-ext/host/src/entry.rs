@@ -12,7 +12,7 @@ use std::sync::Arc;
 use libduckdb_sys as ffi;
 
 use super::internals::References;
-use super::{HandleRegistry, Session, allocation, exit, python};
+use super::{HandleRegistry, Release, Session, allocation, exit, python, shell_close};
 use maniac_model::error::Result;
 
 /// The version of the stable C API that the binary is built against. The extension file's footer
@@ -21,7 +21,7 @@ const API_VERSION: &CStr = c"v1.2.0";
 
 /// The oldest supported DuckDB version. Older ones load the binary and then crash in table
 /// functions.
-const OLDEST_HOST: (u32, u32) = (1, 5);
+const OLDEST_HOST: Release = Release(1, 5, 0);
 
 /// Starts the extension in an instance, with its connections.
 pub(crate) type Start = fn(Vec<Session>, Arc<HandleRegistry>) -> Result<()>;
@@ -95,6 +95,7 @@ unsafe fn try_load(
         let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
         // This refuses a version of DuckDB that the extension does not support.
         check_host(&version)?;
+        Release::record_host(&version);
         // Fill the function table through which all other calls of `ffi` go.
         ffi::duckdb_rs_extension_api_init(info, access, "v1.2.0").map_err(str::to_string)?;
         // These two functions can throw, so `allocation` calls them through a C++ wrapper.
@@ -106,7 +107,7 @@ unsafe fn try_load(
 
         let database = *get_database(info);
         let handles = Arc::new(HandleRegistry::default());
-        let connect = |_| {
+        let connect = || {
             let mut connection: ffi::duckdb_connection = std::ptr::null_mut();
             let state = ffi::duckdb_connect(database, &mut connection);
             if state != ffi::duckdb_state_DuckDBSuccess {
@@ -114,10 +115,13 @@ unsafe fn try_load(
             }
             Some(Session::adopt(connection, handles.clone()))
         };
+        shell_close::confirm(connect);
         // Each connection adds a reference to the instance. Watching that reveals where the
         // reference count is, which later shows whether the application has closed the instance.
         let (references, sessions) = References::locate(database, connections, || {
-            (0..connections).map(connect).collect::<Option<Vec<_>>>()
+            (0..connections)
+                .map(|_| connect())
+                .collect::<Option<Vec<_>>>()
         });
         let mut sessions =
             sessions.ok_or("maniac: DuckDB refused a connection to the extension")?;
@@ -137,14 +141,7 @@ unsafe fn try_load(
 
 /// Rejects a DuckDB that is too old. Development builds, whose version is a hash, are accepted.
 fn check_host(version: &str) -> std::result::Result<(), String> {
-    let mut numbers = version
-        .trim_start_matches('v')
-        .split(['.', '-'])
-        .map(str::parse::<u32>);
-    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
-        return Ok(());
-    };
-    if (major, minor) >= OLDEST_HOST {
+    if Release::parse(version).is_none_or(|release| release >= OLDEST_HOST) {
         return Ok(());
     }
     Err(format!(

@@ -78,21 +78,6 @@ pub fn without_class(error: &Error) -> String {
         .join(" ")
 }
 
-/// Returns the database and the schema that DuckLake has put in place of `<{METADATA_CATALOG}>`,
-/// from the error that quotes this text as an invalid time.
-pub fn quoted_catalog(error: &Error) -> Option<(String, String)> {
-    // The text is `"<"database"."schema">"`. NUL stands in for an escaped quote during the split.
-    let message = error.to_string();
-    let (_, quoted) = message.split_once("\"<\"")?;
-    let quoted = quoted.replace("\"\"", "\0");
-    let mut parts = quoted.split('"').map(|part| part.replace('\0', "\""));
-    let database = parts.next()?;
-    let dot = parts.next()?;
-    let schema = parts.next()?;
-    let end = parts.next()?;
-    (dot == "." && end == ">").then_some((database, schema))
-}
-
 /// Returns a message without its leading class, such as `Binder Error: `.
 fn detail(message: &str) -> &str {
     message
@@ -184,16 +169,6 @@ mod tests {
         ] {
             assert!(!database_error(message, "").is_transient(), "{message}");
         }
-    }
-
-    #[test]
-    fn quoted_names_are_parsed() {
-        let parse = |message| quoted_catalog(&database_error(message, ""));
-        assert_eq!(
-            parse(r#"format: "<"a.b"."c ""d""">", expected"#),
-            Some(("a.b".into(), "c \"d\"".into()))
-        );
-        assert_eq!(parse(r#"format: "<{METADATA_CATALOG}>", expected"#), None);
     }
 
     #[test]

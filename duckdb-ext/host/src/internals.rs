@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use libduckdb_sys as ffi;
 use maniac_disk::os::peek;
 
-const WORD: usize = size_of::<usize>();
+pub(crate) const WORD: usize = size_of::<usize>();
 /// The part of a client context that is searched, in bytes.
 const CONTEXT_BYTES: usize = 1024;
 
 /// Reads a pointer through the kernel. Returns `None` if the address is not mapped.
-fn pointer_at(address: usize) -> Option<usize> {
+pub(crate) fn pointer_at(address: usize) -> Option<usize> {
     peek(address).map(usize::from_ne_bytes)
 }
 
@@ -31,6 +31,10 @@ impl Caller {
     pub(super) unsafe fn of(info: ffi::duckdb_bind_info) -> Caller {
         // SAFETY: a bind info begins with a pointer. What that points to is read with `peek` only.
         Caller(unsafe { info.cast::<usize>().read() })
+    }
+
+    pub(super) fn address(self) -> usize {
+        self.0
     }
 
     /// Returns the offsets that may hold the auto-commit flag, which is false while the connection

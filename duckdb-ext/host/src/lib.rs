@@ -8,6 +8,7 @@
 //! - The `register` functions declare table functions and scalar functions.
 //! - [`HandleRegistry`] lets SQL refer to objects in memory.
 //! - [`busy`] coordinates background threads with the exit of the process.
+//! - [`Fault`] lists the faults that only some releases of DuckDB have.
 //!
 //! The crate knows nothing about mirrors. The `sink` crate writes their tables, and the extension's
 //! own crate decides which SQL functions exist.
@@ -38,6 +39,7 @@ mod entry;
 mod error;
 mod executor;
 mod exit;
+mod faults;
 mod filter_function;
 mod handles;
 mod hold;
@@ -49,6 +51,7 @@ mod owned;
 mod python;
 mod query_function;
 mod range_check;
+mod release;
 mod result_columns;
 mod result_values;
 mod row;
@@ -58,6 +61,7 @@ mod scalar_time_zone;
 mod scan_function;
 mod session;
 pub mod sessions;
+mod shell_close;
 mod syntax_tree;
 mod table_function;
 mod text_function;
@@ -73,13 +77,12 @@ pub use chunk::TableWriter;
 pub use columns::{columns, table_exists};
 pub use ddl_guard::DdlGuard;
 pub use entry::load;
-pub use error::{
-    database_error, is_out_of_memory, quoted_catalog, without_class, without_statement,
-};
+pub use error::{database_error, is_out_of_memory, without_class, without_statement};
 pub use executor::Executor;
 pub use exit::{
     Busy, Finalizer, are_statements_forbidden, busy, drop_unless_exiting, finalize_at_exit,
 };
+pub use faults::Fault;
 pub use filter_function::{
     FilterFunction, NumberSet, RowFilter, register_filter, register_row_filter,
 };
@@ -90,11 +93,13 @@ pub use list_function::register_list_function;
 pub use lookup_function::{Lookup, LookupFunction, register_lookup};
 pub use query_function::{BoundQuery, Fetch, QueryFunction, QueryResult, register_query};
 pub use range_check::register_range_check;
+pub use release::Release;
 pub use result_values::query_values;
 pub use row::Row;
 pub use row_function::{ArgumentRow, register_row_function};
 pub use scan_function::{Columns, Producer, Scan, ScanFunction, ScanPlan, register_scan};
 pub use session::{Prepared, Session};
+pub use shell_close::on_shell_close;
 pub use syntax_tree::{SyntaxError, parse_queries, print_query};
 pub use table_function::{
     Args, DynamicFunction, Field, Function, Kind, Parameter, Rows, parse_seconds, register,

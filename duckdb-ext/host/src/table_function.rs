@@ -27,6 +27,7 @@ use super::caller_settings;
 use super::exit::watch;
 use super::internals::Caller;
 use super::owned::{LogicalType, take_text};
+use super::shell_close;
 use maniac_model::error::{Error, Result};
 pub use maniac_model::field::Field;
 use maniac_model::source::Value;
@@ -115,6 +116,8 @@ impl Args {
     pub(super) unsafe fn take(info: ffi::duckdb_bind_info, parameters: &[Parameter]) -> Args {
         // SAFETY: guaranteed by the caller.
         let caller = unsafe { Caller::of(info) };
+        // SAFETY: the call is being bound.
+        unsafe { shell_close::watch(caller) };
         // SAFETY: guaranteed by the caller.
         let time_zone = unsafe { caller_settings::time_zone(info) };
         let mut args = Args {

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, literal, sql};
+use maniac_sink::top_level_schemas;
 
 use crate::schema::{Field, Type};
 
@@ -57,10 +58,10 @@ pub(crate) struct LakeFile {
 /// Returns an input error if the lake is encrypted or its catalog has a name of the user's choice.
 pub fn prepare_lake(session: &Session, target: maniac_sink::Lake<'_>) -> Result<()> {
     let schema = literal(&Lake::find(session, target)?.schema);
-    let options = target.function("options");
+    let options = target.options();
     let set = target.function("set_option");
     let current_version = sql!(
-        "SELECT value FROM {options}() WHERE option_name = 'parquet_version' AND scope_entry = {schema}"
+        "SELECT value FROM {options} WHERE option_name = 'parquet_version' AND scope_entry = {schema}"
     );
     if session.value(&current_version)?.as_deref() != Some("V1") {
         session.run(&sql!(
@@ -80,8 +81,9 @@ impl Lake {
             "SELECT schema_name, schema_id, right(schema_uuid::VARCHAR, 8) AS tag, \
                (SELECT data_path FROM ducklake_settings({})) AS data_path, path, path_is_relative::BOOLEAN AS relative, \
                EXISTS (FROM {catalog}.ducklake_metadata WHERE key = 'encrypted' AND value = 'true') AS encrypted \
-             FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL AND lower(schema_name) = lower({})",
+             FROM {} WHERE lower(schema_name) = lower({})",
             literal(name),
+            top_level_schemas(&catalog),
             literal(&target.schema)
         );
         let Some(mut row) = session.rows(&statement)?.pop() else {

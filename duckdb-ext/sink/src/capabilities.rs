@@ -7,8 +7,6 @@ pub struct Capabilities {
     pub option: &'static str,
     /// The estimated costs of applying changes and of reloading a table.
     pub costs: Costs,
-    /// True if one transaction can alter a table and then rename it.
-    pub renames_altered: bool,
     /// True if a table shows its old rows beside the new ones until the last piece of its changes.
     pub postpones_deletions: bool,
     /// True if tables can have indexes.
@@ -56,7 +54,6 @@ pub(crate) const NATIVE: Capabilities = Capabilities {
         clear: 0,
         table: 10_000_000,
     },
-    renames_altered: true,
     postpones_deletions: false,
     has_indexes: true,
     has_layouts: false,
@@ -84,8 +81,6 @@ pub(crate) const LAKE: Capabilities = Capabilities {
         clear: 700,
         table: 100_000_000,
     },
-    // A rename in DuckLake 1.5.5 loses earlier alterations of the transaction (its issue 1332).
-    renames_altered: false,
     postpones_deletions: true,
     has_indexes: false,
     has_layouts: true,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use crate::Lake;
 use maniac_base::Kind;
+use maniac_duckdb_host::Release;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::{Identity, now_ms};
@@ -518,7 +519,11 @@ impl Continuity {
     /// statistics by them.
     fn outdate_caches(&self, session: &Session) -> Result<()> {
         // This function of DuckDB's PostgreSQL extension discards its cached list of tables.
-        session.query("SELECT NULL::VARCHAR FROM pg_clear_cache()")?;
+        session.query(if Release::DUCKDB_2.is_reached() {
+            "SELECT NULL::VARCHAR FROM postgres_clear_cache()"
+        } else {
+            "SELECT NULL::VARCHAR FROM pg_clear_cache()"
+        })?;
         let newest = self.newest(session)?;
         let skip =
             |counter: fn(&Snapshot) -> i64| counter(&newest).max(counter(&self.baseline)) + ID_GAP;

@@ -91,10 +91,9 @@ impl LakeFiles {
     /// Returns a relation with the schema's `schema_id` and `directory`.
     fn schema(&self) -> Sql {
         sql!(
-            "(SELECT schema_id, {} AS directory FROM {}.ducklake_schema \
-             WHERE end_snapshot IS NULL AND lower(schema_name) = lower({}))",
+            "(SELECT schema_id, {} AS directory FROM {} WHERE lower(schema_name) = lower({}))",
             path_in(&literal(&self.data_path)),
-            self.catalog,
+            crate::top_level_schemas(&self.catalog),
             literal(&self.target.schema)
         )
     }

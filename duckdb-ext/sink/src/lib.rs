@@ -30,6 +30,8 @@
 //!   tiered/                native tables for hot rows, on top of a lake
 //!
 //!   target, connection     the database and schema of a mirror, and its session
+//!   prepare                makes a database or a lake safe for a mirror
+//!   workarounds/           for the faults of DuckDB 1.5
 //!   state, owner           the metadata tables: applied version, owning process, columns
 //!   continuity, lake_files prove that a lake still has the mirror's commits and files
 //!   lake_snapshots         reads a lake's snapshots and their labels
@@ -68,24 +70,25 @@ pub mod netting;
 mod open;
 mod owner;
 mod plain_keys;
+mod prepare;
 mod ranges;
 pub mod repairs;
 mod rows_job;
-mod schema_pin;
 mod staged_history;
 pub mod state;
 mod target;
 pub mod tiered;
 pub mod upsert;
 mod wal;
+mod workarounds;
 
 pub use capabilities::{Capabilities, Costs};
-pub use catalog_location::CatalogLocation;
+pub use catalog_location::{CatalogLocation, top_level_schemas};
 pub use connection::{Connection, TransactionEnd, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, prepare_catalog, reuse, snapshot_at_version,
-    starvation_advice, upgrade,
+    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, reuse, snapshot_at_version, starvation_advice,
+    upgrade,
 };
 pub use forking::{Fork, Sharing};
 pub use interface::{Batch, Changes, Drift, OldRows, Operation, Sink, Storage};
@@ -99,10 +102,12 @@ pub use maintenance::{
 pub use native::indexes;
 pub use open::{downcast, downcast_mut, open, sharing};
 pub use owner::{Owner, is_alive, new_owner};
+pub use prepare::prepare_target;
 pub use ranges::Ranges;
 pub use rows_job::RowsJob;
-pub use schema_pin::SchemaPin;
 pub use staged_history::{HistoryLayout, StagedHistory};
 pub use target::{DATABASE_TYPES, Lake, Target};
 pub use tiered::PROBE;
 pub use wal::Wal;
+pub use workarounds::altered_tables::anchor_altered_tables;
+pub use workarounds::schema_pin::SchemaPin;

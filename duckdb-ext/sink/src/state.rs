@@ -399,12 +399,8 @@ fn parse_state_row(mut row: Row) -> Result<StateRow> {
 /// Turns a failure to read a metadata table into an error that explains the remedy. It
 /// distinguishes a detached database from a missing table.
 pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
-    let attached_count = session.value(&sql!(
-        "SELECT count(*)::VARCHAR FROM duckdb_databases() WHERE lower(database_name) = lower({})",
-        literal(&target.catalog)
-    ));
-    match attached_count {
-        Ok(Some(count)) if count == "0" => Error::input(format!(
+    match target.is_attached(session) {
+        Ok(false) => Error::input(format!(
             "the state of the mirror cannot be read: {error}. {} is detached: attach it again, and the mirror resumes",
             target.catalog
         )),

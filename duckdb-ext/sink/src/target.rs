@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::capabilities::{self, Capabilities};
-use crate::catalog_location::CatalogLocation;
+use crate::catalog_location::{CatalogLocation, top_level_schemas};
 use maniac_duckdb_host::sessions::Sessions;
-use maniac_duckdb_host::{Row, Session};
+use maniac_duckdb_host::{Fault, Release, Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
 use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
@@ -60,6 +60,11 @@ impl Lake<'_> {
     /// Returns the qualified name of one of DuckLake's functions.
     pub fn function(&self, name: &'static str) -> Sql {
         self.0.function(name)
+    }
+
+    /// Returns a FROM item with the lake's options, whose `scope_entry` has no quotes.
+    pub fn options(&self) -> Sql {
+        self.0.options()
     }
 
     /// Returns the qualified name of the schema that contains the tables of the lake's catalog.
@@ -229,6 +234,11 @@ impl Target {
         }
     }
 
+    /// Returns true if one transaction can alter a table and then rename it.
+    pub fn renames_altered(&self) -> bool {
+        !self.is_lake() || !Fault::RenameLosesAlterations.is_present()
+    }
+
     pub(crate) fn kind(&self) -> TargetKind {
         self.kind
     }
@@ -314,7 +324,19 @@ impl Target {
         let is_own = sql!(
             "lower(database_name) = lower({catalog}) AND lower(schema_name) = lower({schema})"
         );
-        sql!("(FROM duckdb_{objects}() WHERE {is_own})")
+        if !Release::DUCKDB_2.is_reached() {
+            return sql!("(FROM duckdb_{objects}() WHERE {is_own})");
+        }
+        // A schema within another one may have the same name.
+        let schema_oid = if objects == "schemas" {
+            "oid"
+        } else {
+            "schema_oid"
+        };
+        sql!(
+            "(FROM duckdb_{objects}() WHERE {is_own} AND {schema_oid} NOT IN \
+             (SELECT oid FROM duckdb_schemas() WHERE parent_schema IS NOT NULL))"
+        )
     }
 
     /// Returns the names of the schema's tables and views, including views that fail to bind.
@@ -384,17 +406,31 @@ impl Target {
             .collect()
     }
 
-    /// Returns the name by which a view definition should refer to a table.
+    /// Returns the FROM item by which a view definition should refer to a table.
     ///
     /// The database is omitted, because its file may later be attached under another name, unless
     /// it has the same name as the schema. The schema is included so that a temporary table cannot
     /// shadow the table.
     pub fn table_in_view(&self, name: &str) -> Sql {
         if self.schema == self.catalog {
-            self.table(name)
+            // DuckDB 2.0 strips a view's own database from the names in it, and then rejects the
+            // rest as ambiguous. It leaves a string alone.
+            sql!("query({})", literal(&sql!("FROM {}", self.table(name))))
         } else {
             sql!("{}.{}", ident(&self.schema), ident(name))
         }
+    }
+
+    /// Returns false if the database has been detached.
+    ///
+    /// # Errors
+    /// Fails if DuckDB rejects the query.
+    pub fn is_attached(&self, session: &Session) -> Result<bool> {
+        let found = session.value(&sql!(
+            "SELECT database_name FROM duckdb_databases() WHERE lower(database_name) = lower({})",
+            literal(&self.catalog)
+        ))?;
+        Ok(found.is_some())
     }
 
     /// Returns the target for another schema of the same database.
@@ -422,6 +458,19 @@ impl Target {
             .prefix()
     }
 
+    /// Returns a FROM item with the rows of DuckLake's `options()`. Their `scope_entry` has the plain
+    /// names of a schema and a table with a dot between them, which DuckDB 2.0 would quote.
+    pub(crate) fn options(&self) -> Sql {
+        const UNQUOTED: &str = r#"array_to_string(list_transform(
+            regexp_extract_all(scope_entry, '"(?:[^"]|"")*"|[^.]+'),
+            lambda name: if(starts_with(name, '"'), replace(name[2:-2], '""', '"'), name)), '.')"#;
+        let options = self.function("options");
+        if !Release::DUCKDB_2.is_reached() {
+            return sql!("{options}()");
+        }
+        sql!("(SELECT * REPLACE ({UNQUOTED} AS scope_entry) FROM {options}())")
+    }
+
     /// Returns a subquery for the id of the schema in the lake's catalog.
     pub(crate) fn schema_id(&self) -> Sql {
         let catalog = self.metadata();
@@ -432,7 +481,8 @@ impl Target {
         };
         let is_named = sql!("{} = {}", lower(Sql::new("schema_name")), lower(schema));
         sql!(
-            "(SELECT schema_id FROM {catalog}.ducklake_schema WHERE end_snapshot IS NULL AND {is_named})"
+            "(SELECT schema_id FROM {} WHERE {is_named})",
+            top_level_schemas(&catalog)
         )
     }
 

@@ -11,6 +11,7 @@ use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tenants::TenantSet;
 use maniac_mirror::{DesiredState, Mirror, RunState};
 use maniac_model::error::{Error, Result};
+use maniac_sink::{Target, anchor_altered_tables};
 
 use super::progress::ProgressLine;
 use super::tenants;
@@ -41,7 +42,7 @@ pub(crate) static DETACH: Function<Instance> = Function {
             let mirrors = tenants::mirrors(&set);
             stop_in_time(&mirrors, args)?;
             instance.detach_tenant_set(&set);
-            checkpoint(instance, &mirrors);
+            finish_detach(instance, &mirrors);
             return Ok(state_rows(&mirrors));
         }
 
@@ -57,7 +58,7 @@ pub(crate) static DETACH: Function<Instance> = Function {
             set.release(&mirror)?;
         }
         let mirrors = [mirror];
-        checkpoint(instance, &mirrors);
+        finish_detach(instance, &mirrors);
         Ok(state_rows(&mirrors))
     },
 };
@@ -114,8 +115,19 @@ fn stop_in_time(mirrors: &[Arc<Mirror>], args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Checkpoints the databases and the lakes of these mirrors, unless a transaction prevents it.
-fn checkpoint(instance: &Instance, mirrors: &[Arc<Mirror>]) {
+/// Makes the schemas of detached mirrors safe to drop. Then checkpoints their databases and lakes,
+/// unless a transaction prevents it.
+fn finish_detach(instance: &Instance, mirrors: &[Arc<Mirror>]) {
+    let targets: Vec<&Target> = mirrors.iter().map(|mirror| &mirror.target).collect();
+    let anchored = instance
+        .sessions
+        .lease()
+        .and_then(|session| anchor_altered_tables(&session, &targets));
+    // The mirrors have stopped, also if their database has been detached or invalidated.
+    if let Err(error) = anchored {
+        tracing::warn!(kind = ?error.kind(), "could not prepare the mirror's schema for a drop");
+    }
+
     let mut names = Vec::new();
     for mirror in mirrors {
         names.push(mirror.target.catalog.as_str());

@@ -52,7 +52,6 @@ pub(crate) static STATUS: Function<Instance> = Function {
         ("warnings", Kind::Text),
         ("starvation", Kind::Text),
         ("last_commit_at", Kind::Timestamp),
-        ("duckdb_warning", Kind::Text),
         ("transactions_per_second", Kind::Double),
         ("transactions", Kind::Integer),
         ("batches", Kind::Integer),
@@ -70,13 +69,8 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let running = instance.select_mirrors(name.as_deref());
     let mut rows = Vec::new();
     if let Ok(mirrors) = &running {
-        let duckdb_warning = stale_statistics_warning(instance);
         for mirror in mirrors {
-            let mut row = row(mirror);
-            if !mirror.target.capabilities().stores_files {
-                row.duckdb_warning = duckdb_warning.map(str::to_owned);
-            }
-            rows.push(row);
+            rows.push(row(mirror));
         }
     }
     if name.is_none() || running.is_err() {
@@ -158,20 +152,6 @@ fn problem(row: &MirrorRow) -> Option<String> {
         return None;
     }
     Some(problems.join("; "))
-}
-
-/// Describes a fault of DuckDB 1.5 with native tables, unless its remedy is set. See
-/// `findings/duckdb-prepared-query-keeps-statistics.sh`.
-fn stale_statistics_warning(instance: &Instance) -> Option<&'static str> {
-    const WARNING: &str = "in DuckDB 1.5, a prepared query without parameters keeps the statistics of the time when \
-        it was prepared, and then misses new rows and cuts texts: prepare it again for each run, or \
-        SET disabled_optimizers = 'statistics_propagation', which can slow joins by half";
-    const IS_AFFECTED: &str = "SELECT (starts_with(version(), 'v1.5.') \
-        AND NOT contains(current_setting('disabled_optimizers'), 'statistics_propagation'))::VARCHAR";
-    // The status must also work while DuckDB has no memory or connection to spare, so a failure
-    // only omits the warning.
-    let is_affected = instance.sessions.lease().ok()?.value(IS_AFFECTED).ok()?;
-    (is_affected.as_deref() == Some("true")).then_some(WARNING)
 }
 
 /// A commit that has waited this long beyond the batch interval is reported.
@@ -310,10 +290,8 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
             .map(|version| version.0 as i64),
         warnings: report.warnings_of(None),
         starvation,
-        // Only a stored mirror has `last_commit_at`, only `status` asks for `duckdb_warning`, and
-        // only the command counts restarts.
+        // Only a stored mirror has `last_commit_at`, and only the command counts restarts.
         last_commit_at: None,
-        duckdb_warning: None,
         restarts: None,
     }
 }

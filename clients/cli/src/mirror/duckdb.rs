@@ -52,7 +52,7 @@ pub(crate) fn find_program() -> Result<PathBuf> {
 }
 
 fn missing_program(problem: &str) -> Failure {
-    let advice = "Install the wheel's extra `duckdb`, run `pip install duckdb-cli==1.5.5`, or set MANIAC_DUCKDB to the shell";
+    let advice = "Install the wheel's extra `duckdb2`, run `pip install duckdb-cli==2.0.0`, or set MANIAC_DUCKDB to the shell";
     let message = format!("a mirror needs DuckDB 1.5 or newer, but {problem}. {advice}");
     Failure::new(Kind::Unavailable, message)
 }
@@ -113,6 +113,8 @@ impl DuckDb {
             .stdout(writer.try_clone()?)
             .stderr(writer)
             .process_group(0);
+        // The shell of DuckDB 2.0 would add a hint about that mode to the reason for its exit.
+        command.env("DUCKDB_AGENT_MODE", "0");
         // The child may get another working directory, so it needs an absolute path.
         if let Some(keyfile) = env::var_os("MANIAC_KEYFILE").filter(|path| !path.is_empty()) {
             command.env("MANIAC_KEYFILE", std::path::absolute(keyfile)?);

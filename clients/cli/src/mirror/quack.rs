@@ -86,7 +86,8 @@ impl Quack {
             .is_some_and(|version| version.starts_with(SUPPORTED_RELEASE))
         {
             let message = format!(
-                "`quack` cannot keep clients read-only in DuckDB {version}: use 1.5, or a `lake`"
+                "`quack` cannot keep clients read-only in DuckDB {version}: set MANIAC_DUCKDB to the \
+                 shell of 1.5, or use a `lake`"
             );
             return Err(Failure::new(Kind::Input, message));
         }

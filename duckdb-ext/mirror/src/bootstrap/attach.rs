@@ -13,7 +13,7 @@ use maniac_model::sql::sql;
 use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
     Connection, Continuity, Discontinuity, DuckLakeSink, Locators, MaintenanceChange,
-    MaintenanceSettings, Target, downcast_mut, new_owner, prepare_catalog, state,
+    MaintenanceSettings, Target, downcast_mut, new_owner, prepare_target, state,
 };
 use parking_lot::Mutex;
 
@@ -67,7 +67,7 @@ pub fn attach(
     // Find out what the target already contains, and whose definition holds.
     let inspect = || -> Result<(Option<Continuity>, Inspection)> {
         let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-        prepare_catalog(&session, &target)?;
+        prepare_target(&session, &target)?;
         let mut continuity = match target.as_lake() {
             Some(lake) => Some(Continuity::open(&session, lake, &source.identity())?),
             None => None,

@@ -12,7 +12,7 @@ use maniac_duckdb_host::{BoundQuery, Fetch, QueryResult, Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::Names;
 use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
-use maniac_views::references::{references, replace};
+use maniac_views::references::{located_references, replace};
 
 use crate::mirror::Mirror;
 
@@ -51,7 +51,7 @@ impl BoundQuery for AllBranchesQuery {
         } else {
             Sql::unchecked(&self.asked)
         };
-        let mut references = references(&session, &sql)?;
+        let (sql, mut references) = located_references(&session, &sql)?;
         // Other references are to ordinary tables, and stay as they are.
         references.retain(|reference| {
             reference.schema.is_empty()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_sink::{Connection, OldRows, Operation, repairs};
 
@@ -76,7 +76,14 @@ pub(super) fn retire(cx: &mut Context, index: usize, reason: ReloadReason) -> Re
         ),
         _ => (OldRows::Valid, None),
     };
-    // This comes first, because a table also looks wrong while its database is detached.
+    // A table also looks wrong while its database is detached.
+    let target = cx.sink.target();
+    if fault.is_some() && !target.is_attached(&cx.sink.connection().session)? {
+        return Err(Error::input(format!(
+            "{} is detached: attach it again, and the mirror resumes",
+            target.catalog
+        )));
+    }
     cx.sink.execute(Operation::Retire(name, rows))?;
 
     let mut stats = WriteStats::default();

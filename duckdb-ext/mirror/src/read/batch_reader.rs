@@ -57,7 +57,7 @@ impl BatchReader {
             batch_size
         };
         let mut batch: Vec<Commit> = Vec::new();
-        let mut coalesce = Coalesce::new(applier.sink().target().capabilities().renames_altered);
+        let mut coalesce = Coalesce::new(applier.sink().target().renames_altered());
         let mut memory = 0;
         let mut contents = BatchContents::default();
         let mut unreadable = None;

@@ -16,7 +16,7 @@ use maniac_duckdb_host::{Row, Session, busy};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{STATE_TABLE, TENANTS_TABLE};
 use maniac_model::sql::{Name, sql};
-use maniac_sink::Target;
+use maniac_sink::{Target, top_level_schemas};
 use parking_lot::Mutex;
 
 use super::lookup::{Database, StoredMirror, databases};
@@ -225,9 +225,10 @@ impl Directory {
             .metadata();
         let rows = session.query(&sql!(
             "SELECT DISTINCT schema_name FROM {catalog}.ducklake_table AS tables \
-             JOIN {catalog}.ducklake_schema AS schemas USING (schema_id) \
-             WHERE tables.end_snapshot IS NULL AND schemas.end_snapshot IS NULL \
-             AND table_name IN ('{STATE_TABLE}', '{TENANTS_TABLE}') ORDER BY schema_name"
+             JOIN {} AS schemas USING (schema_id) \
+             WHERE tables.end_snapshot IS NULL \
+             AND table_name IN ('{STATE_TABLE}', '{TENANTS_TABLE}') ORDER BY schema_name",
+            top_level_schemas(&catalog)
         ))?;
         let mut listing = Listing::default();
         listing.read(session, lake, rows.into_iter().flatten().flatten(), skip)?;

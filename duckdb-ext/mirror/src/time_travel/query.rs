@@ -12,7 +12,7 @@ use maniac_model::error::{Error, Result};
 use maniac_model::schema::Mapping;
 use maniac_model::sql::{Name, sql};
 use maniac_views::MaterializedView;
-use maniac_views::references::{Reference, references, replace};
+use maniac_views::references::{Reference, located_references, replace};
 
 use crate::mirror::Mirror;
 use crate::time_travel::tables::PastTables;
@@ -122,7 +122,8 @@ impl PastQuery {
         let views = self.mirror.report().materialized_views;
         // The loop terminates because a view can read only earlier views.
         loop {
-            let references = references(session, &sql)?;
+            let references;
+            (sql, references) = located_references(session, &sql)?;
             let mut queries = Vec::new();
             for reference in &references {
                 let is_referenced = |view: &&MaterializedView| {

@@ -26,7 +26,7 @@ pub struct Coalesce {
 }
 
 impl Coalesce {
-    /// Starts an empty batch. `renames_altered` is the sink's capability of that name.
+    /// Starts an empty batch. `renames_altered` is the target's property of that name.
     pub fn new(renames_altered: bool) -> Coalesce {
         Coalesce {
             renames_altered,

@@ -15,7 +15,7 @@ use super::contention::Contention;
 use super::files::numbers;
 use super::metadata::AUTHOR;
 use super::metadata::MetadataWriter;
-use super::settings;
+use super::{settings, statistics};
 use crate::lake_snapshots::{current_snapshot, own_snapshot_filter};
 use crate::{Connection, TransactionEnd, repairs, repeat_aborted, state};
 use maniac_model::error::{DatabaseCause, Result};
@@ -27,6 +27,8 @@ pub(crate) struct LakeConnection {
     /// True if DuckLake may retry the commit of the current transaction. `begin` resets it.
     pub is_insert_only: bool,
     contention: Contention,
+    /// True if every reader of the catalog applies its column statistics correctly.
+    keeps_stats: bool,
     /// True if a commit may have created column statistics that are not deleted yet.
     may_have_stats: bool,
     /// A hash of the tables that had statistics at the last check, none of which is the mirror's.
@@ -41,6 +43,7 @@ impl LakeConnection {
             connection,
             is_insert_only: false,
             contention: Contention::default(),
+            keeps_stats: false,
             may_have_stats: true,
             foreign_stats: None,
             placed_until: 0,
@@ -57,7 +60,8 @@ impl LakeConnection {
     /// Checks the lake's settings, waits until a commit has a chance to succeed, and begins a
     /// transaction.
     pub(crate) fn begin(&mut self) -> Result<()> {
-        settings::check(&self.connection)?;
+        let format = settings::check(&self.connection)?;
+        self.keeps_stats = statistics::has_only_readers_of_2_0(&self.connection.target, format);
         // This does nothing unless the deletion after the last commit has failed or is still due.
         self.delete_column_stats()?;
         self.is_insert_only = false;
@@ -169,9 +173,9 @@ impl LakeConnection {
     }
 
     /// Deletes the table-wide column statistics in the mirror's schema, also of dropped tables.
-    /// DuckLake applies them to all snapshots, for which they may be too narrow.
+    /// DuckLake 1.5 applies them to all snapshots, for which they may be too narrow.
     fn delete_column_stats(&mut self) -> Result<()> {
-        if !self.may_have_stats {
+        if self.keeps_stats || !self.may_have_stats {
             return Ok(());
         }
         let session = &self.connection.session;

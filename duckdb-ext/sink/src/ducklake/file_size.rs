@@ -32,11 +32,11 @@ impl FileSizes {
         let target = &connection.target;
         let schema = literal(&target.schema);
         let rows = connection.session.query(&sql!(
-            "SELECT scope, value, scope_entry[length({schema}) + 2:] FROM {}() WHERE option_name = '{OPTION}' \
+            "SELECT scope, value, scope_entry[length({schema}) + 2:] FROM {} WHERE option_name = '{OPTION}' \
                AND (scope = 'GLOBAL' OR starts_with(lower(scope_entry) || '.', lower({schema}) || '.')) \
              UNION ALL SELECT 'SETTING', parse_formatted_bytes(nullif(value, ''))::VARCHAR, NULL \
                FROM duckdb_settings() WHERE name = 'ducklake_{OPTION}'",
-            target.function("options")
+            target.options()
         ))?;
 
         let mut sizes = FileSizes::default();

@@ -26,6 +26,7 @@ use crate::tiered::{DataFile, TierLink};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
 };
+use maniac_duckdb_host::Fault;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{COLUMNS_TABLE, MirrorTable, Pairs, REJECTS_TABLE, Tables};
 use maniac_model::source::now_ms;
@@ -272,7 +273,7 @@ impl MaintenanceRun<'_> {
             return Ok(());
         }
         statistics::delete_those_of_superseded_files(&self.lake.connection)?;
-        statistics::correct_row_counts(self.lake, self.version)
+        statistics::lower_inflated_row_counts(self.lake, self.version)
     }
 
     /// Moves the files whose rows are all old enough to cold storage, if the mirror has any.
@@ -391,7 +392,7 @@ impl MaintenanceRun<'_> {
             }
             .hold()?;
         }
-        if target.is_in_sqlite() {
+        if target.is_in_sqlite() && Fault::SqliteCleanupIgnoresTime.is_present() {
             // DuckLake compares these times as text, so they must all have the same form.
             MetadataWriter::open(session, &target.metadata())?.normalize_deletion_times()?;
         }

@@ -1,19 +1,21 @@
 //! Owns all direct writes to DuckLake's metadata tables. Each method says why DuckLake's SQL cannot
-//! do its work. The tables are those of the DuckLake specification, version 1.0.
+//! do its work. The tables are those of the DuckLake specification. Its versions 1.0 and 1.1
+//! agree on every table into which this module inserts, and on every column that it names.
 //!
 //! A mirror can also publish its tables as Iceberg metadata, whose files DuckLake's cleanup deletes
 //! too.
 
 use maniac_base::Kind;
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Release, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, literal, sql};
+
+use super::sqlite_catalog;
+use crate::CatalogLocation;
 
 /// The author recorded in the mirror's snapshots.
 pub const AUTHOR: &str = "maniac";
 
-/// The only catalog format whose tables the mirror knows.
-const FORMAT: &str = "1.0";
 /// The table of the files that DuckLake's cleanup will delete.
 const SCHEDULE: &str = "ducklake_files_scheduled_for_deletion";
 /// Iceberg's files are scheduled under ids from here up to twice this. DuckLake's ids are smaller.
@@ -32,17 +34,51 @@ pub(crate) struct Snapshot {
     pub next_file_id: i64,
 }
 
-/// Fails unless `format` is the known version of a catalog.
-pub(crate) fn check_format(format: Option<&str>) -> Result<()> {
-    if format == Some(FORMAT) {
-        return Ok(());
+/// A version of the DuckLake specification whose tables the mirror knows.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Format {
+    V1_0,
+    V1_1,
+}
+
+impl Format {
+    /// Reads the format of the catalog in a schema, and fails as [`Format::parse`] does.
+    pub(crate) fn read(session: &Session, catalog: &Sql) -> Result<Format> {
+        let version = session.value(&sql!(
+            "SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL"
+        ))?;
+        Format::parse(version.as_deref())
     }
-    let message = format!(
-        "the lake's catalog has format {}, and this release of Maniac can write safely only to format {FORMAT}: \
-         upgrade Maniac, or mirror into a lake of that format",
-        format.unwrap_or("unknown")
-    );
-    Err(Error::with_kind(Kind::NewerFormat, message))
+
+    /// Fails for a version that the mirror or the host's DuckLake cannot write. The latter happens
+    /// if another client migrates the catalog while it is attached.
+    pub(crate) fn parse(version: Option<&str>) -> Result<Format> {
+        let message = match version {
+            Some("1.0") => return Ok(Format::V1_0),
+            Some("1.1") if Release::DUCKDB_2.is_reached() => return Ok(Format::V1_1),
+            Some("1.1") => {
+                "the lake's catalog has format 1.1, which this DuckDB cannot write: attach the \
+                 mirror in DuckDB 2.0 or newer"
+                    .to_owned()
+            }
+            _ => format!(
+                "the lake's catalog has format {}, and this release of Maniac can write safely \
+                 only to the formats 1.0 and 1.1: mirror into a new lake{}",
+                version.unwrap_or("unknown"),
+                if Release::DUCKDB_2.is_reached() {
+                    ", whose ATTACH has the option DUCKLAKE_VERSION '1.1'"
+                } else {
+                    ""
+                }
+            ),
+        };
+        Err(Error::with_kind(Kind::NewerFormat, message))
+    }
+
+    /// Returns true if DuckDB 1.5 refuses to attach a lake of this format.
+    pub(crate) fn needs_duckdb_2(self) -> bool {
+        self == Format::V1_1
+    }
 }
 
 /// Writes to a catalog whose format has just been checked.
@@ -54,10 +90,7 @@ pub(crate) struct MetadataWriter<'w> {
 impl<'w> MetadataWriter<'w> {
     /// Checks the format. `catalog` is the qualified name of the schema that has the tables.
     pub(crate) fn open(session: &'w Session, catalog: &Sql) -> Result<MetadataWriter<'w>> {
-        let format = sql!(
-            "SELECT value FROM {catalog}.ducklake_metadata WHERE key = 'version' AND scope IS NULL"
-        );
-        check_format(session.value(&format)?.as_deref())?;
+        Format::read(session, catalog)?;
         Ok(MetadataWriter {
             session,
             catalog: catalog.clone(),
@@ -97,12 +130,30 @@ impl<'w> MetadataWriter<'w> {
 
     /// Sets the number of rows that the planner assumes for a table.
     ///
-    /// DuckLake 1.5.5 adds inserted rows to that number, and never subtracts deleted ones.
+    /// DuckLake has no statement that counts them again.
     pub(crate) fn set_row_count(&self, table: i64, rows: i64) -> Result<()> {
         self.run(&sql!(
             "UPDATE {}.ducklake_table_stats SET record_count = {rows} WHERE table_id = {table}",
             self.catalog
         ))
+    }
+
+    /// Gives `ducklake_delete_file` in SQLite a row with a negative rowid, unless it has one. The
+    /// row belongs to no table and never ends, so no query or maintenance of DuckLake selects it.
+    ///
+    /// DuckDB's scanner reads a table with such a row whole, instead of by a stale range of rowids.
+    pub(crate) fn add_row_for_whole_scans(&self, location: &CatalogLocation) -> Result<()> {
+        const FIND: &str = "SELECT rowid FROM ducklake_delete_file WHERE rowid = -1";
+        // DuckDB passes on only statements that return rows.
+        const INSERT: &str = "INSERT OR IGNORE INTO ducklake_delete_file(rowid, delete_file_id, \
+            table_id, begin_snapshot, data_file_id, path, path_is_relative, format, delete_count, \
+            file_size_bytes, footer_size) VALUES (-1, -1, -1, 0, -1, '', 1, 'parquet', 0, 0, 0) \
+            RETURNING rowid";
+        // The insert would take the catalog's write lock even if it adds nothing, so look first.
+        if sqlite_catalog::ask(self.session, &location.catalog, FIND)?.is_empty() {
+            sqlite_catalog::ask(self.session, &location.catalog, INSERT)?;
+        }
+        Ok(())
     }
 
     /// Removes an option of the schema whose id the query `schema` returns.

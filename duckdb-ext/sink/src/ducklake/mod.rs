@@ -18,7 +18,7 @@
 //!     settings          checks the lake's format and options before each transaction
 //!   snapshots           finds the snapshot of a version
 //!   metadata            has all direct writes to DuckLake's metadata tables
-//!   sqlite_catalog      makes a catalog in SQLite safe for concurrent queries
+//!   sqlite_catalog      switches a catalog in SQLite to WAL mode
 //!   process_lock        admits one process to a catalog in SQLite
 //!   upgrade             reads what earlier releases have left in a lake
 //! ```
@@ -40,8 +40,8 @@ pub mod reuse;
 mod settings;
 mod sink;
 mod snapshots;
-mod sqlite_catalog;
-mod statistics;
+pub(crate) mod sqlite_catalog;
+pub(crate) mod statistics;
 pub mod upgrade;
 
 pub use contention::starvation_advice;
@@ -50,4 +50,3 @@ pub use files::CatalogFiles;
 pub use metadata::AUTHOR;
 pub use sink::DuckLakeSink;
 pub use snapshots::snapshot_at_version;
-pub use sqlite_catalog::prepare_catalog;

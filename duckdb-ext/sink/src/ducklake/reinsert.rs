@@ -5,6 +5,7 @@
 //! later deletions (docs/design/lakes.md#maintenance).
 
 use maniac_base::Version;
+use maniac_duckdb_host::Fault;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Name, Sql, literals, sql};
 
@@ -64,11 +65,12 @@ impl CompactedTable<'_> {
         })
     }
 
-    /// Returns the number of statements that insert the rows. DuckLake writes one file for each
-    /// partition and statement, whatever its size
-    /// (findings/ducklake-partitions-ignore-file-size.sh), so a large file of a partition needs
-    /// several.
+    /// Returns the number of statements that insert the rows. With
+    /// [`Fault::PartitionsIgnoreFileSize`], a large file of a partition needs several.
     fn parts(&self, compaction: &Compaction) -> u64 {
+        if !Fault::PartitionsIgnoreFileSize.is_present() {
+            return 1;
+        }
         let Compaction::Files(files) = compaction else {
             return 1;
         };

@@ -3,15 +3,13 @@
 
 use std::time::Duration;
 
-use maniac_base::Kind;
-use maniac_duckdb_host::Session;
-use maniac_model::error::{Error, Result};
+use maniac_model::error::Result;
 use maniac_model::sql::{AsSql, Sql, literal, sql};
 
 use super::file_size;
-use super::metadata::check_format;
-use super::sqlite_catalog;
+use super::metadata::Format;
 use crate::Connection;
+use crate::workarounds::{default_order, sqlite_scans};
 
 /// An option of DuckLake to which a mirror gives a fixed value in its own schema.
 struct Override {
@@ -41,28 +39,29 @@ const OVERRIDES: [Override; 3] = [
 ];
 
 /// Fails if a write would be unsafe, and overrides harmful options that a user has set again. Call
-/// it before each transaction, because all of this can change under a running mirror.
-pub(crate) fn check(connection: &Connection) -> Result<()> {
+/// it before each transaction, because all of this can change under a running mirror. Returns the
+/// catalog's format.
+pub(crate) fn check(connection: &Connection) -> Result<Format> {
     let Connection {
         session, target, ..
     } = connection;
-    check_default_order(session)?;
-    sqlite_catalog::require_single_threaded_scans(session, target)?;
+    default_order::check(session)?;
+    sqlite_scans::require_single_thread(session, target)?;
 
     let schema = literal(&target.schema);
     // Read the catalog's format, the sizes of row groups and files, and all options of the mirror's
     // schema and tables. The third column is the table's name, or NULL for a wider scope.
     let options = session.query(&sql!(
-        "SELECT option_name, value, if(scope = 'TABLE', scope_entry[length({schema}) + 2:], NULL) FROM {}() \
+        "SELECT option_name, value, if(scope = 'TABLE', scope_entry[length({schema}) + 2:], NULL) FROM {} \
          WHERE option_name IN ('version', '{ROW_GROUP_BYTES}') OR (option_name = '{}' AND scope = 'GLOBAL') OR if(scope = 'TABLE', \
          starts_with(lower(scope_entry), lower({schema}) || '.'), lower(scope_entry) = lower({schema}))",
-        target.function("options"),
+        target.options(),
         file_size::OPTION
     ))?;
     let format = options
         .iter()
         .find(|row| row[0].as_deref() == Some("version"));
-    check_format(format.and_then(|row| row[1].as_deref()))?;
+    let format = Format::parse(format.and_then(|row| row[1].as_deref()))?;
 
     for row in &options {
         let [Some(option), Some(value), table] = row.as_slice() else {
@@ -95,28 +94,7 @@ pub(crate) fn check(connection: &Connection) -> Result<()> {
     if sizes.count() > 1 {
         file_size::configure(connection)?;
     }
-    Ok(())
-}
-
-/// Fails if the global `default_order` is descending. DuckLake then reverses the columns of its
-/// tables, whatever the session's setting is (findings/ducklake-default-order.sh).
-fn check_default_order(session: &Session) -> Result<()> {
-    if let Err(error) = session.run("RESET SESSION default_order") {
-        // If the configuration is locked, `set` fails too. Its error is preferred, because it says
-        // how to exempt the setting from `lock_configuration`.
-        session.set("default_order", "'ASC'")?;
-        return Err(error);
-    }
-    // Without its own value, the session shows the global one. The session's value is restored even
-    // if the query fails.
-    let global = session.value("SELECT upper(current_setting('default_order'))");
-    session.set("default_order", "'ASC'")?;
-    if global?.is_some_and(|order| order.starts_with("DESC")) {
-        let message = "DuckLake reads wrong rows while default_order is DESC: run RESET GLOBAL default_order, and \
-                       use SET SESSION for your own queries";
-        return Err(Error::with_kind(Kind::Unavailable, message));
-    }
-    Ok(())
+    Ok(format)
 }
 
 /// Sets the options of the mirror's schema, which must exist. `is_tier` is true for the lake of a
@@ -154,9 +132,9 @@ impl Override {
 /// or one of its tables. The result is zero if the option is not set.
 pub(crate) fn interval(connection: &Connection, option: &'static str) -> Result<Duration> {
     let seconds: Option<i64> = connection.session.parsed_value(&sql!(
-        "SELECT max(epoch(TRY_CAST(value AS INTERVAL)))::BIGINT::VARCHAR FROM {}() WHERE option_name = '{option}' \
+        "SELECT max(epoch(TRY_CAST(value AS INTERVAL)))::BIGINT::VARCHAR FROM {} WHERE option_name = '{option}' \
          AND (scope = 'GLOBAL' OR starts_with(lower(scope_entry) || '.', lower({}) || '.'))",
-        connection.target.function("options"),
+        connection.target.options(),
         literal(&connection.target.schema)
     ))?;
     let Some(seconds) = seconds else {
@@ -174,10 +152,10 @@ pub(crate) fn set_default(
     value: impl AsSql,
 ) -> Result<()> {
     let schema = literal(&target.schema);
-    let options = target.function("options");
+    let options = target.options();
     let set = target.function("set_option");
     let current_value = session.value(&sql!(
-        "SELECT value FROM {options}() WHERE option_name = '{option}' AND (scope = 'GLOBAL' OR scope_entry = {schema})"
+        "SELECT value FROM {options} WHERE option_name = '{option}' AND (scope = 'GLOBAL' OR scope_entry = {schema})"
     ))?;
     if current_value.is_none() {
         session.run(&sql!("CALL {set}('{option}', {value}, schema => {schema})"))?;

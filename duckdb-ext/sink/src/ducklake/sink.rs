@@ -22,6 +22,7 @@ use crate::ranges::{Ranges, rowid};
 use crate::state::{self, VersionChange};
 use crate::tiered::TierLink;
 use crate::upsert::{self, Outcome, Search};
+use crate::workarounds::placeholders;
 use crate::{
     Batch, Changes, Connection, Drift, Locators, MaintenanceRequest, MaintenanceSettings, OldRows,
     Operation, Sharing, Sink, StepReport, Storage, TransactionEnd,
@@ -116,7 +117,7 @@ impl DuckLakeSink {
             let name = name.to_string();
             columns.push(ColumnDefinition { name, data_type });
         }
-        // DuckLake 1.5.5 cannot insert into a table whose partitions the transaction has removed.
+        // DuckLake cannot insert into a table whose partitions the transaction has removed.
         // They stay until the commit, so the columns that they may use must stay too.
         if !has_partitions(layout) && partitioned_tables(connection)?.contains(&table.name) {
             let present =
@@ -159,7 +160,7 @@ impl DuckLakeSink {
         delete: DeleteKeys<'_>,
     ) -> Result<Outcome> {
         // A text with a placeholder may break the commit, so its table is remembered.
-        if changes.rows().flatten().any(has_placeholder) {
+        if placeholders::may_break_commit(changes) {
             self.with_placeholders.insert(table.name.clone());
         }
         self.has_deleted |= changes.deleted() > 0;
@@ -598,18 +599,4 @@ impl Sink for DuckLakeSink {
 
     /// Does nothing, because a lake's maintenance has a schedule. See `run_maintenance`.
     fn maintain(&mut self, _: &Tables, _: &(dyn Fn() -> bool + Sync)) {}
-}
-
-/// Returns true if a commit of DuckLake 1.5.5 may fail because this value is the minimum or the
-/// maximum of a file. Its table then counts as not intact, and a reload gives it other bounds.
-fn has_placeholder(value: &Value) -> bool {
-    let Value::Text(text) = value else {
-        return false;
-    };
-    let is_name = |rest: &[u8]| {
-        ["AUTHOR}", "COMMIT_", "DATA_PATH}", "METADATA_"]
-            .iter()
-            .any(|name| rest.starts_with(name.as_bytes()))
-    };
-    text.contains(&b'{') && text.split(|byte| *byte == b'{').skip(1).any(is_name)
 }

@@ -1,5 +1,4 @@
-//! Makes a lake whose catalog is a SQLite file safe to use in this process
-//! (docs/design/lakes.md#catalogs-in-sqlite).
+//! Switches a lake's catalog in SQLite to WAL mode (docs/design/lakes.md#catalogs-in-sqlite).
 
 use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
@@ -7,55 +6,18 @@ use maniac_model::sql::{literal, sql};
 
 use crate::{CatalogLocation, Target};
 
-const SINGLE_THREADED_SCANS: &str = "sqlite_disable_multithreaded_scans";
 /// The name under which the catalog's file is attached while its journal mode changes.
 const ALIAS: &str = "_maniac_lake_catalog";
-
-/// Prepares the catalog of a lake before a mirror first reads it. Does nothing for another target.
-///
-/// # Errors
-/// Returns an input error with the statement to run, if a setting cannot be changed.
-pub fn prepare_catalog(session: &Session, target: &Target) -> Result<()> {
-    require_single_threaded_scans(session, target)?;
-    match &target.location {
-        Some(location) if location.is_sqlite => require_wal(session, target, location),
-        _ => Ok(()),
-    }
-}
-
-/// Turns on single-threaded scans if the catalog is in SQLite.
-///
-/// With several threads, DuckDB's SQLite scanner reads outside its transaction. A query that
-/// overlaps a commit then finds no delete file for a data file, and returns the deleted rows
-/// (findings/ducklake-sqlite-scan-leaves-transaction.sh). The setting must be global, because
-/// DuckLake reads its catalog on connections of its own.
-pub(crate) fn require_single_threaded_scans(session: &Session, target: &Target) -> Result<()> {
-    if !target.is_in_sqlite() {
-        return Ok(());
-    }
-    let current = session.value(&sql!(
-        "SELECT current_setting('{SINGLE_THREADED_SCANS}')::VARCHAR"
-    ))?;
-    if current.as_deref() == Some("true") {
-        return Ok(());
-    }
-    let statement = sql!("SET GLOBAL {SINGLE_THREADED_SCANS} = true");
-    if let Err(error) = session.run(&statement) {
-        return Err(Error::input(format!(
-            "the catalog of {} is in SQLite, and a query that overlaps a commit would return deleted \
-             rows: run {statement} before you set lock_configuration ({})",
-            target.catalog,
-            error.summary()
-        )));
-    }
-    Ok(())
-}
 
 /// Switches the catalog's file to WAL mode, or fails with advice.
 ///
 /// In another journal mode, a commit that meets a reader fails, and leaves the file locked until
 /// the process ends. WAL mode is stored in the file, so any connection can select it.
-fn require_wal(session: &Session, target: &Target, location: &CatalogLocation) -> Result<()> {
+pub(crate) fn require_wal(
+    session: &Session,
+    target: &Target,
+    location: &CatalogLocation,
+) -> Result<()> {
     let file = ask(
         session,
         &location.catalog,
@@ -98,7 +60,7 @@ fn is_in_wal_mode(session: &Session, database: &str) -> Result<bool> {
 }
 
 /// Runs a query in SQLite, and returns its first value.
-fn ask(session: &Session, database: &str, query: &str) -> Result<String> {
+pub(super) fn ask(session: &Session, database: &str, query: &str) -> Result<String> {
     let statement = sql!(
         "FROM sqlite_query({}, {})",
         literal(database),

@@ -4,21 +4,32 @@
 //! That includes deleting the statistics of superseded files, which only earlier snapshots have.
 
 use maniac_base::Version;
-use maniac_duckdb_host::Row;
+use maniac_duckdb_host::{Fault, Release, Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
-use maniac_model::sql::{literal, sql};
+use maniac_model::sql::{Sql, literal, sql};
 
 use super::connection::LakeConnection;
 use super::files::own_tables;
-use super::metadata::MetadataWriter;
-use crate::Connection;
+use super::metadata::{Format, MetadataWriter};
+use crate::{Connection, Target};
 
 /// Reading a file of up to this size costs little more than finding out that it can be skipped.
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 /// The planner's row count may exceed the true one by this share, and by this many rows.
 const TOLERATED_SHARE: f64 = 0.5;
 const TOLERATED_ROWS: u64 = 100;
+
+/// Returns true if DuckDB 1.5 cannot read the lake. That also holds for a catalog of format 1.0 in
+/// a file that DuckDB 2.0 writes, because DuckLake selects the newest storage format.
+pub(crate) fn has_only_readers_of_2_0(target: &Target, format: Format) -> bool {
+    let is_in_duckdb = target
+        .location
+        .as_ref()
+        .is_some_and(|location| location.is_duckdb);
+    let is_host_new = Release::of_host().is_some_and(|host| host >= Release::DUCKDB_2);
+    format.needs_duckdb_2() || (is_in_duckdb && is_host_new)
+}
 
 /// Deletes the column statistics of the small files that only earlier snapshots have.
 pub(crate) fn delete_those_of_superseded_files(connection: &Connection) -> Result<()> {
@@ -31,31 +42,51 @@ pub(crate) fn delete_those_of_superseded_files(connection: &Connection) -> Resul
     MetadataWriter::open(&connection.session, &catalog)?.delete_file_stats(&files)
 }
 
-/// Corrects the planner's row counts that are far too high. `version` is the applied version.
-pub(crate) fn correct_row_counts(lake: &mut LakeConnection, version: Version) -> Result<()> {
-    let connection = &lake.connection;
-    let catalog = connection.target.metadata();
-    // The state table is left out: no query joins it, and the commit below would always inflate its
-    // count again.
-    let inflated = connection.session.query(&sql!(
-        "WITH live AS (SELECT data.table_id, sum(record_count - ifnull(delete_count, 0)) AS rows \
-           FROM {catalog}.ducklake_data_file AS data \
-           LEFT JOIN (FROM {catalog}.ducklake_delete_file WHERE end_snapshot IS NULL) USING (data_file_id) \
-           WHERE data.end_snapshot IS NULL GROUP BY ALL) \
-         SELECT table_id::VARCHAR, ifnull(rows, 0)::VARCHAR \
-         FROM {catalog}.ducklake_table_stats JOIN {} USING (table_id) LEFT JOIN live USING (table_id) \
-         WHERE record_count > ifnull(rows, 0) * (1 + {TOLERATED_SHARE}) + {TOLERATED_ROWS} AND table_name <> {}",
-        own_tables(&connection.target),
-        literal(STATE_TABLE)
+/// Raises the row counts that are below the number of rows in their tables' files. DuckLake 2.0
+/// subtracts the rows of each file that a commit drops, and fails fatally if the count is too low.
+/// Mirrors of Maniac 0.1 have stored such counts.
+///
+/// The mirror's takeover follows. It adds a file, which makes DuckLake discard its cached counts.
+pub(crate) fn raise_low_row_counts(session: &Session, target: &Target) -> Result<()> {
+    correct_row_counts(session, target, &Sql::new("record_count < stored_rows"))?;
+    Ok(())
+}
+
+/// Sets the row counts that match `is_wrong` to `stored_rows`, the number of rows in the table's
+/// files, including deleted ones. Returns the number of corrected tables.
+fn correct_row_counts(session: &Session, target: &Target, is_wrong: &Sql) -> Result<usize> {
+    let catalog = target.metadata();
+    let wrong_counts = session.query(&sql!(
+        "WITH stored AS (SELECT table_id, sum(record_count) AS rows FROM {catalog}.ducklake_data_file \
+           WHERE end_snapshot IS NULL GROUP BY ALL) \
+         SELECT table_id::VARCHAR, stored_rows::VARCHAR FROM (SELECT *, ifnull(rows, 0) AS stored_rows \
+           FROM {catalog}.ducklake_table_stats JOIN {} USING (table_id) LEFT JOIN stored USING (table_id)) \
+         WHERE {is_wrong}",
+        own_tables(target)
     ))?;
-    if inflated.is_empty() {
-        return Ok(());
-    }
-    let writer = MetadataWriter::open(&connection.session, &catalog)?;
-    for mut row in inflated.into_iter().map(Row::from) {
+    let corrected = wrong_counts.len();
+    for mut row in wrong_counts.into_iter().map(Row::from) {
         let table = row.get()?;
         let rows = row.get()?;
-        writer.set_row_count(table, rows)?;
+        MetadataWriter::open(session, &catalog)?.set_row_count(table, rows)?;
+    }
+    Ok(corrected)
+}
+
+/// Corrects the planner's row counts that are far too high. `version` is the applied version.
+pub(crate) fn lower_inflated_row_counts(lake: &mut LakeConnection, version: Version) -> Result<()> {
+    if !Fault::RowCountsOnlyGrow.is_present() {
+        return Ok(());
+    }
+    let connection = &lake.connection;
+    // The state table is left out: no query joins it, and the commit below would always inflate its
+    // count again.
+    let is_inflated = sql!(
+        "record_count > stored_rows * (1 + {TOLERATED_SHARE}) + {TOLERATED_ROWS} AND table_name <> {}",
+        literal(STATE_TABLE)
+    );
+    if correct_row_counts(&connection.session, &connection.target, &is_inflated)? == 0 {
+        return Ok(());
     }
 
     // Every process caches the counts until a commit adds a file, and our next batch would write

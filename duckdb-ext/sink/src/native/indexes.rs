@@ -2,6 +2,7 @@
 //! declares (docs/design/mappings.md#secondary-indexes).
 
 use crate::{Connection, Wal};
+use maniac_duckdb_host::Fault;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::{Name, ident, literals, sql};
@@ -68,7 +69,7 @@ pub fn drop_untrusted(connection: &Connection, view_tables: &[Name]) -> Result<V
     // The listing visits all attached databases, which is unsafe beside a transaction in a lake.
     let rows = session.with_lakes_paused(|session| session.query(&query))?;
     let mut present: Vec<String> = rows.into_iter().flatten().flatten().collect();
-    if loses_entries(connection)? {
+    if Fault::IndexLosesReplayedEntries.is_present() {
         for name in present.drain(..) {
             drop_index(connection, &name)?;
         }
@@ -86,24 +87,10 @@ pub fn are_present(table: &MirrorTable, present: &[String]) -> bool {
 /// # Errors
 /// Fails if the checkpoint fails for another reason than a concurrent transaction.
 pub fn persist(connection: &Connection, wal: &Wal) -> Result<()> {
-    if wal.size() > 0 && loses_entries(connection)? {
+    if wal.size() > 0 && Fault::IndexLosesReplayedEntries.is_present() {
         wal.checkpoint(&connection.session)?;
     }
     Ok(())
-}
-
-/// Returns true before DuckDB 2.0. A secondary index then loses the changes that were replayed from
-/// the write-ahead log, if its database is closed before its table is used.
-fn loses_entries(connection: &Connection) -> Result<bool> {
-    let version = connection
-        .session
-        .catalog_value("SELECT version()")?
-        .unwrap_or_default();
-    let major = version
-        .strip_prefix('v')
-        .and_then(|number| number.split('.').next()?.parse::<u32>().ok());
-    // A version that cannot be parsed is assumed to have the fault.
-    Ok(major.is_none_or(|major| major < 2))
 }
 
 fn drop_index(

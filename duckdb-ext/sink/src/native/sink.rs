@@ -49,7 +49,7 @@ impl NativeSink {
             shared: SharedTables::default(),
         };
         let mut sink = NativeSink {
-            triggers: Triggers::new(&connection.session),
+            triggers: Triggers::default(),
             connection,
             before: state.clone(),
             state,

@@ -4,13 +4,12 @@
 //! dropped and created again in the same transaction, so no other connection sees them missing.
 
 use crate::{Connection, TransactionEnd};
-use maniac_duckdb_host::{Row, Session};
+use maniac_duckdb_host::{Release, Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Sql, ident, literal, sql};
 
+#[derive(Default)]
 pub(crate) struct Triggers {
-    /// DuckDB 1.5 has no triggers.
-    are_supported: bool,
     /// The triggers that the transaction has dropped.
     suspended: Vec<SuspendedTrigger>,
 }
@@ -47,15 +46,6 @@ fn restore(session: &Session, triggers: &[SuspendedTrigger]) -> Result<()> {
 }
 
 impl Triggers {
-    pub(crate) fn new(session: &Session) -> Triggers {
-        let version = session.catalog_value("SELECT version()");
-        let is_duckdb_1 = matches!(version, Ok(Some(version)) if version.starts_with("v1."));
-        Triggers {
-            are_supported: !is_duckdb_1,
-            suspended: Vec::new(),
-        }
-    }
-
     /// Drops the triggers on other tables whose statements mention `table`.
     pub(crate) fn suspend(
         &mut self,
@@ -64,7 +54,8 @@ impl Triggers {
         }: &Connection,
         table: &str,
     ) -> Result<()> {
-        if !self.are_supported {
+        // DuckDB 1.5 has no triggers.
+        if !Release::DUCKDB_2.is_reached() {
             return Ok(());
         }
         let catalog = literal(&target.catalog);

@@ -140,6 +140,7 @@ impl MaterializedViews {
         // `Class::Whole` without keys is a step whose only group DuckDB recomputes for each change.
         let may_round = |step: &StepState| {
             step.plan.has_float_sums()
+                || step.plan.has_varying_average()
                 || (step.plan.class == Class::Whole && step.plan.keys().is_empty())
         };
         let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);

@@ -9,6 +9,7 @@ use super::syntax::{
     TypeId, TypeInfo, TypedValue, to_json,
 };
 use super::walk::NodeMut;
+use maniac_duckdb_host::Fault;
 use maniac_duckdb_host::{Executor, parse_queries, print_query};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Sql;
@@ -29,7 +30,9 @@ impl<'s> Parser<'s> {
     /// Parses one query into a tree that keeps its meaning when printed.
     pub(crate) fn read(&self, sql: &str) -> PlanResult<Statement> {
         let mut statement = parse(self.executor, sql)?;
-        self.replace_cross_joins(NodeMut::Query(&mut statement.node))?;
+        if Fault::PrintsCrossJoinAsComma.is_present() {
+            self.replace_cross_joins(NodeMut::Query(&mut statement.node))?;
+        }
         self.cast_numbers(NodeMut::Query(&mut statement.node))?;
         Ok(statement)
     }

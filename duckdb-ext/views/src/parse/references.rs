@@ -2,7 +2,7 @@
 
 use super::syntax::{Query, Statement, TableKind, TableRef};
 use super::walk::{Node, Tree};
-use maniac_duckdb_host::{Session, parse_queries};
+use maniac_duckdb_host::{Session, parse_queries, print_query};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Name, Sql, ident, sql};
 
@@ -37,12 +37,31 @@ impl Reference {
 /// # Errors
 /// Returns [`Error::Input`] unless `sql` is one valid SELECT.
 pub fn references(session: &Session, sql: &str) -> Result<Vec<Reference>> {
+    Ok(tables_in(&Statement::from_json(parse_one(session, sql)?)?))
+}
+
+/// Like [`references`], but also returns a text of the query in which [`replace`] finds them all.
+///
+/// # Errors
+/// Fails like [`references`].
+pub fn located_references(session: &Session, sql: &str) -> Result<(String, Vec<Reference>)> {
+    let found = references(session, sql)?;
+    if found.iter().all(|reference| reference.offset < sql.len()) {
+        return Ok((sql.to_owned(), found));
+    }
+    // DuckDB 2.0 reports no offset in a short form such as `TABLE t`, and prints the long form.
+    let printed = print_query(session, &parse_one(session, sql)?)?;
+    let found = references(session, &printed)?;
+    Ok((printed.into(), found))
+}
+
+fn parse_one(session: &Session, sql: &str) -> Result<serde_json::Value> {
     let statements = parse_queries(session, sql)?
         .map_err(|error| Error::input(format!("the query can't be run: {}", error.message)))?;
     let Ok([statement]) = <[_; 1]>::try_from(statements) else {
         return Err(Error::input("give one SELECT statement"));
     };
-    Ok(tables_in(&Statement::from_json(statement)?))
+    Ok(statement)
 }
 
 /// Returns the tables that a syntax tree reads, without its own common table expressions.

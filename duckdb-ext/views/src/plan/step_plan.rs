@@ -14,6 +14,7 @@ use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
 use crate::parse::from_item::{FromItem, Relation, Size};
 use crate::parse::select::PLACEHOLDER;
+use maniac_duckdb_host::Release;
 use maniac_model::schema::{MirrorColumn, MirrorTable};
 use maniac_model::sql::{AsSql, Joined, Name, Sql, ident, sql};
 use maniac_sink::Target;
@@ -272,6 +273,13 @@ impl StepPlan {
     /// Returns true if a sum or an average of floating-point numbers is maintained additively.
     pub(crate) fn has_float_sums(&self) -> bool {
         matches!(&self.shape, Shape::Aggregation(aggregation) if aggregation.has_float_sums())
+    }
+
+    /// Returns true if the query calls `avg`, and the last digit of that depends on DuckDB's plan.
+    /// DuckDB 2.0 divides a sum by a count instead, where it can share either.
+    pub(crate) fn has_varying_average(&self) -> bool {
+        let query = self.query.to_lowercase();
+        Release::DUCKDB_2.is_reached() && (query.contains("avg(") || query.contains("mean("))
     }
 
     /// Returns the indexes of the group columns, or of all columns if the view is not grouped.

@@ -87,8 +87,6 @@ pub struct MirrorRow {
     pub starvation: Option<String>,
     /// The time of the last commit of a mirror that is only stored.
     pub last_commit_at: Option<i64>,
-    /// A fault of this version of DuckDB that affects the mirror's readers.
-    pub duckdb_warning: Option<String>,
     /// The number of times that `maniac serve` has restarted the mirror. This is not a column: the
     /// command adds it to the rows that it receives.
     #[serde(skip_serializing_if = "Option::is_none")]

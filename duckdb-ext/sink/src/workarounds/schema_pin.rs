@@ -1,8 +1,8 @@
 //! Keeps DuckLake's cached schema alive during a transaction, or aborts the transaction.
 //!
-//! In DuckLake 1.5.5, a transaction that runs DDL refers to the cached schema without owning it
-//! (docs/design/lakes.md#schema-pins). A second connection therefore binds a statement, which holds
-//! the schema until that connection next runs a query.
+//! With [`Fault::SchemaIsNotOwned`], a transaction that runs DDL refers to the cached schema
+//! without owning it. A second connection therefore binds a statement, which holds the schema until
+//! that connection next runs a query.
 //!
 //! Each load of a schema has a new object id, and enters the cache once. If the id is the same
 //! before the pin and after a DDL statement, both connections have used that one load.
@@ -11,7 +11,7 @@ use std::sync::Weak;
 
 use maniac_base::Kind;
 use maniac_duckdb_host::sessions::{Lease, Sessions};
-use maniac_duckdb_host::{DdlGuard, Session};
+use maniac_duckdb_host::{DdlGuard, Fault, Session};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{Sql, literal, sql};
@@ -32,9 +32,9 @@ pub struct SchemaPin {
 }
 
 impl SchemaPin {
-    /// Guards the transaction that `session` has just begun, if the target is a lake.
+    /// Guards the transaction that `session` has just begun, if the target needs that.
     pub fn install(session: &Lease, target: &Target) {
-        if target.is_lake() {
+        if target.is_lake() && Fault::SchemaIsNotOwned.is_present() {
             let pin = SchemaPin {
                 target: target.clone(),
                 pool: session.pool(),

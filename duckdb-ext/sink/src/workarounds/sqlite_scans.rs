@@ -1,0 +1,51 @@
+//! Works around [`Fault::SqliteScanLeavesTransaction`] (docs/design/lakes.md#catalogs-in-sqlite).
+//!
+//! With several threads, the scanner takes a table's range of rowids from its transaction, and
+//! reads that range on a new connection. A commit replaces the row of a delete file by one beyond
+//! the range. A query that overlaps the commit thus finds neither, and returns the deleted rows.
+
+use maniac_duckdb_host::{Fault, Session};
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::sql;
+
+use crate::ducklake::metadata::{Format, MetadataWriter};
+use crate::{CatalogLocation, Target};
+
+const SINGLE_THREADED_SCANS: &str = "sqlite_disable_multithreaded_scans";
+
+/// Protects the readers in other processes, whose settings the mirror cannot change. They may be of
+/// any release that can open the catalog, so this does not depend on the host.
+pub(crate) fn protect_other_readers(
+    session: &Session,
+    location: &CatalogLocation,
+    format: Format,
+) -> Result<()> {
+    if !location.is_sqlite || format.needs_duckdb_2() {
+        return Ok(());
+    }
+    MetadataWriter::open(session, &location.prefix())?.add_row_for_whole_scans(location)
+}
+
+/// Protects the readers in this process. The setting must be global, because DuckLake reads its
+/// catalog on connections of its own.
+pub(crate) fn require_single_thread(session: &Session, target: &Target) -> Result<()> {
+    if !target.is_in_sqlite() || !Fault::SqliteScanLeavesTransaction.is_present() {
+        return Ok(());
+    }
+    let current = session.value(&sql!(
+        "SELECT current_setting('{SINGLE_THREADED_SCANS}')::VARCHAR"
+    ))?;
+    if current.as_deref() == Some("true") {
+        return Ok(());
+    }
+    let statement = sql!("SET GLOBAL {SINGLE_THREADED_SCANS} = true");
+    if let Err(error) = session.run(&statement) {
+        return Err(Error::input(format!(
+            "the catalog of {} is in SQLite, and a query that overlaps a commit would return deleted \
+             rows: run {statement} before you set lock_configuration ({})",
+            target.catalog,
+            error.summary()
+        )));
+    }
+    Ok(())
+}
